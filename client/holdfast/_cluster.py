@@ -67,8 +67,9 @@ def connect(
     transport: "auto" (shared memory with data nodes of this host, with others RDMA where both
     sides have it, else TCP), "tcp", "shm" or "rdma" (docs/rdma.md). lanes: connections to each data
     node, 1 to 16. spin_us: how long a wait looks for data before it sleeps, microseconds; costs
-    processor time, saves latency. rdma_device: the only one of this machine's that moves blocks, by
-    name; by default that to which the route to a data node leads. tls: for members on other hosts.
+    processor time, saves latency. rdma_device: the ports that move blocks, as
+    `DEVICE[:PORT[:GID_INDEX]]`, several joined by commas; by default that to which the route to a
+    data node leads. tls: for members on other hosts.
 
     Raises InvalidArgument for an argument outside its range and for a key that is none,
     ConfigInvalid for a file that cannot be read, or if nobody says where the cluster is. What the
@@ -78,10 +79,7 @@ def connect(
         raise InvalidArgument(f"transport is {transport!r}, it must be one of {_TRANSPORTS}")
     check_integer("lanes", lanes, 1, 16)
     check_integer("spin_us", spin_us, 0, 1_000_000)
-    check_text("rdma_device", rdma_device)
-    if rdma_device and rdma_device not in rdma_devices():
-        found = ", ".join(rdma_devices()) or "none"
-        raise InvalidArgument(f"no RDMA device is called {rdma_device!r}; there are: {found}")
+    _check_rdma_device(rdma_device)
     for what, value, kind in (("tls", tls, Tls), ("timeouts", timeouts, Timeouts),
                               ("limits", limits, Limits)):  # fmt: skip
         if value is not None and not isinstance(value, kind):
@@ -109,6 +107,17 @@ def connect(
         rdma_device=rdma_device,
     )
     return Cluster(target)
+
+
+def _check_rdma_device(choice: str) -> None:
+    check_text("rdma_device", choice)
+    try:
+        absent = set(rdma_devices(choice)) - set(rdma_devices())
+    except ValueError as error:
+        raise InvalidArgument(f"rdma_device: {error}") from None
+    if absent:
+        found = ", ".join(rdma_devices()) or "none"
+        raise InvalidArgument(f"no RDMA device is called {min(absent)!r}; there are: {found}")
 
 
 def _texts(address: str | Sequence[str]) -> str | tuple[str, ...]:

@@ -14,6 +14,7 @@ from holdfast_kvstore.config_faults import config_faults
 from holdfast_kvstore.config_size import check_config_size
 from holdfast_kvstore.errors import ConfigInvalid
 from holdfast_kvstore.policies import LIMITS
+from holdfast_kvstore.port_choice import PortChoice
 from holdfast_kvstore.secret import reference_beside
 
 MIB = 1 << 20
@@ -73,8 +74,12 @@ class RdmaConfig(_Section):
 
     enabled: bool = True
     """Offered to callers where there is a device. Off: all goes over TCP."""
-    device: str = ""
-    """The one device that is used, as `rdma link` names it; "": any that callers reach."""
+    device: PortChoice = ""
+    """`DEVICE[:PORT[:GID_INDEX]]`, several joined by commas; "": those that callers connect to."""
+    traffic_class: int = Field(default=0, ge=0, le=255)
+    """Of packets both ways; on RoCE v2 the DSCP times 4, plus 2 for ECN."""
+    service_level: int = Field(default=0, ge=0, le=15)
+    """Of packets both ways; on Ethernet the priority of the VLAN tag."""
     pairs_max: int = Field(default=512, ge=1, le=4096)
     """Queue pairs at once, for each of `serving.reactors`; each takes 512 KiB."""
 

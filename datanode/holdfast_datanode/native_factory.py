@@ -43,6 +43,8 @@ def native_node(
         flash_failed_file=flash_failed_file,
         rdma=config.rdma.enabled,
         rdma_device=config.rdma.device,
+        rdma_traffic_class=config.rdma.traffic_class,
+        rdma_service_level=config.rdma.service_level,
         rdma_pairs_max=config.rdma.pairs_max,
         rails=[split_address(rail) for rail in config.rails],
         fault_injection=config.fault_injection,

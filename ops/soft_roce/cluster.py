@@ -49,7 +49,9 @@ class ClusterAccess:
     """The certificate that members are checked with, PEM."""
 
     @contextlib.contextmanager
-    def connect(self, transport: Transport = "auto", lanes: int = 2) -> Iterator[holdfast.Cluster]:
+    def connect(
+        self, transport: Transport = "auto", lanes: int = 2, rdma_device: str = ""
+    ) -> Iterator[holdfast.Cluster]:
         """A cluster object with long deadlines."""
         with tempfile.NamedTemporaryFile("w", suffix=".pem") as authority:
             authority.write(self.authority)
@@ -60,6 +62,7 @@ class ClusterAccess:
                 key=self.key,
                 transport=transport,
                 lanes=lanes,
+                rdma_device=rdma_device,
                 tls=holdfast.Tls(Path(authority.name)),
                 timeouts=PATIENT,
             ) as cluster:
@@ -113,11 +116,12 @@ class RigCluster:
 
 @contextlib.contextmanager
 def serving_cluster(
-    address: str, logs: Path | None = None, rails: Sequence[str] = ()
+    address: str, logs: Path | None = None, rails: Sequence[str] = (), **rdma: Value
 ) -> Iterator[RigCluster]:
     """One metadata member and two data nodes on `address`; their logs are copied to `logs`.
 
-    rails: further addresses of this machine, on which the data nodes serve as well.
+    rails: further addresses of this machine, on which the data nodes serve as well. rdma: their
+    settings of that section.
     """
     with tempfile.TemporaryDirectory(prefix="rig-") as folder:
         files = Path(folder)
@@ -131,7 +135,7 @@ def serving_cluster(
                 files,
                 name,
                 "holdfast_datanode",
-                _data_node(files, name, member_address, port, rails),
+                _data_node(files, name, member_address, port, rails, rdma),
             )
             for name, port in zip(PAIRS_MAX, ports, strict=True)
         )
@@ -198,7 +202,7 @@ def _member(files: Path, address: str) -> Mapping[str, Value | Mapping[str, Valu
 
 
 def _data_node(
-    files: Path, name: str, member: str, port: int, rails: Sequence[str]
+    files: Path, name: str, member: str, port: int, rails: Sequence[str], rdma: Mapping[str, Value]
 ) -> Mapping[str, Value | Mapping[str, Value]]:
     address = member.rpartition(":")[0]
     return {
@@ -214,7 +218,7 @@ def _data_node(
         "arena_mib": ARENA_MIB,
         "metadata_deadline_ms": 60_000,
         "join_deadline_s": int(START_LIMIT_S),
-        "rdma": {"pairs_max": PAIRS_MAX[name]},
+        "rdma": {"pairs_max": PAIRS_MAX[name], **rdma},
         "metrics": {"listen": f"{address}:0"},
     }
 

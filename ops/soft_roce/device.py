@@ -14,6 +14,8 @@ MTU = 4200
 """Room for RDMA's largest packet, 4096 bytes, with its headers."""
 PING_BYTES = 8192
 """What `rping` sends and fetches at once; both sides must be told the same."""
+TRAFFIC_CLASS = 106
+"""Of the second guest's cluster: DSCP 26, and ECN."""
 STEP_LIMIT_S = 60.0
 APPEAR_LIMIT_S = 60.0
 

@@ -14,7 +14,7 @@ import sys
 import traceback
 from pathlib import Path
 
-from ops.soft_roce.device import PING_BYTES, RdmaDevice, make_rxe
+from ops.soft_roce.device import PING_BYTES, TRAFFIC_CLASS, RdmaDevice, make_rxe
 from ops.soft_roce.exchange import Exchange
 from ops.soft_roce.here import makers_here
 from ops.soft_roce.scenarios import Handed, Makers, Scenario, choose, find_scenarios, run_scenario
@@ -57,7 +57,11 @@ def serve(exchange: Exchange, devices: list[RdmaDevice], limit_s: float) -> None
             if any("remote_cluster" in scenario.needs for scenario in ordered(exchange)):
                 from ops.soft_roce.cluster import serving_cluster  # slow: it brings `holdfast`
 
-                cluster = stack.enter_context(serving_cluster(device.address, exchange.logs, rails))
+                cluster = stack.enter_context(
+                    serving_cluster(
+                        device.address, exchange.logs, rails, traffic_class=TRAFFIC_CLASS
+                    )
+                )
                 exchange.publish(cluster.access)
             exchange.wait_until_finished(limit_s)
     finally:

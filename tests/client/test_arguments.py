@@ -16,6 +16,7 @@ from holdfast._admin import AdminClient
 from holdfast._calls import SpaceCalls
 from holdfast._region import Region
 from holdfast._space_binding import SpaceBinding
+from holdfast.engines.settings import EngineSettings
 from holdfast_kvstore.secret import Secret
 from holdfast_proto import meta_pb2 as pb
 from tests.client.conftest import BLOCK_BYTES
@@ -84,7 +85,15 @@ def test_a_space_of_wrong_kinds_is_refused(
 
 def test_an_rdma_device_that_is_not_there_is_refused() -> None:
     with pytest.raises(holdfast.InvalidArgument, match="no RDMA device is called 'mlx9_9'"):
-        holdfast.connect("127.0.0.1:1", tenant="t", key="k" * 32, rdma_device="mlx9_9")
+        holdfast.connect("127.0.0.1:1", tenant="t", key="k" * 32, rdma_device="mlx9_9:1:3")
+
+
+@pytest.mark.parametrize("text", ["mlx5_0:0", "mlx5_0:1:x", "mlx5_0 mlx5_1"])
+def test_what_names_no_rdma_port_is_refused(text: str) -> None:
+    with pytest.raises(holdfast.InvalidArgument, match="GID_INDEX"):
+        holdfast.connect("127.0.0.1:1", tenant="t", key="k" * 32, rdma_device=text)
+    with pytest.raises(holdfast.ConfigInvalid, match=r"rdma_device.*GID_INDEX"):
+        EngineSettings.of({"rdma_device": text})
 
 
 @pytest.mark.process

@@ -36,7 +36,9 @@ def test_a_machine_without_a_device_needs_nothing(tmp_path: Path) -> None:
 
 def test_an_active_port_with_an_address_is_fine(tmp_path: Path) -> None:
     make_device(tmp_path)
-    assert first(tmp_path) == Finding("RDMA", Level.FINE, "mlx5_0, port 1: 4: ACTIVE")
+    assert first(tmp_path) == Finding(
+        "RDMA", Level.FINE, "mlx5_0, port 1: 4: ACTIVE; mlx5_0:1:0 is 10.8.0.1"
+    )
 
 
 def test_a_port_that_is_down_or_has_no_address_is_told_apart(tmp_path: Path) -> None:
@@ -44,6 +46,8 @@ def test_a_port_that_is_down_or_has_no_address_is_told_apart(tmp_path: Path) -> 
     assert "look at cable" in first(tmp_path / "down").advice
     make_device(tmp_path / "bare", gid=NO_ADDRESS)
     assert "ip address add" in first(tmp_path / "bare").advice
+    make_device(tmp_path / "link", gid="fe80::1")
+    assert "ip address add" in first(tmp_path / "link").advice
 
 
 def test_infiniband_needs_no_address(tmp_path: Path) -> None:

@@ -115,7 +115,7 @@ def drivers(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], tuple[Link
     monkeypatch.setattr(driver, "RdmaLink", Link)
     monkeypatch.setattr(driver, "Device", Card)
     monkeypatch.setattr(driver, "QueuePair", Pair)
-    monkeypatch.setattr(driver, "rdma_port", lambda _address, _only: ("card0", 1, 0, bytes(16)))
+    monkeypatch.setattr(driver, "rdma_ports", lambda *_: [("card0", 1, 0, bytes(16))])
     yield make
     for link, each in made:
         link.over = True

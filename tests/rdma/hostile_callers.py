@@ -22,6 +22,7 @@ from tests.rdma.raw_caller import (
     GOODBYE,
     LIMIT_S,
     PING,
+    PING_ANSWER,
     PUT_DONE,
     QUEUE_PAIR_ENDED,
     RawCaller,
@@ -32,7 +33,8 @@ from tests.rdma.raw_caller import (
 )
 
 BLOCK_BYTES = 64 << 10
-COUNT = 8
+COUNT = 24
+"""So many that each node has some."""
 PAIRS = 40
 """More than the smaller node of the rig has places for."""
 PAIRS_AT_ONCE = 200
@@ -169,14 +171,16 @@ def scenario_rdma_flood(cluster: RigCluster) -> None:
 
 
 def scenario_rdma_strange_address(cluster: RigCluster) -> None:
-    """A queue pair to somebody else's address is refused, at once."""
+    """A queue pair to an address where nobody answers is refused; the node serves meanwhile."""
     address = cluster.address_of("data-1")
     with over_rdma(cluster) as connected:
         connected.space("rdma-strange", block_bytes=BLOCK_BYTES, create=True)
         with raw_caller(address, _rights(cluster, "rdma-strange")) as caller:
             own = caller.pair.open(LIMIT_S)
             elsewhere = own.gid[:-1] + bytes([own.gid[-1] ^ 0x40])
-            assert caller.connect(own._replace(gid=elsewhere)).status != 0
+            caller.begin_connect(own._replace(gid=elsewhere))
+            assert caller.ask(PING).kind == PING_ANSWER
+            assert b"does not reach" in caller.fate().body
 
 
 def scenario_rdma_many_pairs(cluster: RigCluster) -> None:

@@ -29,6 +29,7 @@ from ops.soft_roce.waiting import wait_for
 HELLO, BIND, PUT_OFFERED, DELETE, OFFER, PING = 0x01, 0x02, 0x07, 0x08, 0x0D, 0x0F
 GET_OFFERED, CONNECT = 0x10, 0x12
 GET_ANSWER, PUT_DONE, QUEUE_PAIR_ENDED, GOODBYE = 0x84, 0x86, 0x93, 0xFF
+PING_ANSWER = 0x8F
 BUSY = 7
 """Of a request as a whole."""
 FEATURE_RDMA = 1
@@ -38,7 +39,7 @@ _HEADER = struct.Struct("<IBBHIIQQI4x")
 """body_bytes, kind, flags, status, request, deadline_ms, payload_bytes, epoch, check."""
 _CHECKED_BYTES = 32
 _HELLO = struct.Struct("<4sHHQ16sQ16sB3x140s")
-_ENDPOINT = struct.Struct("<II16sHBBIIB11x")
+_ENDPOINT = struct.Struct("<II16sHBBIIBBB9x")
 _KEY = struct.Struct("<16sI")
 _ENTRY = struct.Struct("<16sIII")
 _PIECE = struct.Struct("<IIQ")
@@ -109,9 +110,9 @@ class RawCaller:
         assert self.ask(HELLO, _HELLO.pack(*greeting)).status == 0
         assert self.ask(BIND, rights.space).status == 0
         verbs = find_verbs(required=True)
-        found = beside.port if beside else holdfast_native.rdma_port(self._stream.getsockname()[0])
+        local = self._stream.getsockname()[0]
+        found = beside.port if beside else holdfast_native.rdma_ports(address=local)[0]
         assert verbs is not None
-        assert found is not None
         self.port: tuple[str, int, int, bytes] = found
         self.device: Device = beside.device if beside else Device(verbs, found[0], 1)
         self._owns_device = beside is None
@@ -122,15 +123,20 @@ class RawCaller:
             self.memory.ctypes.data, self.memory.nbytes // 2, readonly=False
         )
 
-    def connect(self, own: Endpoint | None = None) -> Reply:
-        """Opens the queue pair. `own` stands for this side, if it is to be another than it is."""
-        answer = self.ask(CONNECT, _ENDPOINT.pack(*(own or self.pair.open(LIMIT_S))))
+    def connect(self) -> Reply:
+        """Opens the queue pair."""
+        self.begin_connect(self.pair.open(LIMIT_S))
+        answer = self._read()
         if answer.status == 0:
             self.pair.connect(Endpoint(*_ENDPOINT.unpack(answer.body)))
         return answer
 
+    def begin_connect(self, own: Endpoint) -> None:
+        """Asks for a queue pair to `own`, which need not be this side."""
+        self._stream.sendall(frame(CONNECT, _ENDPOINT.pack(*own), request=2))
+
     def ask(self, kind: int, body: bytes = b"") -> Reply:
-        """A request over the stream, and its answer."""
+        """A request over the stream, and the next answer."""
         self._stream.sendall(frame(kind, body))
         return self._read()
 

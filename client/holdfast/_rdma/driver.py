@@ -11,15 +11,18 @@ from typing import Any
 
 from holdfast._rdma.device import Device
 from holdfast._rdma.queue_pair import COMPLETIONS, SEND_ID, Endpoint, QueuePair
+from holdfast._rdma.searches import Searches
 from holdfast._rdma.verbs import STATUS_FLUSHED, Verbs
 from holdfast.errors import Busy
-from holdfast_native import Client, NativeError, RdmaLink, rdma_port
+from holdfast_native import Client, NativeError, RdmaLink, rdma_ports
 
 _LOG = logging.getLogger("holdfast")
 _POLL_S = 1.0
 """How often it looks around without being told."""
 _DRAIN_S = 1.0
 """How long a queue pair that has failed may take to tell of its receives."""
+_PORTS_S = 1.0
+"""How long ports are remembered: their tables are thousands of files, and lanes open in bursts."""
 _NUMBERS = itertools.count(1)
 """Numbers devices over the whole process: a region knows its keys by them, and may be used with
 several cluster objects, each of which opens devices of its own."""
@@ -29,14 +32,19 @@ class RdmaDriver:
     """Does what the native client asks of RDMA devices, until that is closed and every queue pair
     has ended. One that fails costs its lane nothing but speed."""
 
-    def __init__(self, native: Client, verbs: Verbs, deadline_s: float, only: str = "") -> None:
-        """deadline_s: of most calls. only: name of the one device that may be used."""
+    def __init__(self, native: Client, verbs: Verbs, deadline_s: float, choice: str = "") -> None:
+        """deadline_s: of most calls. choice: `rdma_device` of `holdfast.connect`."""
         self._link = RdmaLink(native)
         self._verbs = verbs
         self._deadline_s = deadline_s
-        self._only = only
+        self._choice = choice
+        self._turns = itertools.count()
+        self._ports: dict[str, tuple[float, list[tuple[str, int, int, bytes]]]] = {}
+        """By local address: until when they count, and the ports."""
+        self._searches = Searches()
         self._poller = select.epoll()
         self._poller.register(self._link.event_fd(), select.EPOLLIN)
+        self._poller.register(self._searches.descriptor, select.EPOLLIN)
         self._devices: dict[str, Device] = {}
         self._by_descriptor: dict[int, Device] = {}
         self._pairs: dict[int, QueuePair] = {}
@@ -60,6 +68,7 @@ class RdmaDriver:
             return  # A forked child: nothing here is its own.
         for device in self._devices.values():
             device.close()
+        self._searches.close()
         self._poller.close()
 
     def _turn(self) -> None:
@@ -73,6 +82,8 @@ class RdmaDriver:
                     raise
                 except Exception as error:
                     self._lose(device, error)
+            elif descriptor == self._searches.descriptor:
+                self._take_searches()
         for command in self._link.commands():
             self._do(*command)
         self._end_drained(time.monotonic())
@@ -95,7 +106,7 @@ class RdmaDriver:
             case "open":
                 self._open(*arguments)
             case "connect":
-                self._connect(*arguments)
+                self._connect(arguments[0], Endpoint(*arguments[1]), is_found=not self._choice)
             case "register":
                 self._register(*arguments)
             case "close":
@@ -109,10 +120,10 @@ class RdmaDriver:
                 self._fail(pair, f"a message could not be sent: {error}")
 
     def _open(self, pair: int, address: str) -> None:
-        port = rdma_port(address, self._only)
-        if port is None:
-            where = self._only or "this machine"
-            self._link.failed(pair, f"no RDMA port of {where} has the address {address}")
+        try:
+            port = self._port(address)
+        except OSError as error:
+            self._link.failed(pair, str(error))
             return
         try:
             device = self._device(port[0])
@@ -124,6 +135,13 @@ class RdmaDriver:
             self._fail(pair, f"a queue pair could not be made on {port[0]}: {error}")
             return
         self._link.opened(pair, device.number, own)
+
+    def _port(self, address: str) -> tuple[str, int, int, bytes]:
+        until_s, ports = self._ports.get(address, (0.0, []))
+        if time.monotonic() >= until_s:
+            ports = rdma_ports(self._choice, address)
+            self._ports[address] = time.monotonic() + _PORTS_S, ports
+        return ports[next(self._turns) % len(ports)]
 
     def _make(self, device: Device, port: tuple[str, int, int, bytes]) -> QueuePair:
         if not device.reserve(COMPLETIONS):
@@ -143,14 +161,27 @@ class RdmaDriver:
             self._poller.register(known.descriptor, select.EPOLLIN)
         return known
 
-    def _connect(self, pair: int, peer: tuple[Any, ...]) -> None:
-        if queue_pair := self._pairs.get(pair):
-            try:
-                queue_pair.connect(Endpoint(*peer))
-            except Exception as error:
-                self._fail(pair, f"a queue pair could not be connected: {error}")
+    def _connect(self, pair: int, peer: Endpoint, *, is_found: bool) -> None:
+        """is_found: whether the kernel knows the way there, as it does a stream's."""
+        queue_pair = self._pairs.get(pair)
+        if queue_pair is None or pair in self._draining:
+            return
+        try:
+            if not is_found:
+                self._searches.begin(pair, queue_pair.port, peer)
                 return
-            self._link.connected(pair)
+            queue_pair.connect(peer)
+        except Exception as error:
+            self._fail(pair, f"a queue pair could not be connected: {error}")
+            return
+        self._link.connected(pair)
+
+    def _take_searches(self) -> None:
+        for pair, peer, why in self._searches.take():
+            if why:
+                self._fail(pair, why)
+            else:
+                self._connect(pair, peer, is_found=True)
 
     def _register(
         self, domain: int, region: int, address: int, nbytes: int, readonly: bool

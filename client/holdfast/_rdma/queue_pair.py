@@ -48,6 +48,8 @@ class Endpoint(NamedTuple):
     messages: int
     message_bytes: int
     ack_timeout: int
+    traffic_class: int = 0
+    service_level: int = 0
 
 
 class QueuePair:
@@ -55,8 +57,9 @@ class QueuePair:
     it is registered; messages say which."""
 
     def __init__(self, verbs: v.Verbs, device: Device, port: tuple[str, int, int, bytes]) -> None:
-        """`port`: as `holdfast_native.rdma_port` answers it. Raises what pyverbs raises."""
+        """`port`: as `holdfast_native.rdma_ports` names it. Raises what pyverbs raises."""
         self.device = device
+        self.port = port
         self._verbs = verbs
         _, self._port, self._gid_index, self._gid = port
         cap = verbs.qp.QPCap(
@@ -134,7 +137,12 @@ class QueuePair:
         """Connects it to the node's side. Raises what pyverbs raises."""
         addr, qp = self._verbs.addr, self._verbs.qp
         words = ":".join(peer.gid[at : at + 2].hex() for at in range(0, 16, 2))
-        route = addr.GlobalRoute(dgid=addr.GID(words), sgid_index=self._gid_index, hop_limit=64)
+        route = addr.GlobalRoute(
+            dgid=addr.GID(words),
+            sgid_index=self._gid_index,
+            hop_limit=64,
+            traffic_class=peer.traffic_class,
+        )
         attributes = qp.QPAttr(port_num=self._port)
         attributes.qp_state = v.STATE_RTR
         attributes.path_mtu = min(self._mtu, peer.mtu)
@@ -142,7 +150,9 @@ class QueuePair:
         attributes.rq_psn = peer.first_packet
         attributes.max_dest_rd_atomic = self.device.reads_max
         attributes.min_rnr_timer = _RNR_TIMER
-        attributes.ah_attr = addr.AHAttr(gr=route, is_global=1, port_num=self._port, dlid=peer.lid)
+        attributes.ah_attr = addr.AHAttr(
+            gr=route, is_global=1, port_num=self._port, dlid=peer.lid, sl=peer.service_level
+        )
         path = v.MASK_AV | v.MASK_PATH_MTU | v.MASK_DEST_QPN | v.MASK_RQ_PSN
         self._pair.modify(
             attributes, v.MASK_STATE | path | v.MASK_DEST_RD_ATOMIC | v.MASK_RNR_TIMER

@@ -221,6 +221,7 @@ def _cluster_of(settings: EngineSettings) -> Cluster:
         key=settings.key,
         transport=settings.transport,
         lanes=settings.lanes,
+        rdma_device=settings.rdma_device,
         tls=Tls(settings.authority) if settings.authority else None,
         timeouts=holdfast.Timeouts(
             get_s=settings.load_deadline_ms / 1000, put_s=settings.save_deadline_ms / 1000

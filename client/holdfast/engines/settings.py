@@ -10,6 +10,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_valida
 
 from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast_kvstore.config_faults import config_faults
+from holdfast_kvstore.port_choice import PortChoice
 from holdfast_kvstore.redundancy import Redundancy
 
 Milliseconds = Annotated[int, Field(ge=1, le=600_000)]
@@ -30,6 +31,8 @@ class EngineSettings(BaseModel):
     """PEM file of the authority that signed the members' certificates; None: no TLS."""
     transport: Literal["auto", "tcp", "shm", "rdma"] = "auto"
     """See `holdfast.connect`."""
+    rdma_device: PortChoice = ""
+    """Likewise."""
     lanes: Annotated[int, Field(ge=1, le=16)] = 2
     """Connections to each data node."""
     space: Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")] = "kv"

@@ -13,6 +13,7 @@ mod operation;
 mod owners;
 mod raft;
 mod rdma;
+mod rdma_ports;
 mod region;
 mod segments;
 
@@ -57,7 +58,9 @@ mod _native {
     #[pymodule_export]
     use crate::raft::values::{RaftConfig, RaftConfiguration, RaftRecovered};
     #[pymodule_export]
-    use crate::rdma::{RdmaLink, rdma_devices, rdma_port, rdma_ports};
+    use crate::rdma::RdmaLink;
+    #[pymodule_export]
+    use crate::rdma_ports::{RdmaResolver, rdma_devices, rdma_ports};
     #[pymodule_export]
     use crate::region::Region;
     #[pymodule_export]

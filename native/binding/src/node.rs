@@ -9,6 +9,7 @@ use holdfast_node::{
     Clock, FlashSettings, Identity, Node as Server, NodeConfig, Peer, PullRequest, RdmaSettings,
     SurveyRequest, SurveyedSpace,
 };
+use holdfast_verbs::Priority;
 use pyo3::buffer::PyBuffer;
 use pyo3::create_exception;
 use pyo3::exceptions::PyValueError;
@@ -17,6 +18,7 @@ use pyo3::types::{PyDict, PyMapping};
 
 use crate::errors::NativeError;
 use crate::node_stats::stats_dict;
+use crate::rdma_ports::port_choice;
 
 create_exception!(
     holdfast_native,
@@ -60,6 +62,8 @@ impl Node {
         rdma = false,
         rdma_device = "",
         rdma_pairs_max = 512,
+        rdma_traffic_class = 0,
+        rdma_service_level = 0,
         rails = None,
         fault_injection = false,
     ))]
@@ -89,6 +93,8 @@ impl Node {
         rdma: bool,
         rdma_device: &str,
         rdma_pairs_max: u32,
+        rdma_traffic_class: u8,
+        rdma_service_level: u8,
         rails: Option<Vec<(IpAddr, u16)>>,
         fault_injection: bool,
     ) -> PyResult<Self> {
@@ -121,8 +127,12 @@ impl Node {
             pin_bytes_max,
             idle_deadline_ms,
             flash,
-            rdma: rdma.then(|| RdmaSettings {
-                device: rdma_device.to_owned(),
+            rdma: rdma.then_some(RdmaSettings {
+                ports: port_choice(rdma_device)?,
+                priority: Priority {
+                    traffic_class: rdma_traffic_class,
+                    service_level: rdma_service_level,
+                },
                 pairs_max: rdma_pairs_max,
             }),
             rails: rails.into_iter().flatten().map(SocketAddr::from).collect(),

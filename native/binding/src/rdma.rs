@@ -1,13 +1,10 @@
-//! RDMA: where the thread that drives a client's devices meets it, and which port an address has.
+//! RDMA: where the thread that drives a client's devices meets it.
 
-use std::net::IpAddr;
 use std::os::fd::RawFd;
 
 use holdfast_client::RemoteCommand;
-use holdfast_verbs::{Port, Ports};
 use holdfast_wire::Endpoint;
 use pyo3::buffer::PyBuffer;
-use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
@@ -15,10 +12,8 @@ use crate::client::Client;
 use crate::client_errors::raised;
 use crate::owners::{Owner, release_left_behind};
 
-/// (queue pair, first packet, gid, lid, mtu, reads, messages, bytes of a message, ack timeout)
-type EndpointTuple = (u32, u32, [u8; 16], u16, u8, u8, u32, u32, u8);
-/// (device, port, index of the gid, gid)
-type PortTuple = (String, u8, u8, [u8; 16]);
+/// The fields of [`Endpoint`], in order.
+type EndpointTuple = (u32, u32, [u8; 16], u16, u8, u8, u32, u32, u8, u8, u8);
 
 /// Commands of a client to the thread that drives its RDMA devices, and what came of them.
 #[pyclass(frozen, module = "holdfast_native")]
@@ -65,6 +60,8 @@ impl RdmaLink {
             messages,
             message_bytes,
             ack_timeout,
+            traffic_class,
+            service_level,
         ) = own;
         let own = Endpoint {
             queue_pair,
@@ -76,6 +73,8 @@ impl RdmaLink {
             messages,
             message_bytes,
             ack_timeout,
+            traffic_class,
+            service_level,
         };
         let client = self.client.get().native();
         py.detach(|| client.remote_opened(pair, domain, &own))
@@ -155,6 +154,8 @@ fn as_tuple<'py>(py: Python<'py>, command: RemoteCommand) -> PyResult<Bound<'py,
                 peer.messages,
                 peer.message_bytes,
                 peer.ack_timeout,
+                peer.traffic_class,
+                peer.service_level,
             );
             ("connect", pair, peer).into_pyobject(py)
         }
@@ -170,35 +171,4 @@ fn as_tuple<'py>(py: Python<'py>, command: RemoteCommand) -> PyResult<Bound<'py,
         }
         RemoteCommand::Close { pair } => ("close", pair).into_pyobject(py),
     }
-}
-
-/// The RDMA port behind a local address: device, port, place of the address in its table, and the
-/// address as the table has it; `None` where there is none.
-#[pyfunction]
-#[pyo3(signature = (address, device = ""))]
-pub fn rdma_port(address: &str, device: &str) -> PyResult<Option<PortTuple>> {
-    let address: IpAddr = address
-        .parse()
-        .map_err(|_| PyValueError::new_err(format!("{address:?} is no IP address")))?;
-    Ok(Ports::default().of_address(address, device).map(port_tuple))
-}
-
-/// Every RDMA port that has an address, as [`rdma_port`] answers it.
-#[pyfunction]
-pub fn rdma_ports() -> Vec<PortTuple> {
-    Ports::default()
-        .addressed()
-        .into_iter()
-        .map(port_tuple)
-        .collect()
-}
-
-fn port_tuple(port: Port) -> PortTuple {
-    (port.device, port.port, port.gid_index, port.gid)
-}
-
-/// Names of this machine's RDMA devices.
-#[pyfunction]
-pub fn rdma_devices() -> Vec<String> {
-    Ports::default().devices()
 }

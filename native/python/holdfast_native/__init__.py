@@ -46,6 +46,7 @@ from holdfast_native._native import (
     RawPeer,
     RawProbe,
     RdmaLink,
+    RdmaResolver,
     Region,
     RemovesLeaderError,
     Segments,
@@ -56,7 +57,6 @@ from holdfast_native._native import (
     raw_copy,
     raw_fill,
     rdma_devices,
-    rdma_port,
     rdma_ports,
 )
 
@@ -106,6 +106,7 @@ __all__ = [
     "RawPeer",
     "RawProbe",
     "RdmaLink",
+    "RdmaResolver",
     "Region",
     "RemovesLeaderError",
     "Segments",
@@ -116,6 +117,5 @@ __all__ = [
     "raw_copy",
     "raw_fill",
     "rdma_devices",
-    "rdma_port",
     "rdma_ports",
 ]

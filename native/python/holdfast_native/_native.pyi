@@ -902,10 +902,10 @@ class Client:
     def close(self, deadline_ms: int) -> None:
         """Cancels what is under way and closes every lane; later calls raise ClosedError."""
 
-_Endpoint: TypeAlias = tuple[int, int, bytes, int, int, int, int, int, int]
+_Endpoint: TypeAlias = tuple[int, int, bytes, int, int, int, int, int, int, int, int]
 """One side of a queue pair: its number, its first packet's, gid (16 bytes), lid, largest packet (1 to
 5, as verbs number it), reads that it answers at a time, messages that it awaits, bytes of one, time
-until a packet is sent again (as verbs number it)."""
+until a packet is sent again (as verbs number it), traffic class, service level."""
 
 @final
 class RdmaLink:
@@ -939,15 +939,26 @@ class RdmaLink:
     def closed(self, pair: int) -> None:
         """Nothing reaches this process's memory through it any more."""
 
-def rdma_port(address: str, device: str = "") -> tuple[str, int, int, bytes] | None:
-    """The RDMA port behind an address of this machine: device, port, place of the address in the
-    port's table, and the address as the table has it (16 bytes). `device` allows one only."""
+_Port: TypeAlias = tuple[str, int, int, bytes]
+"""Device, port, index of a GID in the port's table, and that GID (16 bytes)."""
 
-def rdma_ports() -> list[tuple[str, int, int, bytes]]:
-    """Every RDMA port that has an address, as `rdma_port` answers it."""
+@final
+class RdmaResolver:
+    """Finds next hops for one device without the interpreter's lock. Raises OSError."""
 
-def rdma_devices() -> list[str]:
-    """Names of this machine's RDMA devices."""
+    def __new__(cls, device: str) -> RdmaResolver: ...
+    def resolve(self, own: _Port, gid: bytes, lid: int) -> None:
+        """Waits until the kernel knows the way to another machine's port, a second at most."""
+
+def rdma_ports(choice: str = "", address: str | None = None) -> list[_Port]:
+    """The RDMA ports for streams that have `address` here (None: for any): the route's if `choice`
+    allows it, else those that it names. choice: `DEVICE[:PORT[:GID_INDEX]]`, joined by commas.
+
+    Raises ValueError for a choice that is none, OSError where no port fits the address.
+    """
+
+def rdma_devices(choice: str = "") -> list[str]:
+    """The devices that `choice` names; without one, this machine's. Raises ValueError likewise."""
 
 def block_ids(cluster: bytes, tenant: int, space: int, keys: _Keys) -> bytes:
     """16 bytes of id a key, concatenated."""
@@ -993,6 +1004,8 @@ class Node:
         rdma: bool = False,
         rdma_device: str = "",
         rdma_pairs_max: int = 512,
+        rdma_traffic_class: int = 0,
+        rdma_service_level: int = 0,
         rails: Sequence[tuple[str, int]] | None = None,
         fault_injection: bool = False,
     ) -> Self:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 from importlib.util import find_spec
+from ipaddress import IPv6Address
 from pathlib import Path
 
 from holdfast.cli.checks.finding import Finding, fine, note
 
 _SUBJECT = "RDMA"
-_NO_ADDRESS = "0000:0000:0000:0000:0000:0000:0000:0000"
 
 
 def check_rdma(root: Path = Path("/")) -> list[Finding]:
@@ -30,24 +30,28 @@ def _device(device: Path) -> Finding:
     active = [port for port, state in zip(ports, states, strict=True) if "ACTIVE" in state]
     if not active:
         return note(_SUBJECT, text, "no port is active: look at cable and link (`rdma link`)")
-    if not any(_has_address(port) for port in active):
+    addresses = [f"{device.name}:{port.name}:{it}" for port in active for it in _addresses(port)]
+    if not addresses:
         advice = "no address: give the network interface of that port one (`ip address add`)"
         return note(_SUBJECT, text, advice)
-    return fine(_SUBJECT, text)
+    return fine(_SUBJECT, f"{text}; {', '.join(addresses)}")
 
 
-def _has_address(port: Path) -> bool:
-    """InfiniBand needs none; on Ethernet it is one that the kernel has made a RoCE v2 GID of."""
+def _addresses(port: Path) -> list[str]:
+    """Index and address of the GIDs that routes can lead to. Every Ethernet port has one of its
+    link alone, which does not count."""
     if (port / "link_layer").read_text().strip() == "InfiniBand":
-        return True
-    for kind in (port / "gid_attrs" / "types").iterdir():
+        return ["0 is InfiniBand"]
+    found = []
+    for kind in sorted((port / "gid_attrs" / "types").iterdir(), key=lambda it: int(it.name)):
         try:
             is_usable = kind.read_text().strip() == "RoCE v2"
+            gid = IPv6Address((port / "gids" / kind.name).read_text().strip())
         except OSError:  # a free place of the table
             continue
-        if is_usable and (port / "gids" / kind.name).read_text().strip() != _NO_ADDRESS:
-            return True
-    return False
+        if is_usable and not gid.is_unspecified and not gid.is_link_local:
+            found.append(f"{kind.name} is {gid.ipv4_mapped or gid}")
+    return found
 
 
 def _rights(folder: Path) -> list[Finding]:

@@ -69,13 +69,13 @@ class DirectPages:
             region.close()
 
 
-def check_reach(device: Device, allocations: Sequence[Allocation]) -> None:
-    """Has every RDMA port of this machine write to and read from each allocation, while the engine
-    uses none of them. That a card registers memory does not mean that the bus lets it get there.
+def check_reach(device: Device, allocations: Sequence[Allocation], choice: str = "") -> None:
+    """Has every RDMA port that `choice` allows write to and read from each allocation, while the
+    engine uses none. That a card registers memory does not mean that the bus lets it get there.
 
     Raises Unsupported, with what to do, unless card and GPU see the same bytes.
     """
-    verbs, ports = find_verbs(required=True), rdma_ports()
+    verbs, ports = find_verbs(required=True), rdma_ports(choice)
     if verbs is None or not ports:
         raise Unsupported("no RDMA port of this machine has an address: see `holdfast doctor`")
     for port in ports:

@@ -99,7 +99,7 @@ class KvTensors:
         if settings.gpu_direct:
             allocations = [Allocation(it.data_ptr(), it.numel(), it) for it in self._storages]
             try:
-                check_reach(device, allocations)
+                check_reach(device, allocations, settings.rdma_device)
                 direct = DirectPages(allocations, pages)
             except Unsupported as error:
                 log.warning("gpu_direct stays off, blocks pass through host memory: %s", error)

@@ -78,11 +78,16 @@ impl NodeConfig {
     /// [`NodeError::Config`] for the first rule broken; the engine's own come when it is made.
     pub fn validate(self) -> Result<Self, NodeError> {
         let pairs_max = self.rdma.as_ref().map_or(1, |rdma| rdma.pairs_max);
+        let service_level = self
+            .rdma
+            .as_ref()
+            .map_or(0, |rdma| rdma.priority.service_level);
         let rules = [
             ("node", self.identity.node, 1, u64::MAX),
             ("rails", self.rails.len() as u64, 0, u64::from(RAILS_MAX)),
             ("reactors", u64::from(self.reactors), 1, 64),
             ("spin_us", u64::from(self.spin_us), 0, 1_000_000),
+            ("rdma.service_level", u64::from(service_level), 0, 15),
             ("rdma.pairs_max", u64::from(pairs_max), 1, 4096),
             (
                 "connections_max",

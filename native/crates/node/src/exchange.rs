@@ -51,7 +51,7 @@ pub(crate) struct Exchange {
     pub(crate) grants: HashMap<u32, GrantedPut>,
     /// Puts that are being copied out of offered memory, in the order of arrival.
     pub(crate) copies: VecDeque<OfferedCopy>,
-    /// Requests that wait for the disk.
+    /// Requests that wait for another thread.
     pub(crate) parked: Vec<Box<dyn Parked>>,
     /// Blocks from flash whose places were told a moment ago.
     pub(crate) lingering: Lingering,
@@ -59,6 +59,8 @@ pub(crate) struct Exchange {
     pub(crate) views: Views,
     /// The caller's queue pair, if there is one.
     pub(crate) remote: Option<RemotePair>,
+    /// How many the caller has asked for; only the last one is wanted.
+    pub(crate) connects: u64,
     /// Puts whose blocks were read out of the caller's memory and are to be summed, in order.
     pub(crate) fetched: VecDeque<FetchedPut>,
 }

@@ -10,7 +10,7 @@ const ANSWER_PART: u64 = 8;
 /// Most of it, milliseconds.
 const ANSWER_MS_MAX: u64 = 100;
 
-/// A request that waits for the disk while others of its connection go on.
+/// A request that waits for another thread while others of its connection go on.
 pub(crate) trait Parked: Send {
     /// The request that it ends.
     fn ends(&self) -> Ends;

@@ -9,7 +9,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use crate::budget::Budget;
 use crate::deletions::Deletions;
 use crate::regions::RegionRoom;
-use crate::remote::Cards;
+use crate::remote::{Cards, SEARCHES_MAX};
 use crate::removals::Removals;
 use crate::route::Route;
 use crate::seats::Seats;
@@ -23,6 +23,8 @@ pub(crate) struct TenantBudgets {
     pub(crate) seats: Arc<Budget>,
     /// Queue pairs: half of the node's, because others want some as well.
     pub(crate) pairs: Arc<Budget>,
+    /// Those of them whose ports are being looked for.
+    pub(crate) searches: Arc<Budget>,
     /// Payload granted and not yet delivered.
     pub(crate) grants: Arc<Budget>,
     /// Blocks held in place by queued answers.
@@ -38,7 +40,7 @@ pub(crate) struct Shared {
     pub(crate) config: NodeConfig,
     pub(crate) clock: Clock,
     /// Dropped before the engine, whose memory they reach.
-    pub(crate) cards: Cards,
+    pub(crate) cards: Arc<Cards>,
     pub(crate) engine: TieredStore,
     /// Every connection, greeted or not.
     pub(crate) connections: AtomicU32,
@@ -63,7 +65,7 @@ impl Shared {
         let verifier = TicketVerifier::new(config.identity.cluster, &[]);
         Self {
             clock,
-            cards: Cards::open(config.rdma.clone(), engine.memory()),
+            cards: Arc::new(Cards::open(config.rdma.clone(), engine.memory())),
             connections: AtomicU32::new(0),
             seats: Seats::new(config.connections_max),
             verifier: RwLock::new(Arc::new(verifier)),
@@ -115,11 +117,12 @@ impl Shared {
         if !tenants.contains_key(&tenant) {
             tenants.retain(|_, budgets| Arc::strong_count(budgets) > 1);
         }
-        let pairs = self.cards.pairs_max() * self.config.reactors;
+        let pairs = self.cards.settings.pairs_max * self.config.reactors;
         let budgets = tenants.entry(tenant).or_insert_with(|| {
             Arc::new(TenantBudgets {
                 seats: Seats::share(self.config.connections_max),
                 pairs: Budget::new(pairs.div_ceil(2).max(1).into()),
+                searches: Budget::new(SEARCHES_MAX / 2),
                 grants: Budget::new(self.config.tenant_bytes_in_flight_max),
                 pins: Budget::new(self.config.pin_bytes_max),
                 reads: Budget::new(self.config.pin_bytes_max),

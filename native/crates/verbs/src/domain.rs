@@ -1,9 +1,12 @@
+use std::io;
+use std::net::Ipv6Addr;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
 use crate::device::OpenDevice;
 use crate::ffi::{Mr, Pd};
-use crate::{DeviceLimits, VerbsError};
+use crate::queue_pair::path;
+use crate::{DeviceLimits, Port, Priority, VerbsError};
 
 /// Who may touch registered memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +66,28 @@ impl Domain {
     #[must_use]
     pub fn limits(&self) -> DeviceLimits {
         self.device.limits
+    }
+
+    /// Waits until the kernel knows the next hop from `port` to another machine's, a second if
+    /// nobody answers. Connecting a queue pair there would do the same, and after this does not.
+    ///
+    /// # Errors
+    /// [`VerbsError::Unreachable`].
+    pub fn resolve(&self, port: &Port, gid: [u8; 16], lid: u16) -> Result<(), VerbsError> {
+        let library = self.device.library;
+        let mut path = path(port, gid, lid, Priority::default());
+        // SAFETY: an open domain, and a structure of this frame.
+        let handle = unsafe { (library.ibv_create_ah)(self.pd.as_ptr(), &raw mut path) };
+        if handle.is_null() {
+            return Err(VerbsError::Unreachable {
+                source: io::Error::last_os_error(),
+                device: port.device.clone(),
+                address: Ipv6Addr::from(gid).to_canonical(),
+            });
+        }
+        // SAFETY: made just now, and used by nothing.
+        unsafe { (library.ibv_destroy_ah)(handle) };
+        Ok(())
     }
 
     /// Lets the device reach `bytes` bytes at `address`, until what this returns is dropped.

@@ -1,4 +1,5 @@
 use std::io;
+use std::net::IpAddr;
 
 /// Why RDMA cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -9,6 +10,29 @@ pub enum VerbsError {
     /// No device has this name.
     #[error("there is no RDMA device called {0:?}; `rdma link` lists them")]
     NoDevice(String),
+    /// A text that should name ports does not.
+    #[error(
+        "{0:?} is not DEVICE[:PORT[:GID_INDEX]], several joined by commas, such as \"mlx5_0:1:3\""
+    )]
+    Choice(String),
+    /// A route leaves through an interface without RDMA.
+    #[error(
+        "no active RDMA port has the address {0}; where RDMA has a network of its own, name its device (rdma_device of a caller, rdma.device of a data node)"
+    )]
+    NoRoute(IpAddr),
+    /// None of the ports that were named can be used.
+    #[error("no active RDMA port with a GID fits {0:?}; `holdfast doctor` lists them")]
+    NoPort(String),
+    /// The way to another machine's port was not found.
+    #[error("RDMA device {device} does not reach {address}: {source}")]
+    Unreachable {
+        /// The device.
+        device: String,
+        /// The other port's GID.
+        address: IpAddr,
+        /// The system's words.
+        source: io::Error,
+    },
     /// The library refused a call.
     #[error("{call} failed on RDMA device {device}: {source}")]
     Call {

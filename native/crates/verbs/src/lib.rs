@@ -4,10 +4,11 @@
 //! A [`Domain`] is one opened device and what is registered with it. A [`CompletionQueue`] tells what
 //! has been done, through a descriptor that a poller can wait for. [`SharedReceives`] is the memory
 //! into which all its queue pairs receive messages, and a [`QueuePair`] moves bytes: what is to be
-//! done is lined up in a [`Chain`] and posted at once. Nothing here waits.
+//! done is lined up in a [`Chain`] and posted at once. Only [`Domain::resolve`] waits.
 #![warn(missing_docs)]
 
 mod chain;
+mod choice;
 mod completions;
 mod device;
 mod domain;
@@ -19,11 +20,12 @@ mod queue_pair;
 mod receives;
 
 pub use chain::Chain;
+pub use choice::PortChoice;
 pub use completions::{Completion, CompletionQueue, Done};
 pub use device::DeviceLimits;
 pub use domain::{Access, Domain, MemoryRegion};
 pub use error::VerbsError;
 pub use library::is_available;
 pub use ports::{Port, Ports};
-pub use queue_pair::{Peer, QueuePair, QueuePairSettings, status_text};
+pub use queue_pair::{Peer, Priority, QueuePair, QueuePairSettings, status_text};
 pub use receives::SharedReceives;

@@ -3,8 +3,8 @@ use std::sync::OnceLock;
 
 use crate::VerbsError;
 use crate::ffi::{
-    CompChannel, Context, Cq, Device, DeviceAttr, Mr, Pd, PortAttr, Qp, QpAttr, QpInitAttr, Srq,
-    SrqInitAttr,
+    AhAttr, CompChannel, Context, Cq, Device, DeviceAttr, Mr, Pd, PortAttr, Qp, QpAttr, QpInitAttr,
+    Srq, SrqInitAttr,
 };
 
 macro_rules! library {
@@ -61,6 +61,8 @@ library! {
     ibv_ack_cq_events: fn(*mut Cq, c_uint);
     ibv_create_srq: fn(*mut Pd, *mut SrqInitAttr) -> *mut Srq;
     ibv_destroy_srq: fn(*mut Srq) -> c_int;
+    ibv_create_ah: fn(*mut Pd, *mut AhAttr) -> *mut c_void;
+    ibv_destroy_ah: fn(*mut c_void) -> c_int;
     ibv_create_qp: fn(*mut Pd, *mut QpInitAttr) -> *mut Qp;
     ibv_modify_qp: fn(*mut Qp, *mut QpAttr, c_int) -> c_int;
     ibv_destroy_qp: fn(*mut Qp) -> c_int;

@@ -1,7 +1,10 @@
+use std::cmp::Reverse;
 use std::fs;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::{Path, PathBuf};
+
+use crate::{PortChoice, VerbsError};
 
 /// One port of an RDMA device, and the address by which others reach it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,6 +17,30 @@ pub struct Port {
     pub gid_index: u8,
     /// The address.
     pub gid: [u8; 16],
+}
+
+impl Port {
+    fn address(&self) -> IpAddr {
+        Ipv6Addr::from(self.gid).to_canonical()
+    }
+
+    /// The higher, the likelier it is the address that the port's network routes.
+    fn rank(&self) -> u8 {
+        match self.address() {
+            IpAddr::V4(it) if !it.is_link_local() => 2,
+            IpAddr::V6(it) if !it.is_unicast_link_local() => 1,
+            _ => 0,
+        }
+    }
+
+    /// Leading bits that its address shares with another, as far as they can name a subnet.
+    fn nearness(&self, other: &[u8; 16]) -> u32 {
+        let shared = (u128::from_be_bytes(self.gid) ^ u128::from_be_bytes(*other)).leading_zeros();
+        match self.address() {
+            IpAddr::V4(_) => shared,
+            IpAddr::V6(_) => shared.min(64),
+        }
+    }
 }
 
 /// The RDMA ports of this machine, as the kernel lists them.
@@ -45,79 +72,105 @@ impl Ports {
         names(&self.devices)
     }
 
-    /// The port behind a local address, which a connection's route has chosen: on Ethernet the one
-    /// that has it in its table for RoCE v2, on InfiniBand the one whose network interface has it.
-    /// `device` allows one device only, unless it is empty.
-    #[must_use]
-    pub fn of_address(&self, address: IpAddr, device: &str) -> Option<Port> {
-        let wanted = match address {
-            IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
-            IpAddr::V6(address) => address.octets(),
-        };
-        let is_allowed = |name: &String| device.is_empty() || device == name;
-        let allowed: Vec<String> = self.devices().into_iter().filter(is_allowed).collect();
-        let ports = || allowed.iter().flat_map(|device| self.ports_of(device));
-        ports()
-            .find_map(|(device, port)| self.ethernet(&device, port, &wanted))
-            .or_else(|| {
-                let (_, interface) = interfaces()
-                    .ok()?
-                    .into_iter()
-                    .find(|(own, _)| *own == address)?;
-                ports().find_map(|(device, port)| self.infiniband(&device, port, &interface))
-            })
+    /// The ports, one or more, that connections take in turn whose streams have the address `local`.
+    ///
+    /// That is the route's, if `choice` allows it: on Ethernet the one that has `local` in its table
+    /// for RoCE v2, on InfiniBand the one whose network interface has it. Otherwise it is those that
+    /// `choice` names: the nearest to the `peer`'s GID where that is known.
+    ///
+    /// # Errors
+    /// [`VerbsError::NoRoute`] if nothing is named, else [`VerbsError::NoPort`].
+    pub fn choose(
+        &self,
+        choice: &PortChoice,
+        local: IpAddr,
+        peer: Option<&[u8; 16]>,
+    ) -> Result<Vec<Port>, VerbsError> {
+        let local = local.to_canonical();
+        let mut allowed = self.allowed(choice);
+        let mut interfaces = interfaces().unwrap_or_default();
+        interfaces.retain(|(own, _)| *own == local);
+        let is_routed = |port: &&Port| port.address() == local || self.carries(port, &interfaces);
+        if let Some(port) = allowed.iter().find(is_routed) {
+            return Ok(vec![port.clone()]);
+        }
+        if choice.is_empty() {
+            return Err(VerbsError::NoRoute(local));
+        }
+        let fitness = |port: &Port| (peer.map(|peer| port.nearness(peer)), port.rank());
+        let best = allowed.iter().map(fitness).max();
+        let best = best.ok_or_else(|| VerbsError::NoPort(choice.to_string()))?;
+        allowed.retain(|port| fitness(port) == best);
+        allowed.dedup_by_key(|it| (it.device.clone(), it.port));
+        Ok(allowed)
     }
 
-    /// Every port that a route can lead to, each with its first address.
+    /// Every port that [`Ports::choose`] may answer, each with its likeliest address.
     #[must_use]
-    pub fn addressed(&self) -> Vec<Port> {
-        let is_routed =
-            |address: &IpAddr| !matches!(address, IpAddr::V6(it) if it.is_unicast_link_local());
-        let addresses = interfaces()
-            .unwrap_or_default()
-            .into_iter()
-            .map(|(address, _)| address);
-        let mut ports: Vec<Port> = addresses
-            .filter(is_routed)
-            .filter_map(|address| self.of_address(address, ""))
-            .collect();
-        ports.sort_by_key(|it| (it.device.clone(), it.port));
+    pub fn candidates(&self, choice: &PortChoice) -> Vec<Port> {
+        let mut ports = self.allowed(choice);
+        if choice.is_empty() {
+            let interfaces = interfaces().unwrap_or_default();
+            ports.retain(|port| port.rank() > 0 || self.carries(port, &interfaces));
+        }
+        ports.sort_by_key(|it| (it.device.clone(), it.port, Reverse(it.rank())));
         ports.dedup_by_key(|it| (it.device.clone(), it.port));
         ports
     }
 
-    fn ports_of(&self, device: &str) -> Vec<(String, u8)> {
-        let ports = names(&self.devices.join(device).join("ports"));
-        let numbers = ports.iter().filter_map(|name| name.parse().ok());
-        numbers.map(|port| (device.to_owned(), port)).collect()
-    }
-
-    fn ethernet(&self, device: &str, port: u8, wanted: &[u8; 16]) -> Option<Port> {
-        let folder = self.folder(device, port);
-        let found = names(&folder.join("gids")).into_iter().find(|index| {
-            let kind = read(&folder.join("gid_attrs/types").join(index));
-            kind == "RoCE v2" && parse_gid(&read(&folder.join("gids").join(index))) == Some(*wanted)
-        })?;
-        Some(Port {
-            device: device.to_owned(),
-            port,
-            gid_index: found.parse().ok()?,
-            gid: *wanted,
-        })
-    }
-
-    fn infiniband(&self, device: &str, port: u8, interface: &str) -> Option<Port> {
-        let folder = self.folder(device, port);
-        let own = self.interfaces.join(interface).join("device/infiniband");
-        if read(&folder.join("link_layer")) != "InfiniBand" || !own.join(device).exists() {
-            return None;
+    /// Every address of an active port that `choice` allows, port by port.
+    fn allowed(&self, choice: &PortChoice) -> Vec<Port> {
+        let mut found = Vec::new();
+        for device in self.devices() {
+            for port in numbers(&self.devices.join(&device).join("ports")) {
+                let state = self.folder(&device, port).join("state");
+                if choice.allows(&device, port) && read(&state).contains("ACTIVE") {
+                    found.extend(self.table(&device, port, &choice.gid_indices(&device, port)));
+                }
+            }
         }
-        Some(Port {
-            device: device.to_owned(),
-            port,
-            gid_index: 0,
-            gid: parse_gid(&read(&folder.join("gids/0")))?,
-        })
+        found
+    }
+
+    /// The addresses at the `named` places of a port's table; without any, those that are used
+    /// unasked: all for RoCE v2, the first on InfiniBand.
+    fn table(&self, device: &str, port: u8, named: &[u8]) -> Vec<Port> {
+        let folder = self.folder(device, port);
+        let is_roce_v2 =
+            |index: &u8| read(&folder.join(format!("gid_attrs/types/{index}"))) == "RoCE v2";
+        let indices = match named {
+            [] if self.is_infiniband(device, port) => vec![0],
+            [] => numbers(&folder.join("gids")).filter(is_roce_v2).collect(),
+            named => named.to_vec(),
+        };
+        let entry = |gid_index: u8| {
+            let gid: Ipv6Addr = read(&folder.join(format!("gids/{gid_index}")))
+                .parse()
+                .ok()?;
+            (!gid.is_unspecified()).then(|| Port {
+                device: device.to_owned(),
+                port,
+                gid_index,
+                gid: gid.octets(),
+            })
+        };
+        indices.into_iter().filter_map(entry).collect()
+    }
+
+    /// Whether one of the interfaces is IP over this InfiniBand port.
+    fn carries(&self, port: &Port, interfaces: &[(IpAddr, String)]) -> bool {
+        let is_over_it = |(_, name): &(IpAddr, String)| {
+            let folder = self.interfaces.join(name);
+            // Interfaces count a device's ports from 0.
+            let place: u16 = read(&folder.join("dev_port")).parse().unwrap_or(0);
+            folder.join("device/infiniband").join(&port.device).exists()
+                && place + 1 == u16::from(port.port)
+        };
+        self.is_infiniband(&port.device, port.port) && interfaces.iter().any(is_over_it)
+    }
+
+    fn is_infiniband(&self, device: &str, port: u8) -> bool {
+        read(&self.folder(device, port).join("link_layer")) == "InfiniBand"
     }
 
     fn folder(&self, device: &str, port: u8) -> PathBuf {
@@ -138,22 +191,18 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
+fn numbers(folder: &Path) -> impl Iterator<Item = u8> + use<> {
+    names(folder)
+        .into_iter()
+        .filter_map(|name| name.parse().ok())
+}
+
 /// A value of the kernel's; places of a table that are not in use cannot be read.
 fn read(path: &Path) -> String {
     fs::read_to_string(path)
         .unwrap_or_default()
         .trim()
         .to_owned()
-}
-
-/// Eight groups of four hexadecimal digits.
-fn parse_gid(text: &str) -> Option<[u8; 16]> {
-    let mut gid = [0; 16];
-    let mut groups = text.split(':');
-    for pair in gid.as_chunks_mut::<2>().0 {
-        *pair = u16::from_str_radix(groups.next()?, 16).ok()?.to_be_bytes();
-    }
-    groups.next().is_none().then_some(gid)
 }
 
 /// This machine's addresses, each with its network interface.
@@ -200,76 +249,4 @@ unsafe fn address_of(address: *const libc::sockaddr) -> Option<IpAddr> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn write(root: &Path, path: &str, text: &str) {
-        let path = root.join(path);
-        fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
-        fs::write(path, format!("{text}\n")).expect("a file");
-    }
-
-    #[test]
-    fn the_port_of_an_address_has_it_for_roce_v2() {
-        let root = tempfile::tempdir().expect("a folder");
-        let gids = [
-            ("fe80:0000:0000:0000:0000:0000:0000:0001", "RoCE v2"),
-            ("0000:0000:0000:0000:0000:ffff:0a08:0001", "IB/RoCE v1"),
-            ("0000:0000:0000:0000:0000:ffff:0a08:0001", "RoCE v2"),
-        ];
-        for device in ["rxe0", "rxe1"] {
-            for (index, (gid, kind)) in gids.iter().enumerate() {
-                let port = format!("infiniband/{device}/ports/1");
-                write(root.path(), &format!("{port}/gids/{index}"), gid);
-                write(
-                    root.path(),
-                    &format!("{port}/gid_attrs/types/{index}"),
-                    kind,
-                );
-            }
-        }
-        let ports = Ports::under(root.path());
-        assert_eq!(ports.devices(), ["rxe0", "rxe1"]);
-        let address = "10.8.0.1".parse().expect("an address");
-        let port = ports.of_address(address, "").expect("a port");
-        assert_eq!(
-            (port.device.as_str(), port.port, port.gid_index),
-            ("rxe0", 1, 2)
-        );
-        let port = ports.of_address(address, "rxe1").expect("a port");
-        assert_eq!(port.device, "rxe1");
-        assert_eq!(ports.of_address(address, "rxe2"), None);
-        let elsewhere = "10.8.0.2".parse().expect("an address");
-        assert_eq!(ports.of_address(elsewhere, ""), None);
-    }
-
-    #[test]
-    fn infiniband_is_found_by_the_interface_of_the_address() {
-        let root = tempfile::tempdir().expect("a folder");
-        let gid = "fe80:0000:0000:0000:0002:c903:0000:1491";
-        write(root.path(), "infiniband/mlx5_0/ports/1/gids/0", gid);
-        write(
-            root.path(),
-            "infiniband/mlx5_0/ports/1/link_layer",
-            "InfiniBand",
-        );
-        let loopback = "127.0.0.1".parse().expect("an address");
-        let ports = Ports::under(root.path());
-        assert_eq!(ports.of_address(loopback, ""), None);
-        write(root.path(), "net/lo/device/infiniband/mlx5_0/uevent", "");
-        let port = ports.of_address(loopback, "").expect("a port");
-        assert_eq!((port.device.as_str(), port.gid_index), ("mlx5_0", 0));
-        assert_eq!(port.gid[..2], [0xfe, 0x80]);
-    }
-
-    #[test]
-    fn a_machine_without_rdma_has_no_ports() {
-        let root = tempfile::tempdir().expect("a folder");
-        let ports = Ports::under(root.path());
-        let loopback = "127.0.0.1".parse().expect("an address");
-        assert_eq!(
-            (ports.devices().len(), ports.of_address(loopback, "")),
-            (0, None)
-        );
-    }
-}
+mod tests;

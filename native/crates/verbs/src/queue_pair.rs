@@ -31,6 +31,15 @@ pub struct QueuePairSettings {
     pub timeout: u8,
 }
 
+/// What tells switches into which of their queues packets go.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Priority {
+    /// On RoCE v2 the IP header's: DSCP times 4, plus ECN.
+    pub traffic_class: u8,
+    /// 0 to 15; on Ethernet the priority of the VLAN tag.
+    pub service_level: u8,
+}
+
 /// The other side of a queue pair.
 #[derive(Debug, Clone, Copy)]
 pub struct Peer {
@@ -137,7 +146,12 @@ impl QueuePair {
     ///
     /// # Errors
     /// [`VerbsError::Call`].
-    pub fn connect(&mut self, first_packet: u32, peer: &Peer) -> Result<(), VerbsError> {
+    pub fn connect(
+        &mut self,
+        first_packet: u32,
+        peer: &Peer,
+        priority: Priority,
+    ) -> Result<(), VerbsError> {
         let own = self.address()?;
         let mut attributes = QpAttr {
             qp_state: QPS_INIT,
@@ -146,7 +160,6 @@ impl QueuePair {
         };
         let mask = QP_STATE | QP_PKEY_INDEX | QP_PORT | QP_ACCESS_FLAGS;
         self.modify(&mut attributes, mask)?;
-        let (halves, _) = peer.gid.as_chunks::<8>();
         attributes = QpAttr {
             qp_state: QPS_RTR,
             path_mtu: u32::from(own.mtu.min(peer.mtu)),
@@ -154,19 +167,7 @@ impl QueuePair {
             rq_psn: peer.first_packet,
             max_dest_rd_atomic: own.reads_max,
             min_rnr_timer: NOT_READY_TIME,
-            ah_attr: AhAttr {
-                grh: GlobalRoute {
-                    dgid: [0, 1].map(|half| u64::from_ne_bytes(halves[half])),
-                    flow_label: 0,
-                    sgid_index: self.port.gid_index,
-                    hop_limit: 64,
-                    traffic_class: 0,
-                },
-                dlid: peer.lid,
-                is_global: 1,
-                port_num: self.port.port,
-                ..AhAttr::default()
-            },
+            ah_attr: path(&self.port, peer.gid, peer.lid, priority),
             ..QpAttr::default()
         };
         let path = QP_AV | QP_PATH_MTU | QP_DEST_QPN | QP_RQ_PSN;
@@ -241,6 +242,25 @@ impl Drop for QueuePair {
     fn drop(&mut self) {
         // SAFETY: made by `new`, and nobody else ends it.
         unsafe { (self.domain.device.library.ibv_destroy_qp)(self.pair.as_ptr()) };
+    }
+}
+
+/// The way from a port of this machine to another's.
+pub(crate) fn path(port: &Port, gid: [u8; 16], lid: u16, priority: Priority) -> AhAttr {
+    let (halves, _) = gid.as_chunks::<8>();
+    AhAttr {
+        grh: GlobalRoute {
+            dgid: [0, 1].map(|half| u64::from_ne_bytes(halves[half])),
+            flow_label: 0,
+            sgid_index: port.gid_index,
+            hop_limit: 64,
+            traffic_class: priority.traffic_class,
+        },
+        dlid: lid,
+        sl: priority.service_level,
+        is_global: 1,
+        port_num: port.port,
+        ..AhAttr::default()
     }
 }
 

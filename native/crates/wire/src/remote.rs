@@ -28,6 +28,10 @@ pub struct Endpoint {
     /// It sends a packet without answer again after 4.096 microseconds times two to the power of
     /// this. A caller names what fits its deadlines, and the node does likewise; 0 leaves it open.
     pub ack_timeout: u8,
+    /// Of the packets of both sides, as the node says; a caller sends 0.
+    pub traffic_class: u8,
+    /// Likewise.
+    pub service_level: u8,
 }
 
 impl Endpoint {
@@ -43,8 +47,8 @@ impl Endpoint {
         out.extend_from_slice(&[self.mtu, self.reads_max]);
         out.extend_from_slice(&self.messages.to_le_bytes());
         out.extend_from_slice(&self.message_bytes.to_le_bytes());
-        out.push(self.ack_timeout);
-        out.extend_from_slice(&[0; 11]);
+        out.extend_from_slice(&[self.ack_timeout, self.traffic_class, self.service_level]);
+        out.extend_from_slice(&[0; 9]);
     }
 
     /// Reads the body.
@@ -63,8 +67,10 @@ impl Endpoint {
             messages: reader.u32()?,
             message_bytes: reader.u32()?,
             ack_timeout: reader.u8()?,
+            traffic_class: reader.u8()?,
+            service_level: reader.u8()?,
         };
-        reader.take(11)?;
+        reader.take(9)?;
         reader.end()?;
         if !(1..=5).contains(&endpoint.mtu) {
             return Err(WireError::Unknown {

@@ -174,7 +174,7 @@ fn per_key() -> [(&'static str, Vec<u8>); 5] {
 }
 
 /// What lets a network card move payload.
-fn remote() -> [(&'static str, Vec<u8>); 4] {
+fn remote() -> [(&'static str, Vec<u8>); 5] {
     let endpoint = Endpoint {
         queue_pair: 0x0001_0203,
         first_packet: 0x0004_0506,
@@ -185,9 +185,16 @@ fn remote() -> [(&'static str, Vec<u8>); 4] {
         messages: 16,
         message_bytes: 16 << 10,
         ack_timeout: 0,
+        traffic_class: 0,
+        service_level: 0,
     };
     let patient = Endpoint {
         ack_timeout: 18,
+        ..endpoint
+    };
+    let lossless = Endpoint {
+        traffic_class: 106,
+        service_level: 3,
         ..endpoint
     };
     let region = RemoteRegion {
@@ -206,6 +213,7 @@ fn remote() -> [(&'static str, Vec<u8>); 4] {
         ("remote region", body(|out| region.encode(out))),
         ("offered get", body(|out| get.encode(out))),
         ("endpoint with timeout", body(|out| patient.encode(out))),
+        ("endpoint with priority", body(|out| lossless.encode(out))),
     ]
 }
 

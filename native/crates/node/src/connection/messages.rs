@@ -1,13 +1,12 @@
 use holdfast_verbs::Completion;
-use holdfast_wire::limits::REMOTE_BYTES_MIN;
-use holdfast_wire::{AnswerStatus, Endpoint, HEADER_BYTES, Header, Kind, WireError};
+use holdfast_wire::{AnswerStatus, HEADER_BYTES, Header, Kind, WireError};
 
 use super::{Connection, Context, End, Phase, TURN_BYTES, TURN_REQUESTS, malformed};
-use crate::budget::{Budget, Charge};
-use crate::exchange::{Exchange, Failure, Request};
+use crate::exchange::{Failure, Request};
 use crate::outgoing::Message;
-use crate::remote::{Desks, RemotePair, Route};
-use crate::session::{Denied, Session};
+use crate::remote::{Desks, RemotePair};
+use crate::requests::connect;
+use crate::session::Denied;
 
 impl Connection {
     /// Notes what an RDMA device has done for this connection.
@@ -124,59 +123,18 @@ impl Connection {
         request: &Request<'_>,
         context: &mut Context<'_>,
     ) -> Result<(), Failure> {
-        let peer = Endpoint::decode(request.body)?;
         let addresses = self.stream.addresses().ok().flatten();
-        let (local, remote) = addresses.ok_or_else(|| {
+        let (local, _) = addresses.ok_or_else(|| {
             let text = "a queue pair is opened beside a TCP stream";
             Denied::new(AnswerStatus::PermissionDenied, text)
         })?;
-        let route = Route {
-            local,
-            remote,
-            token: context.token,
-        };
         // A caller that opens another one has given up the first.
         self.end_remote(context.desks, context.now_ms());
         let Phase::Open(session) = &self.phase else {
             return Ok(());
         };
-        connect(
-            &mut self.exchange,
-            session,
-            (&peer, route),
-            request,
-            context,
-        )
+        connect(&mut self.exchange, session, local, request, context)
     }
-}
-
-fn connect(
-    exchange: &mut Exchange,
-    session: &Session,
-    (peer, route): (&Endpoint, Route),
-    request: &Request<'_>,
-    context: &mut Context<'_>,
-) -> Result<(), Failure> {
-    session.check_alive(context.shared.clock.wall_s())?;
-    if peer.message_bytes < REMOTE_BYTES_MIN {
-        let text = format!("messages of {REMOTE_BYTES_MIN} bytes must find room");
-        return Err(Denied::new(AnswerStatus::PermissionDenied, text).into());
-    }
-    let mut place = Charge::none(&Budget::new(1), &session.tenant.pairs);
-    if place.take(1, 1) == 0 {
-        let text = "a tenant has half of the node's queue pairs at most (rdma.pairs_max)";
-        return Err(Denied::new(AnswerStatus::Busy, text).into());
-    }
-    let cards = &context.shared.cards;
-    let (mut remote, own) = context.desks.open(cards, route, peer, context.now_ms())?;
-    remote.place = Some(place);
-    exchange.remote = Some(remote);
-    context.counters.remote_opened.add(1);
-    let mut body = exchange.outgoing.buffer();
-    own.encode(&mut body);
-    exchange.answer(request.ends, &body, context);
-    exchange.outgoing.recycle(body);
-    Ok(())
 }
 
 /// Header and body of a message, which is one whole frame.

@@ -2,12 +2,18 @@ use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_engine::Engine;
 use holdfast_verbs::{Access, Domain, MemoryRegion, Port, Ports, VerbsError};
+use holdfast_wire::Endpoint;
 use parking_lot::RwLock;
 
 use super::RdmaSettings;
+use crate::budget::Budget;
+
+/// Callers whose ports are looked for at a time, each by a thread.
+pub(crate) const SEARCHES_MAX: u64 = 256;
 
 /// One device, and the arena as it reaches it.
 pub(crate) struct Card {
@@ -24,10 +30,19 @@ struct ArenaRegions {
     extents: Vec<RwLock<Option<MemoryRegion>>>,
 }
 
+/// Where a caller's queue pair ends on this node.
+pub(crate) struct Way {
+    pub(super) card: Arc<Card>,
+    pub(super) port: Port,
+}
+
 /// The devices of a node.
 pub(crate) struct Cards {
-    settings: Option<RdmaSettings>,
+    pub(crate) settings: RdmaSettings,
+    pub(crate) searches: Arc<Budget>,
     ports: Ports,
+    /// Ports that were chosen so far.
+    turn: AtomicUsize,
     cards: HashMap<String, Arc<Card>>,
     /// Devices that cannot be used, and why.
     unusable: Vec<(String, String)>,
@@ -41,8 +56,11 @@ impl Cards {
         let mut cards = HashMap::new();
         let mut unusable = Vec::new();
         if let Some(settings) = &settings {
-            let wanted = |name: &String| settings.device.is_empty() || settings.device == *name;
-            for name in ports.devices().into_iter().filter(wanted) {
+            let names = match settings.ports.is_empty() {
+                true => ports.devices(),
+                false => settings.ports.devices(),
+            };
+            for name in names {
                 match Card::open(&name, engine) {
                     Ok(card) => {
                         cards.insert(name, Arc::new(card));
@@ -60,8 +78,10 @@ impl Cards {
             });
         }
         Self {
-            settings,
+            settings: settings.unwrap_or_default(),
+            searches: Budget::new(SEARCHES_MAX),
             ports,
+            turn: AtomicUsize::new(0),
             cards,
             unusable,
         }
@@ -81,19 +101,19 @@ impl Cards {
             .collect()
     }
 
-    /// Queue pairs that a reactor may have on one device.
-    pub(crate) fn pairs_max(&self) -> u32 {
-        self.settings
-            .as_ref()
-            .map_or(0, |settings| settings.pairs_max)
-    }
-
-    /// The device and port behind a local address of this node.
-    pub(crate) fn of_address(&self, address: IpAddr) -> Option<(Arc<Card>, Port)> {
-        let device = &self.settings.as_ref()?.device;
-        let port = self.ports.of_address(address, device)?;
-        let card = self.cards.get(&port.device).cloned()?;
-        Some((card, port))
+    /// The device and port for a caller whose stream ends at `local`. May take a second.
+    pub(crate) fn way_to(&self, local: IpAddr, peer: &Endpoint) -> Result<Way, String> {
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let ports = self
+            .ports
+            .choose(&self.settings.ports, local, Some(&peer.gid));
+        let mut ports = ports.map_err(|error| error.to_string())?;
+        let port = ports.swap_remove(turn % ports.len());
+        let card = self.cards.get(&port.device).cloned();
+        let card = card.ok_or_else(|| format!("{} could not be used at the start", port.device))?;
+        let resolved = card.domain.resolve(&port, peer.gid, peer.lid);
+        resolved.map_err(|error| error.to_string())?;
+        Ok(Way { card, port })
     }
 }
 

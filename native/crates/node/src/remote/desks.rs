@@ -1,15 +1,15 @@
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use holdfast_verbs::{Chain, Completion, Peer, QueuePair, VerbsError};
+use holdfast_verbs::{Chain, Completion, Peer, Priority, QueuePair, VerbsError};
 use holdfast_wire::{AnswerStatus, Endpoint};
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 
-use super::card::{Card, Cards};
+use super::RdmaSettings;
+use super::card::{Card, Way};
 use super::desk::{Desk, MESSAGE_BYTES, MESSAGES};
 use super::pair::{Ended, RemotePair};
 use crate::session::Denied;
@@ -20,22 +20,6 @@ pub(crate) const DESKS_MAX: usize = 8;
 /// one is given up after 0.5 to 7.5 s, and holds its blocks no longer.
 const ACK_TIMEOUT_MIN: u8 = 14;
 const ACK_TIMEOUT_MAX: u8 = 18;
-
-/// Where a connection's stream runs: this node's address and the caller's.
-#[derive(Clone, Copy)]
-pub(crate) struct Route {
-    pub(crate) local: IpAddr,
-    pub(crate) remote: IpAddr,
-    pub(crate) token: Token,
-}
-
-/// An address as a port on Ethernet has it in its table.
-fn gid_of(address: IpAddr) -> [u8; 16] {
-    match address {
-        IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
-        IpAddr::V6(address) => address.octets(),
-    }
-}
 
 /// What one reactor has on the node's cards, made when the first caller needs it.
 pub(crate) struct Desks {
@@ -64,34 +48,20 @@ impl Desks {
     /// A queue pair for a connection, and this side of it.
     pub(crate) fn open(
         &mut self,
-        cards: &Cards,
-        route: Route,
+        settings: &RdmaSettings,
+        way: &Way,
+        token: Token,
         peer: &Endpoint,
         now_ms: u64,
     ) -> Result<(RemotePair, Endpoint), Denied> {
-        let Route {
-            local,
-            remote,
-            token,
-        } = route;
-        let (card, port) = cards.of_address(local).ok_or_else(|| {
-            let text = format!("no RDMA port of this node has the address {local}");
-            Denied::new(AnswerStatus::PermissionDenied, text)
-        })?;
-        // On Ethernet the kernel looks for the neighbour that has this address, and this thread waits
-        // for that: it must be the one that the stream comes from.
-        if port.gid == gid_of(local) && peer.gid != gid_of(remote) {
-            let text = format!("a queue pair must come from {remote}, as its stream does");
-            return Err(Denied::new(AnswerStatus::PermissionDenied, text));
-        }
-        let place = self.place_of(&card, cards.pairs_max())?;
+        let place = self.place_of(&way.card, settings.pairs_max)?;
         let desk = &mut self.desks[place];
         if !desk.has_room() {
             let text = "as many queue pairs are open as the node takes (rdma.pairs_max)";
             return Err(Denied::new(AnswerStatus::Busy, text));
         }
         let ack_timeout = peer.ack_timeout.clamp(ACK_TIMEOUT_MIN, ACK_TIMEOUT_MAX);
-        let mut pair = desk.open(&port, token, ack_timeout).map_err(refused)?;
+        let mut pair = desk.open(&way.port, token, ack_timeout).map_err(refused)?;
         // A number that is hard to guess, so that packets of an earlier connection do not fit.
         let first_packet = RandomState::new().hash_one(peer.queue_pair) as u32 & 0xFF_FFFF;
         let peer = Peer {
@@ -104,7 +74,8 @@ impl Desks {
         };
         self.opened += 1;
         let serial = (place, self.opened);
-        let (run_bytes_max, own) = match connect(&mut pair, first_packet, &peer) {
+        let (run_bytes_max, own) = match connect(&mut pair, first_packet, &peer, settings.priority)
+        {
             Ok(known) => known,
             Err(error) => {
                 // It has a place at the desk, which only this gives back.
@@ -123,6 +94,8 @@ impl Desks {
             messages: MESSAGES,
             message_bytes: MESSAGE_BYTES,
             ack_timeout,
+            traffic_class: settings.priority.traffic_class,
+            service_level: settings.priority.service_level,
         };
         Ok((pair, endpoint))
     }
@@ -224,9 +197,10 @@ fn connect(
     pair: &mut QueuePair,
     first_packet: u32,
     peer: &Peer,
+    priority: Priority,
 ) -> Result<(u32, Peer), VerbsError> {
     let (run_bytes_max, own) = (pair.run_bytes_max()?, pair.address()?);
-    pair.connect(first_packet, peer)?;
+    pair.connect(first_packet, peer, priority)?;
     Ok((run_bytes_max, own))
 }
 

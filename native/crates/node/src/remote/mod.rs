@@ -17,8 +17,8 @@ mod pair;
 mod pieces;
 mod settings;
 
-pub(crate) use card::Cards;
-pub(crate) use desks::{DESKS_MAX, Desks, Route};
+pub(crate) use card::{Cards, SEARCHES_MAX, Way};
+pub(crate) use desks::{DESKS_MAX, Desks};
 pub(crate) use fetched::FetchedPut;
 pub(crate) use pair::{Ended, RemotePair};
 pub use settings::RdmaSettings;

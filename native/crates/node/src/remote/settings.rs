@@ -1,8 +1,12 @@
+use holdfast_verbs::{PortChoice, Priority};
+
 /// Whether and how callers may have payload moved by a network card.
 #[derive(Debug, Clone)]
 pub struct RdmaSettings {
-    /// Name of the one device that is used; empty for whichever a caller's route leads to.
-    pub device: String,
+    /// The ports that are used; empty for whichever a caller's route leads to.
+    pub ports: PortChoice,
+    /// Of this node's packets, and of its callers'.
+    pub priority: Priority,
     /// Queue pairs of one reactor on one device, 1 to 4,096. Each takes 512 KiB for messages.
     pub pairs_max: u32,
 }
@@ -10,7 +14,8 @@ pub struct RdmaSettings {
 impl Default for RdmaSettings {
     fn default() -> Self {
         Self {
-            device: String::new(),
+            ports: PortChoice::default(),
+            priority: Priority::default(),
             pairs_max: 512,
         }
     }

@@ -12,6 +12,7 @@ use crate::session::{Denied, Session};
 mod admit;
 mod bind;
 mod blocks;
+mod connect;
 mod delete;
 mod exists;
 mod gather;
@@ -26,6 +27,7 @@ mod put;
 mod report;
 mod stat;
 
+pub(crate) use connect::connect;
 pub(crate) use hello::hello;
 pub(crate) use list::listed;
 pub(crate) use report::CHECK_BYTES_MAX;

@@ -36,6 +36,8 @@ fn a_connection_that_asks_for_a_queue_pair_goes_on() {
             messages: 16,
             message_bytes: 16 << 10,
             ack_timeout: 0,
+            traffic_class: 0,
+            service_level: 0,
         }
         .encode(&mut body);
         let request = caller.send(Kind::Connect, &body);

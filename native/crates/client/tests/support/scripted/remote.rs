@@ -23,6 +23,8 @@ pub fn endpoint(queue_pair: u32) -> Endpoint {
         messages: 4,
         message_bytes: 16 << 10,
         ack_timeout: 0,
+        traffic_class: 0,
+        service_level: 0,
     }
 }
 

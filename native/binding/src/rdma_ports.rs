@@ -1,0 +1,76 @@
+//! This machine's RDMA ports, and the ways from them to others.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use holdfast_verbs::{Domain, Port, PortChoice, Ports, VerbsError};
+use pyo3::exceptions::{PyOSError, PyValueError};
+use pyo3::prelude::*;
+
+/// (device, port, index of the gid, gid)
+type PortTuple = (String, u8, u8, [u8; 16]);
+
+/// Finds next hops for one device without the interpreter's lock, which pyverbs would hold.
+#[pyclass(frozen, module = "holdfast_native")]
+pub struct RdmaResolver(Arc<Domain>);
+
+#[pymethods]
+impl RdmaResolver {
+    #[new]
+    fn new(py: Python<'_>, device: &str) -> PyResult<Self> {
+        py.detach(|| Domain::open(device)).map(Self).map_err(raised)
+    }
+
+    fn resolve(&self, py: Python<'_>, own: PortTuple, gid: [u8; 16], lid: u16) -> PyResult<()> {
+        let port = Port {
+            device: own.0,
+            port: own.1,
+            gid_index: own.2,
+            gid: own.3,
+        };
+        py.detach(|| self.0.resolve(&port, gid, lid))
+            .map_err(raised)
+    }
+}
+
+/// The RDMA ports for streams that have this local address; without one, for any stream.
+#[pyfunction]
+#[pyo3(signature = (choice = "", address = None))]
+pub fn rdma_ports(
+    py: Python<'_>,
+    choice: &str,
+    address: Option<IpAddr>,
+) -> PyResult<Vec<PortTuple>> {
+    let choice = port_choice(choice)?;
+    let ports = py.detach(|| match address {
+        Some(address) => Ports::default().choose(&choice, address, None),
+        None => Ok(Ports::default().candidates(&choice)),
+    });
+    let ports = ports.map_err(raised)?;
+    Ok(ports.into_iter().map(port_tuple).collect())
+}
+
+/// The devices that a choice names; without one, those of this machine.
+#[pyfunction]
+#[pyo3(signature = (choice = ""))]
+pub fn rdma_devices(choice: &str) -> PyResult<Vec<String>> {
+    Ok(match choice {
+        "" => Ports::default().devices(),
+        named => port_choice(named)?.devices(),
+    })
+}
+
+pub(crate) fn port_choice(text: &str) -> PyResult<PortChoice> {
+    text.parse().map_err(raised)
+}
+
+fn port_tuple(port: Port) -> PortTuple {
+    (port.device, port.port, port.gid_index, port.gid)
+}
+
+fn raised(error: VerbsError) -> PyErr {
+    match error {
+        VerbsError::Choice(_) => PyValueError::new_err(error.to_string()),
+        _ => PyOSError::new_err(error.to_string()),
+    }
+}

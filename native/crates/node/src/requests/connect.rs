@@ -1,0 +1,151 @@
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::thread;
+
+use holdfast_wire::limits::REMOTE_BYTES_MIN;
+use holdfast_wire::{AnswerStatus, Endpoint};
+
+use crate::budget::{Budget, Charge};
+use crate::connection::Context;
+use crate::exchange::{Exchange, Failure, Request};
+use crate::outgoing::Ends;
+use crate::parked::Parked;
+use crate::remote::Way;
+use crate::session::{Denied, Session};
+use crate::wakeup::Wakeup;
+
+/// What a thread finds out: the way to a caller's port, or why there is none.
+type Search = Arc<OnceLock<Result<Way, String>>>;
+
+/// Opens a queue pair beside a stream that ends at `local`.
+pub(crate) fn connect(
+    exchange: &mut Exchange,
+    session: &Session,
+    local: IpAddr,
+    request: &Request<'_>,
+    context: &mut Context<'_>,
+) -> Result<(), Failure> {
+    let peer = Endpoint::decode(request.body)?;
+    exchange.connects += 1;
+    session.check_alive(context.shared.clock.wall_s())?;
+    if !context.shared.cards.is_usable() {
+        let text = "the node uses no RDMA device";
+        return Err(Denied::new(AnswerStatus::PermissionDenied, text).into());
+    }
+    if peer.message_bytes < REMOTE_BYTES_MIN {
+        let text = format!("messages of {REMOTE_BYTES_MIN} bytes must find room");
+        return Err(Denied::new(AnswerStatus::PermissionDenied, text).into());
+    }
+    exchange.parked.push(Box::new(Connecting {
+        ends: request.ends,
+        serial: exchange.connects,
+        peer,
+        search: search(session, local, peer, context)?,
+    }));
+    Ok(())
+}
+
+/// The kernel waits a second for a port that does not answer, and callers may name any: no reactor
+/// can look for it.
+fn search(
+    session: &Session,
+    local: IpAddr,
+    peer: Endpoint,
+    context: &Context<'_>,
+) -> Result<Search, Denied> {
+    let busy = || Denied::new(AnswerStatus::Busy, "too many queue pairs are being opened");
+    let cards = Arc::clone(&context.shared.cards);
+    let mut place = Charge::none(&cards.searches, &session.tenant.searches);
+    if place.take(1, 1) == 0 {
+        return Err(busy());
+    }
+    let search = Search::default();
+    let (found, wakeup) = (
+        Arc::clone(&search),
+        Wakeup::new(context.inbox, context.token),
+    );
+    let work = move || {
+        found.get_or_init(|| cards.way_to(local, &peer));
+        drop(place);
+        wakeup.wake();
+    };
+    let thread = thread::Builder::new().name("holdfast-search".to_owned());
+    thread.spawn(work).map_err(|_| busy())?;
+    Ok(search)
+}
+
+struct Connecting {
+    ends: Ends,
+    /// Which of its connection's it is.
+    serial: u64,
+    peer: Endpoint,
+    search: Search,
+}
+
+impl Connecting {
+    fn open(
+        &self,
+        exchange: &mut Exchange,
+        session: &Session,
+        context: &mut Context<'_>,
+    ) -> Result<Endpoint, Denied> {
+        if self.serial != exchange.connects {
+            return Err(Denied::new(
+                AnswerStatus::Busy,
+                "another queue pair was asked for since",
+            ));
+        }
+        let found = self.search.get().ok_or_else(|| {
+            Denied::new(
+                AnswerStatus::DeadlineExceeded,
+                "the caller's port was not found in time",
+            )
+        })?;
+        let way = found.as_ref().map_err(|why| {
+            Denied::new(
+                AnswerStatus::PermissionDenied,
+                format!("at the data node: {why}"),
+            )
+        })?;
+        let mut place = Charge::none(&Budget::new(1), &session.tenant.pairs);
+        if place.take(1, 1) == 0 {
+            let text = "a tenant has half of the node's queue pairs at most (rdma.pairs_max)";
+            return Err(Denied::new(AnswerStatus::Busy, text));
+        }
+        let (settings, now_ms) = (&context.shared.cards.settings, context.now_ms());
+        let (mut remote, own) =
+            context
+                .desks
+                .open(settings, way, context.token, &self.peer, now_ms)?;
+        remote.place = Some(place);
+        exchange.remote = Some(remote);
+        context.counters.remote_opened.add(1);
+        Ok(own)
+    }
+}
+
+impl Parked for Connecting {
+    fn ends(&self) -> Ends {
+        self.ends
+    }
+
+    fn is_ready(&self) -> bool {
+        self.search.get().is_some()
+    }
+
+    fn answer(
+        self: Box<Self>,
+        exchange: &mut Exchange,
+        session: &Session,
+        context: &mut Context<'_>,
+    ) {
+        match self.open(exchange, session, context) {
+            Ok(own) => {
+                let mut body = Vec::with_capacity(Endpoint::BYTES);
+                own.encode(&mut body);
+                exchange.answer(self.ends, &body, context);
+            }
+            Err(denied) => exchange.refuse(self.ends, &denied, context),
+        }
+    }
+}
