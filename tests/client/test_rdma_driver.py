@@ -146,8 +146,21 @@ def test_a_queue_pair_whose_receives_are_flushed_has_failed(
     card: Any = each._devices["card0"]
     card.give(SimpleNamespace(qp_num=QUEUE_PAIR, wr_id=0, status=FLUSHED, byte_len=0))
     assert link.next_word()[:2] == ("failed", 1)
-    link.give(("close", 1))
+    link.give(("close", 1, None))
     assert link.next_word() == ("closed", 1)
+
+
+def test_falling_back_is_said_once(
+    drivers: Callable[[], tuple[Link, RdmaDriver]], caplog: pytest.LogCaptureFixture
+) -> None:
+    link, _driver = drivers()
+    with caplog.at_level("WARNING", "holdfast"):
+        for pair, failure in enumerate((None, "the node refuses", "no message")):
+            link.give(("close", pair, failure))
+            assert link.next_word() == ("closed", pair)
+    assert [it.rpartition(": ")[2] for it in caplog.messages if "RDMA" in it] == [
+        "the node refuses"
+    ]
 
 
 @pytest.mark.parametrize(

@@ -95,7 +95,7 @@ class RdmaDriver:
         for pair, queue_pair in self._pairs.items():
             if queue_pair.device is device:
                 queue_pair.posted = 0
-                self._fail(pair, f"{device.name} has failed: {error}")
+                self._link.failed(pair, f"{device.name} has failed: {error}")
 
     # ------------------------------------------------------------------------ commands
 
@@ -117,7 +117,7 @@ class RdmaDriver:
             try:
                 queue_pair.send(message)
             except Exception as error:
-                self._fail(pair, f"a message could not be sent: {error}")
+                self._link.failed(pair, f"a message could not be sent: {error}")
 
     def _open(self, pair: int, address: str) -> None:
         try:
@@ -132,7 +132,7 @@ class RdmaDriver:
             self._numbers[device.number, queue_pair.number] = pair
             own = queue_pair.open(self._deadline_s)
         except Exception as error:
-            self._fail(pair, f"a queue pair could not be made on {port[0]}: {error}")
+            self._link.failed(pair, f"a queue pair could not be made on {port[0]}: {error}")
             return
         self._link.opened(pair, device.number, own)
 
@@ -172,14 +172,14 @@ class RdmaDriver:
                 return
             queue_pair.connect(peer)
         except Exception as error:
-            self._fail(pair, f"a queue pair could not be connected: {error}")
+            self._link.failed(pair, f"a queue pair could not be connected: {error}")
             return
         self._link.connected(pair)
 
     def _take_searches(self) -> None:
         for pair, peer, why in self._searches.take():
             if why:
-                self._fail(pair, why)
+                self._link.failed(pair, why)
             else:
                 self._connect(pair, peer, is_found=True)
 
@@ -202,7 +202,9 @@ class RdmaDriver:
             return
         self._link.registered(domain, region, registered.rkey, registered)
 
-    def _close(self, pair: int) -> None:
+    def _close(self, pair: int, failure: str | None) -> None:
+        if failure:
+            self._warn(failure)
         queue_pair = self._pairs.get(pair)
         if queue_pair is None:
             self._link.closed(pair)  # It was never made.
@@ -214,15 +216,10 @@ class RdmaDriver:
             queue_pair.posted = 0
         self._draining[pair] = time.monotonic() + _DRAIN_S
 
-    def _fail(self, pair: int, why: str) -> None:
-        """The client answers with `close`."""
-        self._warn(why)
-        self._link.failed(pair, why)
-
     def _warn(self, why: str) -> None:
         level = logging.DEBUG if self._warned else logging.WARNING
         self._warned = True
-        _LOG.log(level, "payload moves over TCP for a while: %s", why)
+        _LOG.log(level, "payload does not move by RDMA for a while: %s", why)
 
     # ------------------------------------------------------------------------ what has ended
 
@@ -246,10 +243,10 @@ class RdmaDriver:
                 if entry.status == STATUS_FLUSHED:
                     flushed.add(pair)
                 else:
-                    self._fail(pair, f"a message was not delivered (status {entry.status})")
+                    self._link.failed(pair, f"a message was not delivered (status {entry.status})")
         # Where a request of the node's has made a queue pair fail, nothing else is told.
         for pair in flushed:
-            self._fail(pair, "the queue pair has failed")
+            self._link.failed(pair, "the queue pair has failed")
 
     def _end_drained(self, now_s: float) -> None:
         for pair, until_s in list(self._draining.items()):

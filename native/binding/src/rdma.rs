@@ -169,6 +169,6 @@ fn as_tuple<'py>(py: Python<'py>, command: RemoteCommand) -> PyResult<Bound<'py,
         RemoteCommand::Send { pair, message } => {
             ("send", pair, PyBytes::new(py, &message)).into_pyobject(py)
         }
-        RemoteCommand::Close { pair } => ("close", pair).into_pyobject(py),
+        RemoteCommand::Close { pair, failure } => ("close", pair, failure).into_pyobject(py),
     }
 }

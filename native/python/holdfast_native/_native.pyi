@@ -920,7 +920,7 @@ class RdmaLink:
     def commands(self) -> list[tuple[Any, ...]]:
         """Commands since the last call, in order: ('open', pair, local address), ('connect', pair,
         endpoint of the node), ('register', domain, region, address, nbytes, readonly), ('send', pair,
-        message), ('close', pair)."""
+        message), ('close', pair, what went wrong with RDMA or None)."""
     @property
     def over(self) -> bool:
         """Whether the client is closed and every queue pair has ended."""

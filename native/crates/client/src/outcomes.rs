@@ -41,7 +41,7 @@ impl State {
                 }
                 LaneEvent::RemoteEnded(why) => self.end_remote(number, LaneFailure::Remote(why)),
                 LaneEvent::Finished(request, Outcome::Refused(_, why))
-                    if request.kind == RequestKind::Connect =>
+                    if request.kind == RequestKind::Connect && !request.abandoned =>
                 {
                     self.end_remote(number, LaneFailure::Remote(why));
                 }

@@ -20,8 +20,7 @@ use crate::request::{Request, RequestKind};
 use crate::state::{State, Timer};
 use crate::{Client, ClientError, Region, TransportChoice};
 
-/// How long a lane goes without a queue pair after one has failed, and memory without a device that
-/// would not register it.
+/// How long memory goes without a device that would not register it.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// What the thread that drives the device's library is to do.
@@ -66,6 +65,8 @@ pub enum RemoteCommand {
     Close {
         /// Its number here.
         pair: u64,
+        /// What went wrong, if it was RDMA and not the stream or a call.
+        failure: Option<String>,
     },
 }
 
@@ -135,12 +136,26 @@ impl State {
     /// Ends the queue pair of a lane that goes on. What it carried is asked for again, over the stream;
     /// gets wait with that until the pair is closed.
     pub(crate) fn end_remote(&mut self, number: u64, failure: LaneFailure) {
-        let goes_on = self.config.transport != TransportChoice::Rdma;
-        self.let_remote_go(number, failure, goes_on);
+        self.let_remote_go(number, failure, true);
     }
 
-    /// Ends the queue pair of a lane, if it has one. `goes_on`: the lane does not end with it.
-    pub(crate) fn let_remote_go(&mut self, number: u64, failure: LaneFailure, goes_on: bool) {
+    /// Notices streams that nodes have closed, as they do with idle ones. A put that went through
+    /// the queue pair beside one would end as unknown.
+    pub(crate) fn drop_closed_lanes(&mut self) {
+        if self.driving || self.pairs.is_empty() {
+            return;
+        }
+        let mut ready = Vec::new();
+        self.poller.poll(0, &mut ready);
+        self.apply(&ready);
+        for closed in ready.iter().filter(|it| it.hung_up) {
+            self.take_in(closed.token);
+        }
+    }
+
+    /// Ends the queue pair of a lane, if it has one. `alone`: nothing is wrong with its stream.
+    pub(crate) fn let_remote_go(&mut self, number: u64, failure: LaneFailure, alone: bool) {
+        let goes_on = alone && self.config.transport != TransportChoice::Rdma;
         let Some(lane) = self.lanes.get_mut(&number) else {
             return;
         };
@@ -149,11 +164,15 @@ impl State {
         let Some((pair, requests)) = lane.end_remote() else {
             return;
         };
+        let ours = failure.is_ours() || matches!(failure, LaneFailure::ClientClosed);
+        let pause = match ours {
+            true => Duration::ZERO,
+            false => lane.remote_backoff.after_failure(Instant::now()),
+        };
         self.have_arrived(arriving);
         self.pairs.remove(&pair);
         // What waited for the pair goes over the stream.
         self.dirty.push(number);
-        let ours = failure.is_ours() || matches!(failure, LaneFailure::ClientClosed);
         self.counters.remote_failures += u64::from(!ours);
         if !ours && let Some(peer) = self.peers.get_mut(&node) {
             peer.last_error = failure.to_string();
@@ -169,7 +188,11 @@ impl State {
             failure,
             requests: late,
         };
-        self.command(RemoteCommand::Close { pair });
+        let failure = match &closing.failure {
+            LaneFailure::Remote(why) if alone => Some(why.clone()),
+            _ => None,
+        };
+        self.command(RemoteCommand::Close { pair, failure });
         // Puts are sent again with their write ids: whatever the node has made of them counts.
         let of_puts = match goes_on {
             true => &LaneFailure::MidPayload,
@@ -181,7 +204,6 @@ impl State {
             }
         }
         self.closing.insert(pair, closing);
-        let pause = if ours { Duration::ZERO } else { RETRY_AFTER };
         let again = Timer::RemoteAgain(number);
         self.timers.push(Reverse((Instant::now() + pause, again)));
     }

@@ -301,6 +301,7 @@ impl State {
         self.timers.push(Reverse((early, Timer::Operation(token))));
         if running.kind == OperationKind::Put {
             running.set_duplicates_aside();
+            self.drop_closed_lanes();
         }
         self.progress_handshakes();
         let keys: Vec<u32> = (0..running.ids.len() as u32)

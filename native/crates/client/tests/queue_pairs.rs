@@ -2,143 +2,18 @@
 
 mod support;
 
-use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use holdfast_client::{
-    Client, ClientConfig, ClientError, Operation, OperationKind, RemoteCommand, TransportChoice,
+    Client, ClientConfig, Operation, OperationKind, RemoteCommand, TransportChoice,
 };
 use holdfast_wire::KeyStatus;
 use holdfast_wire::limits::REGIONS_PER_CONNECTION_MAX;
-use support::scripted::remote::endpoint;
+use support::device::{Device, LONG_MS, is_done};
 use support::scripted::{Behaviour, ScriptedNode};
 use support::{
     BLOCK, BLOCKS, Memory, PATIENCE, client, config, eventually, keys_of, map, random_bytes, start,
 };
-
-const DOMAIN: u64 = 1;
-/// Of calls that end for another reason, milliseconds.
-const LONG_MS: u64 = 60_000;
-/// Of one look at an operation.
-const LOOK: Duration = Duration::from_millis(2);
-
-/// The thread that drives a client's devices, as far as the test lets it.
-struct Device<'a> {
-    client: &'a Client,
-    node: &'a ScriptedNode,
-    /// Messages other than the first of a queue pair are kept back.
-    loses_messages: bool,
-    /// Queue pairs are not closed when they should be.
-    is_slow_to_close: bool,
-    refuses_memory: bool,
-    /// Messages other than the first of a queue pair wait for `release`.
-    holds_messages: bool,
-    held: Vec<(u64, Vec<u8>)>,
-    carried: usize,
-    /// The newest queue pair.
-    pair: u64,
-    /// The node's side of each.
-    peers: HashMap<u64, u32>,
-    closing: Vec<u64>,
-}
-
-impl<'a> Device<'a> {
-    fn new(client: &'a Client, node: &'a ScriptedNode) -> Self {
-        Self {
-            client,
-            node,
-            loses_messages: false,
-            is_slow_to_close: false,
-            refuses_memory: false,
-            holds_messages: false,
-            held: Vec::new(),
-            carried: 0,
-            pair: 0,
-            peers: HashMap::new(),
-            closing: Vec::new(),
-        }
-    }
-
-    fn turn(&mut self) {
-        for command in self.client.remote_commands().expect("commands") {
-            self.follow(command).expect("a client that is not forked");
-        }
-    }
-
-    fn follow(&mut self, command: RemoteCommand) -> Result<(), ClientError> {
-        match command {
-            RemoteCommand::Open { pair, .. } => {
-                self.pair = pair;
-                self.client.remote_opened(pair, DOMAIN, &endpoint(17))
-            }
-            RemoteCommand::Connect { pair, peer } => {
-                self.peers.insert(pair, peer.queue_pair);
-                self.client.remote_connected(pair)
-            }
-            RemoteCommand::Register { domain, region, .. } => {
-                let key: (u32, Box<dyn Send>) = (region as u32, Box::new(()));
-                let key = match self.refuses_memory {
-                    true => Err("no memory may be locked".to_owned()),
-                    false => Ok(key),
-                };
-                self.client.remote_registered(domain, region, key)
-            }
-            RemoteCommand::Send { message, .. } if self.loses_messages && message.len() > 40 => {
-                Ok(())
-            }
-            RemoteCommand::Send { pair, message } if self.holds_messages && message.len() > 40 => {
-                self.held.push((pair, message));
-                Ok(())
-            }
-            RemoteCommand::Send { pair, message } => {
-                self.carried += usize::from(message.len() > 40);
-                self.carry(pair, &message)
-            }
-            RemoteCommand::Close { pair } if self.is_slow_to_close => {
-                self.closing.push(pair);
-                Ok(())
-            }
-            RemoteCommand::Close { pair } => self.client.remote_closed(pair),
-        }
-    }
-
-    fn carry(&self, pair: u64, message: &[u8]) -> Result<(), ClientError> {
-        let answer = self.node.carry(self.peers[&pair], message);
-        self.client.remote_message(pair, &answer)
-    }
-
-    /// Carries what was kept back.
-    fn release(&mut self) {
-        for (pair, message) in std::mem::take(&mut self.held) {
-            self.carry(pair, &message).expect("told");
-        }
-    }
-
-    /// Works until an operation has ended.
-    fn finish(&mut self, operation: &Operation) -> Vec<KeyStatus> {
-        self.work_until("the end of an operation", |_| is_done(operation));
-        operation.result().expect("done").statuses.clone()
-    }
-
-    fn work_until(&mut self, what: &str, mut is_reached: impl FnMut(&Self) -> bool) {
-        let until = Instant::now() + PATIENCE;
-        while !is_reached(self) {
-            assert!(Instant::now() < until, "never came true: {what}");
-            self.turn();
-        }
-    }
-
-    fn call(&mut self, kind: OperationKind, memory: &Memory) -> Vec<KeyStatus> {
-        let segments = memory.segments(BLOCKS, BLOCK);
-        let keys = keys_of(BLOCKS, 0);
-        let operation = start(self.client, kind, &keys, Some(&segments), LONG_MS);
-        self.finish(&operation)
-    }
-}
-
-fn is_done(operation: &Operation) -> bool {
-    operation.wait(Instant::now() + LOOK).expect("wait")
-}
 
 fn rdma_client(node: &ScriptedNode, transport: TransportChoice) -> Client {
     client_of(node, transport, |config| config.lanes = 1)
@@ -318,6 +193,27 @@ fn what_a_broken_queue_pair_carried_is_asked_for_over_the_stream() {
     assert_eq!(device.finish(&operation), [KeyStatus::Hit; BLOCKS]);
     assert_eq!(target.bytes(), source.bytes());
     assert_eq!(counter(&client, "remote_failures"), 1);
+    assert_eq!(device.failures, ["the cable is out"]);
+    (device.loses_messages, device.carried) = (false, 0);
+    eventually("a get by message again", || {
+        device.call(OperationKind::Get, &target);
+        (device.carried > 0).then_some(())
+    });
+}
+
+#[test]
+fn a_put_is_not_sent_beside_a_stream_that_was_closed_as_idle() {
+    let node = ScriptedNode::start(1);
+    let client = rdma_client(&node, TransportChoice::Rdma);
+    let mut device = Device::new(&client, &node);
+    let source = Memory::of(random_bytes(BLOCK * BLOCKS, 5));
+    device.call(OperationKind::Get, &source);
+    node.disconnect();
+    assert_eq!(
+        device.call(OperationKind::Put, &source),
+        [KeyStatus::Stored; BLOCKS]
+    );
+    assert!(device.failures.is_empty(), "{:?}", device.failures);
 }
 
 #[test]
@@ -434,7 +330,7 @@ fn no_node_is_reached_by_rdma_alone_without_a_device() {
         for command in client.remote_commands().expect("commands") {
             match command {
                 RemoteCommand::Open { pair, .. } => client.remote_failed(pair, "no device"),
-                RemoteCommand::Close { pair } => client.remote_closed(pair),
+                RemoteCommand::Close { pair, .. } => client.remote_closed(pair),
                 other => panic!("{other:?} for a queue pair that is none"),
             }
             .expect("told");

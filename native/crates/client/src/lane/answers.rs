@@ -48,6 +48,7 @@ impl Lane {
                 };
                 return self.views.announce(announce, descriptor);
             }
+            Kind::QueuePairEnded if !self.is_remote_known() => return Ok(()),
             Kind::QueuePairEnded => {
                 events.push(LaneEvent::RemoteEnded(Refusal::decode(&body)?.text));
                 return Ok(());
@@ -126,7 +127,7 @@ impl Lane {
                 request.results = statuses.into_iter().map(Some).collect();
             }
             Kind::OfferAnswer => self.offers.answered(request.argument, true),
-            Kind::ConnectAnswer => self.remote_answered(body, events)?,
+            Kind::ConnectAnswer if !request.abandoned => self.remote_answered(body, events)?,
             _ => {}
         }
         let request = self.requests.swap_remove(at);

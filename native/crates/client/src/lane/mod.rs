@@ -6,6 +6,7 @@
 
 mod abandon;
 mod answers;
+mod backoff;
 mod failure;
 mod offers;
 mod owed;
@@ -27,6 +28,7 @@ use holdfast_wire::{
     VERSION_MIN, Welcome,
 };
 
+use backoff::Backoff;
 pub(crate) use failure::LaneFailure;
 use offers::Offers;
 use receiver::{Receiver, Step};
@@ -125,6 +127,7 @@ pub(crate) struct Lane {
     views: Views,
     offers: Offers,
     remote: Option<RemoteLane>,
+    pub remote_backoff: Backoff,
     remote_only: bool,
     /// What the puts under way count for against what the node grants.
     granted_bytes: u64,
@@ -184,6 +187,7 @@ impl Lane {
             views: Views::default(),
             offers: Offers::default(),
             remote: None,
+            remote_backoff: Backoff::default(),
             remote_only: identity.remote_only,
             granted_bytes: 0,
             outstanding_bytes: 0,

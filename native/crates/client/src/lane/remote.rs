@@ -19,6 +19,7 @@ use crate::request::{Outcome, Request, RequestKind};
 const ENTRY_BYTES: usize = 28;
 
 /// What a lane knows of its queue pair.
+#[derive(Default)]
 pub(super) struct RemoteLane {
     /// Its number at the client.
     pair: u64,
@@ -40,6 +41,15 @@ pub(super) struct RemoteLane {
     unregistered: Vec<Arc<Region>>,
 }
 
+impl RemoteLane {
+    pub(super) fn new(pair: u64) -> Self {
+        Self {
+            pair,
+            ..Self::default()
+        }
+    }
+}
+
 /// What the thread that drives the device's library is to do for a lane.
 pub(crate) struct RemoteWork {
     pub pair: u64,
@@ -54,17 +64,7 @@ impl Lane {
         if self.remote.is_some() {
             return None;
         }
-        self.remote = Some(RemoteLane {
-            pair,
-            domain: 0,
-            peer: None,
-            ready: false,
-            unanswered: 0,
-            arriving_bytes: 0,
-            awaits_window: false,
-            messages: Vec::new(),
-            unregistered: Vec::new(),
-        });
+        self.remote = Some(RemoteLane::new(pair));
         Some(address)
     }
 
@@ -93,6 +93,11 @@ impl Lane {
             events.push(LaneEvent::Connect(remote.pair, peer));
         }
         Ok(())
+    }
+
+    /// Whether the node has answered for the present queue pair; until then it speaks of the last.
+    pub(super) fn is_remote_known(&self) -> bool {
+        self.remote.as_ref().is_some_and(|it| it.peer.is_some())
     }
 
     /// The first message, whose answer shows that the way is open.
@@ -240,6 +245,9 @@ impl Lane {
     pub(crate) fn end_remote(&mut self) -> Option<(u64, Vec<Request>)> {
         let remote = self.remote.take()?;
         self.offers.forget();
+        for request in &mut self.requests {
+            request.abandoned |= request.kind == RequestKind::Connect;
+        }
         let carried = |request: &mut Request| request.pair == remote.pair;
         let requests: Vec<Request> = self.requests.extract_if(.., carried).collect();
         for request in &requests {

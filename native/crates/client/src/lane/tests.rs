@@ -273,3 +273,44 @@ fn a_node_is_asked_for_more_when_little_is_still_to_come() {
     }
     assert!(small.lane.waiting.is_empty());
 }
+
+#[test]
+fn what_a_node_says_of_an_earlier_queue_pair_is_not_taken_for_the_next() {
+    let mut bed = Bed::ready();
+    let body = [[0; 26].as_slice(), &[5], &[0; 21]].concat();
+    let endpoint = Endpoint::decode(&body).expect("an endpoint");
+    let [first, second] = [1, 2].map(|pair| {
+        bed.lane.end_remote();
+        bed.lane.remote = Some(RemoteLane::new(pair));
+        bed.lane.remote_opened(1, &endpoint, 1, Instant::now());
+        bed.lane.number
+    });
+    let events = bed
+        .tell(Kind::ConnectAnswer, first, &body, 0)
+        .expect("an answer");
+    assert!(matches!(&events[..], [LaneEvent::Finished(request, _)] if request.abandoned));
+    let mut why = Vec::new();
+    Refusal::encode("silent", &mut why);
+    assert!(
+        bed.tell(Kind::QueuePairEnded, 0, &why, 0)
+            .expect("a word")
+            .is_empty()
+    );
+    let events = bed
+        .tell(Kind::ConnectAnswer, second, &body, 0)
+        .expect("an answer");
+    assert!(matches!(events[0], LaneEvent::Connect(2, _)));
+}
+
+#[test]
+fn queue_pairs_that_fail_in_a_row_are_tried_less_and_less_often() {
+    let mut backoff = Backoff::default();
+    let mut now = Instant::now();
+    let pauses_s = [1, 1, 1, 1, 1, 1, 1, 600].map(|lived_s| {
+        now += Duration::from_secs(lived_s);
+        let pause = backoff.after_failure(now);
+        now += pause;
+        pause.as_secs()
+    });
+    assert_eq!(pauses_s, [1, 2, 4, 8, 16, 30, 30, 1]);
+}

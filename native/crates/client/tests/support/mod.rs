@@ -2,6 +2,7 @@
 #![allow(dead_code)]
 
 mod behaviour;
+pub mod device;
 pub mod real;
 pub mod scripted;
 pub mod striped;

@@ -60,7 +60,12 @@ impl Script {
         let mut regions = self.regions.lock().expect("lock");
         regions.retain(|(known, _), _| *known != pair);
         let mut out = Vec::new();
-        endpoint(pair).encode(&mut out);
+        let lid = self.id as u16;
+        Endpoint {
+            lid,
+            ..endpoint(pair)
+        }
+        .encode(&mut out);
         answer(stream, Kind::ConnectAnswer, header, &out)
     }
 

@@ -1,0 +1,147 @@
+//! The caller's network card.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use holdfast_client::{Client, ClientError, Operation, OperationKind, RemoteCommand};
+use holdfast_wire::{Endpoint, KeyStatus};
+
+use super::scripted::ScriptedNode;
+use super::scripted::remote::endpoint;
+use super::{BLOCK, BLOCKS, Memory, PATIENCE, keys_of, start};
+
+const DOMAIN: u64 = 1;
+/// Of calls that end for another reason, milliseconds.
+pub const LONG_MS: u64 = 60_000;
+/// Of one look at an operation.
+const LOOK: Duration = Duration::from_millis(2);
+
+/// The thread that drives a client's devices, as far as the test lets it.
+pub struct Device<'a> {
+    pub client: &'a Client,
+    /// By their ids, from 1.
+    nodes: &'a [ScriptedNode],
+    /// Messages other than the first of a queue pair are kept back.
+    pub loses_messages: bool,
+    /// Queue pairs are not closed when they should be.
+    pub is_slow_to_close: bool,
+    pub refuses_memory: bool,
+    /// Messages other than the first of a queue pair wait for `release`.
+    pub holds_messages: bool,
+    pub held: Vec<(u64, Vec<u8>)>,
+    pub carried: usize,
+    /// The newest queue pair.
+    pub pair: u64,
+    /// The node's side of each.
+    peers: HashMap<u64, Endpoint>,
+    pub closing: Vec<u64>,
+    /// What it would tell the operator.
+    pub failures: Vec<String>,
+}
+
+impl<'a> Device<'a> {
+    pub fn new(client: &'a Client, node: &'a ScriptedNode) -> Self {
+        Self::of_several(client, std::slice::from_ref(node))
+    }
+
+    pub fn of_several(client: &'a Client, nodes: &'a [ScriptedNode]) -> Self {
+        Self {
+            client,
+            nodes,
+            loses_messages: false,
+            is_slow_to_close: false,
+            refuses_memory: false,
+            holds_messages: false,
+            held: Vec::new(),
+            carried: 0,
+            pair: 0,
+            peers: HashMap::new(),
+            closing: Vec::new(),
+            failures: Vec::new(),
+        }
+    }
+
+    pub fn turn(&mut self) {
+        for command in self.client.remote_commands().expect("commands") {
+            self.follow(command).expect("a client that is not forked");
+        }
+    }
+
+    fn follow(&mut self, command: RemoteCommand) -> Result<(), ClientError> {
+        match command {
+            RemoteCommand::Open { pair, .. } => {
+                self.pair = pair;
+                self.client.remote_opened(pair, DOMAIN, &endpoint(17))
+            }
+            RemoteCommand::Connect { pair, peer } => {
+                self.peers.insert(pair, peer);
+                self.client.remote_connected(pair)
+            }
+            RemoteCommand::Register { domain, region, .. } => {
+                let key: (u32, Box<dyn Send>) = (region as u32, Box::new(()));
+                let key = match self.refuses_memory {
+                    true => Err("no memory may be locked".to_owned()),
+                    false => Ok(key),
+                };
+                self.client.remote_registered(domain, region, key)
+            }
+            RemoteCommand::Send { message, .. } if self.loses_messages && message.len() > 40 => {
+                Ok(())
+            }
+            RemoteCommand::Send { pair, message } if self.holds_messages && message.len() > 40 => {
+                self.held.push((pair, message));
+                Ok(())
+            }
+            RemoteCommand::Send { pair, message } => {
+                self.carried += usize::from(message.len() > 40);
+                self.carry(pair, &message)
+            }
+            RemoteCommand::Close { pair, .. } if self.is_slow_to_close => {
+                self.closing.push(pair);
+                Ok(())
+            }
+            RemoteCommand::Close { pair, failure } => {
+                self.failures.extend(failure);
+                self.client.remote_closed(pair)
+            }
+        }
+    }
+
+    fn carry(&self, pair: u64, message: &[u8]) -> Result<(), ClientError> {
+        let peer = self.peers[&pair];
+        let answer = self.nodes[usize::from(peer.lid) - 1].carry(peer.queue_pair, message);
+        self.client.remote_message(pair, &answer)
+    }
+
+    /// Carries what was kept back.
+    pub fn release(&mut self) {
+        for (pair, message) in std::mem::take(&mut self.held) {
+            self.carry(pair, &message).expect("told");
+        }
+    }
+
+    /// Works until an operation has ended.
+    pub fn finish(&mut self, operation: &Operation) -> Vec<KeyStatus> {
+        self.work_until("the end of an operation", |_| is_done(operation));
+        operation.result().expect("done").statuses.clone()
+    }
+
+    pub fn work_until(&mut self, what: &str, mut is_reached: impl FnMut(&Self) -> bool) {
+        let until = Instant::now() + PATIENCE;
+        while !is_reached(self) {
+            assert!(Instant::now() < until, "never came true: {what}");
+            self.turn();
+        }
+    }
+
+    pub fn call(&mut self, kind: OperationKind, memory: &Memory) -> Vec<KeyStatus> {
+        let segments = memory.segments(BLOCKS, BLOCK);
+        let keys = keys_of(BLOCKS, 0);
+        let operation = start(self.client, kind, &keys, Some(&segments), LONG_MS);
+        self.finish(&operation)
+    }
+}
+
+pub fn is_done(operation: &Operation) -> bool {
+    operation.wait(Instant::now() + LOOK).expect("wait")
+}
