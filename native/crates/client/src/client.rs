@@ -16,11 +16,8 @@ use crate::operation::{OperationKind, OperationResult, OperationShared};
 use crate::poller::{EventDescriptor, Poller};
 use crate::random::Random;
 use crate::state::{Background, Call, Counters, Space, State};
-use crate::stripe::{Buffers, stripe_bytes};
-use crate::{
-    ClientConfig, ClientError, ClusterMap, Keys, Segments, SegmentsError, SpaceOwners,
-    TransportChoice,
-};
+use crate::stripe::{Buffers, Pools, stripe_bytes};
+use crate::{ClientConfig, ClientError, ClusterMap, Keys, Segments, SegmentsError, SpaceOwners};
 
 /// Keys that one call takes at most.
 pub const KEYS_PER_CALL_MAX: usize = 16 * KEYS_PER_REQUEST_MAX as usize;
@@ -73,6 +70,7 @@ impl Client {
             random: Random::new(config.seed),
             poller: Arc::clone(&poller),
             finished_event: Arc::clone(&finished_event),
+            pools: Pools::new(config.rdma_window_bytes),
             config,
             map: None,
             stale: false,
@@ -309,8 +307,7 @@ impl Client {
     fn checksums(&self, segments: &Arc<Segments>) -> Result<Vec<u32>, ClientError> {
         let state = self.lock()?;
         let is_offered = segments.offerable() && state.has_local_node();
-        let is_remote = state.config.transport == TransportChoice::Rdma || !state.pairs.is_empty();
-        if !is_offered && !is_remote {
+        if !is_offered && !state.uses_cards() {
             return Ok(Vec::new());
         }
         drop(state);

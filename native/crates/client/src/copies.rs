@@ -1,14 +1,12 @@
-//! Copies out of shared memory. They run on a thread of the caller, without the client's lock,
-//! in slices; whoever ends the operation waits for the slice under way.
+//! Copies out of shared memory and bounce buffers. They run on a thread of the caller, without the
+//! client's lock, in slices; whoever ends the operation waits for the slice under way.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_wire::KeyStatus;
 use holdfast_wire::checksum::SummedCopy;
 
 use crate::Segments;
-use crate::lane::CopyBlock;
 use crate::operation::CopyBatch;
 use crate::segments::BlockCursor;
 use crate::state::State;
@@ -78,6 +76,7 @@ impl State {
             batch.request.fill(status);
             self.absorb(batch.node, *batch.request);
             self.settle_ended(token, status);
+            self.settle();
             return None;
         }
         self.counters.copies_mismatched += batch.mismatched.len() as u64;
@@ -151,7 +150,17 @@ impl CopyBatch {
             && let Some(block) = self.blocks.pop_front()
         {
             let key = self.request.keys[block.at] as usize;
-            if copy_block(&segments, key, &block, batch_bytes) == block.crc {
+            let source = match &block.source {
+                Some((view, offset)) => Some(view.address().wrapping_add(*offset) as *const u8),
+                None => self.request.bounce.as_ref().map(|it| it.chunk(block.at)),
+            };
+            let sum = match source {
+                // SAFETY: the whole block lies inside the view, which was checked when it was located,
+                // or the bounce buffer; block and request hold them.
+                Some(source) => unsafe { copy_block(&segments, key, source, batch_bytes) },
+                None => sum_in_place(&segments, key, block.crc),
+            };
+            if sum == block.crc {
                 self.request.results[block.at] = Some(KeyStatus::Hit);
             } else {
                 self.mismatched.push(block.at);
@@ -163,23 +172,32 @@ impl CopyBatch {
     }
 }
 
-/// Copies one block, unless it is where it belongs, and returns its checksum there.
-fn copy_block(segments: &Arc<Segments>, key: usize, block: &CopyBlock, batch_bytes: usize) -> u32 {
-    let Some((view, offset)) = &block.source else {
-        if let Some(expected) = segments.device_checksums() {
-            // Its caller compares.
-            expected[key].store(block.crc, Ordering::Relaxed);
-        }
-        return segments.checksum(key);
-    };
+/// The checksum of a block that a card has put where it belongs.
+fn sum_in_place(segments: &Segments, key: usize, expected: u32) -> u32 {
+    if let Some(sums) = segments.device_checksums() {
+        // Its caller compares.
+        sums[key].store(expected, Ordering::Relaxed);
+    }
+    segments.checksum(key)
+}
+
+/// Copies one block and returns the checksum of the copy.
+///
+/// # Safety
+/// A whole block lies at `source`, and stays mapped.
+unsafe fn copy_block(
+    segments: &Segments,
+    key: usize,
+    source: *const u8,
+    batch_bytes: usize,
+) -> u32 {
     let mut copy = SummedCopy::new(batch_bytes);
     let mut cursor = BlockCursor::default();
-    let mut at = *offset;
+    let mut at = 0;
     while let Some((address, bytes)) = segments.next(key, &mut cursor, usize::MAX) {
-        // SAFETY: the whole block lies inside the view, which was checked when it was located and
-        // stays mapped while this block holds it; the destination is memory that the operation
-        // holds. The node may change the view meanwhile: then the checksum tells.
-        unsafe { copy.copy(view.address().add(at), address, bytes) };
+        // SAFETY: the destination is memory that the operation holds. The node may change the
+        // source meanwhile: then the checksum tells.
+        unsafe { copy.copy(source.add(at), address, bytes) };
         at += bytes;
     }
     copy.value()

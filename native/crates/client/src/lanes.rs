@@ -148,6 +148,8 @@ impl State {
                     self.dirty.pop();
                 }
                 self.push_out(number);
+            } else if !self.window_waiters.is_empty() && self.pools.bounce.take_freed() {
+                self.dirty.extend(self.window_waiters.drain(..).rev());
             } else {
                 return;
             }
@@ -168,6 +170,7 @@ impl State {
             now: Instant::now(),
             arriving_elsewhere: self.arriving_bytes - arriving,
             window_bytes: self.config.rdma_window_bytes,
+            bounce: &self.pools.bounce,
         };
         let (node, mut stranded) = (lane.node, Vec::new());
         lane.pump(&context, &mut stranded);

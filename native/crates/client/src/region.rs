@@ -17,6 +17,7 @@ pub struct Region {
     nbytes: usize,
     readonly: bool,
     on_device: bool,
+    is_for_one_call: bool,
     descriptor: Option<OwnedFd>,
     descriptor_offset: u64,
     /// As it is registered with devices of this machine.
@@ -69,6 +70,7 @@ impl Region {
             nbytes,
             readonly,
             on_device: false,
+            is_for_one_call: false,
             descriptor,
             descriptor_offset,
             remote: Mutex::default(),
@@ -95,6 +97,12 @@ impl Region {
         let mut region = unsafe { Self::new(address, nbytes, false, owner, None) };
         region.on_device = true;
         region
+    }
+
+    /// The same, not worth registering with a device.
+    pub(crate) fn for_one_call(mut self) -> Self {
+        self.is_for_one_call = true;
+        self
     }
 
     pub(crate) fn is_on_device(&self) -> bool {
@@ -215,7 +223,7 @@ impl Region {
     pub(crate) fn is_refused(&self, domain: u64) -> bool {
         let refused = self.refused.lock();
         let found = refused.iter().find(|(known, _)| *known == domain);
-        found.is_some_and(|(_, until)| Instant::now() < *until)
+        self.is_for_one_call || found.is_some_and(|(_, until)| Instant::now() < *until)
     }
 
     /// Whether no operation uses it, nor will.

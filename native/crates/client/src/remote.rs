@@ -18,6 +18,7 @@ use holdfast_wire::{Endpoint, FEATURE_RDMA, Welcome};
 use crate::lane::{LaneEvent, LaneFailure, RemoteWork};
 use crate::request::{Request, RequestKind};
 use crate::state::{State, Timer};
+use crate::stripe::Bounce;
 use crate::{Client, ClientError, Region, TransportChoice};
 
 /// How long memory goes without a device that would not register it.
@@ -76,12 +77,18 @@ pub(crate) struct Closing {
     failure: LaneFailure,
     /// Gets whose memory may still be written.
     requests: Vec<Request>,
+    _bounces: Vec<Bounce>,
 }
 
 impl State {
     pub(crate) fn command(&mut self, command: RemoteCommand) {
         self.remote_commands.push(command);
         self.remote_event.set();
+    }
+
+    /// Whether payload is likely to move by RDMA.
+    pub(crate) fn uses_cards(&self) -> bool {
+        self.config.transport == TransportChoice::Rdma || !self.pairs.is_empty()
     }
 
     /// Begins to open a queue pair beside a lane whose node offers that.
@@ -161,7 +168,7 @@ impl State {
         };
         let node = lane.node;
         let arriving = lane.arriving_bytes();
-        let Some((pair, requests)) = lane.end_remote() else {
+        let Some((pair, requests, bounces)) = lane.end_remote() else {
             return;
         };
         let ours = failure.is_ours() || matches!(failure, LaneFailure::ClientClosed);
@@ -187,6 +194,7 @@ impl State {
             node,
             failure,
             requests: late,
+            _bounces: bounces,
         };
         let failure = match &closing.failure {
             LaneFailure::Remote(why) if alone => Some(why.clone()),

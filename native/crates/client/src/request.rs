@@ -7,6 +7,7 @@ use holdfast_wire::{
     OfferedKey, OfferedPut, Piece, PutEntry, PutRequest, StatEntry,
 };
 
+use crate::stripe::Bounce;
 use crate::{Region, Segments};
 
 /// What a request asks for.
@@ -91,6 +92,8 @@ pub(crate) struct Request {
     pub segments: Option<Arc<Segments>>,
     /// Of striped blocks: the slot whose chunks it moves.
     pub slot: Option<u8>,
+    /// Get of chunks by RDMA: where they arrive. Kept until the answer or the queue pair's end.
+    pub bounce: Option<Bounce>,
     /// Get of chunks: CRC-32C of each, as its node says.
     pub sums: Vec<u32>,
     /// Put: the caller's checksum of each of the keys, if they are known already.
@@ -126,6 +129,16 @@ impl Request {
         self.segments.as_ref().is_some_and(|it| it.is_on_device())
     }
 
+    pub(crate) fn reads_chunks(&self) -> bool {
+        self.kind == RequestKind::Get && self.slot.is_some()
+    }
+
+    /// The memory that it names to a node which moves the payload itself.
+    pub(crate) fn offered(&self) -> Option<&Arc<Segments>> {
+        let bounce = self.bounce.as_ref().map(|it| &it.segments);
+        bounce.or(self.segments.as_ref())
+    }
+
     /// A request of the client itself: no operation waits for it.
     pub(crate) fn own(kind: RequestKind, space: u32, deadline: Instant) -> Self {
         Self {
@@ -141,6 +154,7 @@ impl Request {
             block_bytes: 0,
             segments: None,
             slot: None,
+            bounce: None,
             sums: Vec::new(),
             checksums: Vec::new(),
             results: Vec::new(),
@@ -185,10 +199,10 @@ impl Request {
         }
     }
 
-    /// What of it a network card writes into this process, bytes.
+    /// What of it a network card writes into the caller's memory, bytes.
     pub(crate) fn written_bytes(&self) -> u64 {
         match self.kind {
-            RequestKind::Get => self.payload_bytes(),
+            RequestKind::Get if self.bounce.is_none() => self.payload_bytes(),
             _ => 0,
         }
     }
@@ -231,9 +245,10 @@ impl Request {
     ) -> Kind {
         let mut pieces = Vec::new();
         let mut counts = Vec::with_capacity(self.ids.len());
-        for key in &self.keys {
+        for (at, key) in self.keys.iter().enumerate() {
+            let block = self.bounce.as_ref().map_or(*key as usize, |_| at);
             let first = pieces.len();
-            let runs = self.segments.iter().flat_map(|it| it.runs(*key as usize));
+            let runs = self.offered().into_iter().flat_map(|it| it.runs(block));
             pieces.extend(runs.map(|(plane, offset)| {
                 let (region, begin) = region_of(&plane.region);
                 Piece {

@@ -176,7 +176,7 @@ impl State {
     /// Splits a node's keys into requests of bounded size and hands them to lanes.
     pub(crate) fn request_keys(&mut self, running: &mut Running, node: u64, keys: Vec<u32>) {
         let most = keys_per_request(running, running.block_bytes, REQUEST_BYTES_MAX)
-            .min(self.keys_per_message(running, node));
+            .min(self.keys_per_message(running, None, node));
         if keys.len() <= most {
             let request = running.request(None, keys);
             self.hand_to_lane(running, node, request);
@@ -188,12 +188,18 @@ impl State {
         }
     }
 
-    /// Blocks that fit one message to a node that payload moves to and from by messages.
-    fn keys_per_message(&self, running: &Running, node: u64) -> usize {
+    /// Blocks, or chunks of a slot, that fit one message to a node with a queue pair.
+    fn keys_per_message(&self, running: &Running, slot: Option<usize>, node: u64) -> usize {
         let Some(segments) = running.segments.as_ref().filter(|_| !self.pairs.is_empty()) else {
             return usize::MAX;
         };
-        let pieces = segments.planes().iter().map(|plane| plane.runs).sum();
+        let memory = running.stripes.as_ref().and_then(|it| it.memory.as_ref());
+        let pieces = match slot.zip(memory) {
+            None => segments.pieces(),
+            // Into a bounce buffer.
+            Some(_) if running.kind == OperationKind::Get => 1,
+            Some((slot, memory)) => memory.chunks(slot).pieces(),
+        };
         let lanes = self
             .peers
             .get(&node)
@@ -204,7 +210,7 @@ impl State {
         keys.min().unwrap_or(usize::MAX)
     }
 
-    /// The same for the chunks of one slot.
+    /// As [`State::request_keys`], for the chunks of one slot.
     pub(crate) fn request_chunks(
         &mut self,
         running: &mut Running,
@@ -217,7 +223,8 @@ impl State {
             OperationKind::Get => GET_CHUNKS_BYTES_MAX,
             _ => REQUEST_BYTES_MAX,
         };
-        let most = keys_per_request(running, chunk_bytes, request_bytes_max);
+        let most = keys_per_request(running, chunk_bytes, request_bytes_max)
+            .min(self.keys_per_message(running, Some(slot), node));
         for part in keys.chunks(most) {
             let request = running.request(Some(slot as u8), part.to_vec());
             self.hand_to_lane(running, node, request);
@@ -359,6 +366,7 @@ impl Running {
             block_bytes,
             segments: chunks.or_else(|| self.segments.clone()),
             slot,
+            bounce: None,
             sums: Vec::new(),
             checksums,
             map_epoch: self.map.epoch,

@@ -147,6 +147,11 @@ impl Segments {
         &self.planes
     }
 
+    /// Contiguous pieces of each block.
+    pub(crate) fn pieces(&self) -> usize {
+        self.planes.iter().map(|plane| plane.runs).sum()
+    }
+
     /// The first plane that a get may not write.
     pub(crate) fn readonly_plane(&self) -> Option<usize> {
         self.planes.iter().position(|plane| plane.region.readonly())

@@ -14,7 +14,7 @@ use crate::peer::Peer;
 use crate::poller::{EventDescriptor, Poller, Readiness};
 use crate::random::Random;
 use crate::remote::Closing;
-use crate::stripe::{Stripes, Touches, stripe_bytes};
+use crate::stripe::{Pools, Stripes, Touches, stripe_bytes};
 use crate::{ClientConfig, ClientError, Region, RemoteCommand, Segments};
 
 /// Timers below this number are not looked through for stale ones.
@@ -143,8 +143,9 @@ pub(crate) struct State {
     pub closing: Numbered<u64, Closing>,
     /// What network cards may be writing into this process, bytes.
     pub arriving_bytes: u64,
-    /// Lanes whose next get waits for that to become less, first come first.
+    /// Lanes whose next get waits for that to become less or for a bounce buffer, first come first.
     pub window_waiters: Vec<u64>,
+    pub pools: Pools,
     /// Memory that is being registered, by device and region.
     pub registering: Numbered<(u64, u64), Arc<Region>>,
     pub counters: Counters,

@@ -38,6 +38,8 @@ impl Lane {
             }
         }
         self.waiting = kept;
+        // First those that cannot fail: they would be asked for again if the lane ended.
+        self.disown_all(|it| it.operation == operation && it.pair != 0, taken)?;
         let arriving = self.receiver.arriving();
         if arriving.is_some_and(|request| request.operation == operation) {
             self.check_drain(operation, self.receiver.payload_remaining())?;
@@ -46,8 +48,16 @@ impl Lane {
                 taken.push(request);
             }
         }
+        self.disown_all(|it| it.operation == operation, taken)
+    }
+
+    fn disown_all(
+        &mut self,
+        is_meant: impl Fn(&Request) -> bool,
+        taken: &mut Vec<Request>,
+    ) -> Result<(), LaneFailure> {
         for at in 0..self.requests.len() {
-            if self.requests[at].operation == operation && !self.requests[at].abandoned {
+            if is_meant(&self.requests[at]) && !self.requests[at].abandoned {
                 let request = self.disown(at)?;
                 taken.push(request);
             }
@@ -74,7 +84,7 @@ impl Lane {
     /// Payload that abandoned gets may still bring.
     fn unwanted_bytes(&self) -> u64 {
         let husks = self.requests.iter().filter(|request| request.abandoned);
-        let gets = husks.filter(|husk| husk.kind == RequestKind::Get);
+        let gets = husks.filter(|husk| husk.kind == RequestKind::Get && husk.pair == 0);
         gets.map(Request::payload_bytes).sum()
     }
 
@@ -89,10 +99,11 @@ impl Lane {
                 Stopped::Unknown | Stopped::Copied => {}
             }
         }
-        let request = &self.requests[at];
+        let request = &mut self.requests[at];
         let mut husk = Request::own(kind, request.space, request.deadline);
         husk.number = number;
         husk.pair = request.pair;
+        husk.bounce = request.bounce.take();
         husk.operation = request.operation;
         husk.abandoned = true;
         husk.ids.clone_from(&request.ids);

@@ -40,6 +40,7 @@ use sender::Sender;
 use crate::Region;
 use crate::request::{Outcome, PutStage, Request, RequestKind};
 use crate::state::Numbered;
+use crate::stripe::Pool;
 use crate::views::Views;
 
 /// What is checksummed and moved at once, bytes: fits the second-level cache.
@@ -66,6 +67,7 @@ pub(crate) struct LaneContext<'a> {
     pub arriving_elsewhere: u64,
     /// What they may be writing in all.
     pub window_bytes: u64,
+    pub bounce: &'a Arc<Pool>,
 }
 
 /// Who speaks on a lane, to whom.
@@ -84,7 +86,7 @@ pub(crate) struct LaneIdentity {
 pub(crate) struct CopyBlock {
     /// Place in the request.
     pub at: usize,
-    /// The view and the block's place in it; none when it is where it belongs.
+    /// The view and the block's place in it; none when a card has brought it.
     pub source: Option<(Arc<Mapping>, usize)>,
     pub crc: u32,
     pub write_id: u32,
@@ -246,9 +248,11 @@ impl Lane {
                     && self.granted_bytes > 0
                     && self.granted_bytes + charged_bytes > grant_bytes_max)
                 || self.holds_back(front)
+                || self.awaits_bounce(context)
             {
                 return;
             }
+            let front = &self.waiting[0];
             let offered = grants && self.wants_offer(front);
             let remote = self.moves_remotely(front);
             if self.remote_only && front.segments.is_some() && !self.has_remote() {
@@ -306,6 +310,7 @@ impl Lane {
             request.stage = PutStage::Sent;
             return self.send_message(request, kind, &body, deadline_ms, epoch);
         }
+        request.bounce = None;
         let kind = match request.kind {
             RequestKind::Put if self.is_offered(&request) && self.wants_offer(&request) => {
                 let region = |region: &Region| {

@@ -85,9 +85,8 @@ impl Lane {
         let Some(segments) = &request.segments else {
             return false;
         };
-        let runs: usize = segments.planes().iter().map(|plane| plane.runs).sum();
         request.checksums.len() == request.ids.len()
-            && runs * request.ids.len() <= PIECES_PER_REQUEST_MAX as usize
+            && segments.pieces() * request.ids.len() <= PIECES_PER_REQUEST_MAX as usize
             && segments
                 .planes()
                 .iter()
@@ -96,7 +95,7 @@ impl Lane {
 
     /// Whether a request can name its memory: there may be no room at the node for all of it.
     pub(super) fn is_offered(&self, request: &Request) -> bool {
-        let segments = request.segments.as_ref();
+        let segments = request.offered();
         segments.is_some_and(|segments| self.offers.cover(segments))
     }
 
@@ -106,7 +105,7 @@ impl Lane {
         let Some(segments) = self
             .waiting
             .front()
-            .and_then(|request| request.segments.clone())
+            .and_then(|request| request.offered().cloned())
         else {
             return true;
         };

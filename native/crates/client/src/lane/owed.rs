@@ -25,7 +25,10 @@ impl Lane {
             return false;
         }
         let arriving = self.receiver.payload_remaining();
-        let is_get = |sent: &&Request| sent.kind == RequestKind::Get && sent.pair == 0;
+        // Bounce buffers count, so that a node which stands still holds few of them.
+        let is_get = |sent: &&Request| {
+            sent.bounce.is_some() || (sent.kind == RequestKind::Get && sent.pair == 0)
+        };
         let asked = self.requests.iter().filter(is_get);
         let gets = asked.clone().count() + usize::from(arriving > 0);
         let asked_bytes: u64 = asked.map(Request::payload_bytes).sum();
@@ -33,7 +36,7 @@ impl Lane {
     }
 
     /// Since when the node may be expected to answer a request, and of how much payload. One that
-    /// is held back is as late as the oldest of those before it.
+    /// is held back is as late as the oldest of those before it, and no node owes room here.
     pub(crate) fn expected_since(&self, request: &Request, now: Instant) -> (Instant, u64) {
         let before = self.requests.iter().chain(self.receiver.arriving());
         let before = before.filter_map(|sent| Some((sent.sent_at?, sent.payload_bytes())));
@@ -41,6 +44,10 @@ impl Lane {
             None if self.ready() => before.min(),
             _ => None,
         };
-        oldest.unwrap_or((request.asked_at(now), request.payload_bytes()))
+        let asked_at = match request.sent_at {
+            None if self.awaits_window() => now,
+            _ => request.asked_at(now),
+        };
+        oldest.unwrap_or((asked_at, request.payload_bytes()))
     }
 }

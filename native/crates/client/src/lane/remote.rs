@@ -14,6 +14,7 @@ use holdfast_wire::{
 use super::{CopyBlock, Lane, LaneContext, LaneEvent, LaneFailure};
 use crate::Region;
 use crate::request::{Outcome, Request, RequestKind};
+use crate::stripe::Bounce;
 
 /// Bytes of a `PutOffered` for each block, besides its pieces; a get has fewer.
 const ENTRY_BYTES: usize = 28;
@@ -121,7 +122,7 @@ impl Lane {
 
     /// Whether a get of its waits until others have arrived.
     pub(crate) fn awaits_window(&self) -> bool {
-        self.remote.as_ref().is_some_and(|it| it.awaits_window)
+        !self.waiting.is_empty() && self.remote.as_ref().is_some_and(|it| it.awaits_window)
     }
 
     /// Whether that is all it waits for: its node owes nothing.
@@ -156,11 +157,27 @@ impl Lane {
         room / (ENTRY_BYTES + pieces * Piece::BYTES)
     }
 
-    /// Whether a request's payload is moved through the queue pair. Chunks are not: a read that needs
-    /// a late one no longer would have to close the pair.
+    /// Gives the first waiting request a bounce buffer if it reads chunks. True when it is to wait
+    /// for one, which it does for copies only: what nodes hold may never come back, and the stream
+    /// is there.
+    pub(super) fn awaits_bounce(&mut self, context: &LaneContext<'_>) -> bool {
+        let (Some(remote), Some(front)) = (&mut self.remote, self.waiting.front_mut()) else {
+            return false;
+        };
+        remote.awaits_window = false;
+        if remote.ready && front.reads_chunks() && front.bounce.is_none() {
+            front.bounce = context.bounce.bounce(front.ids.len(), front.block_bytes);
+            remote.awaits_window =
+                front.bounce.is_none() && context.bounce.frees_soon(front.payload_bytes() as usize);
+        }
+        remote.awaits_window
+    }
+
+    /// Whether a request's payload is moved through the queue pair. Chunks need a bounce buffer: a
+    /// read that is done without a late one would have to close the pair.
     pub(super) fn moves_remotely(&self, request: &Request) -> bool {
-        let may = self.has_remote() && request.slot.is_none();
-        let Some(segments) = request.segments.as_ref().filter(|_| may) else {
+        let may = self.has_remote() && (!request.reads_chunks() || request.bounce.is_some());
+        let Some(segments) = request.offered().filter(|_| may) else {
             return false;
         };
         let refuses = |domain| {
@@ -173,15 +190,14 @@ impl Lane {
             return false;
         }
         let is_summed = request.checksums.len() == request.ids.len();
-        let pieces = segments.planes().iter().map(|plane| plane.runs).sum();
         (request.kind == RequestKind::Get || (request.kind == RequestKind::Put && is_summed))
-            && request.ids.len() <= self.remote_keys_max(pieces)
+            && request.ids.len() <= self.remote_keys_max(segments.pieces())
     }
 
     /// Whether one more message may be sent, there is room for what it asks for, and all memory that
     /// the first waiting request names is open to the node. What is missing for that is begun.
     pub(super) fn readies_remote(&mut self, context: &LaneContext<'_>) -> bool {
-        let Some(segments) = self.waiting.front().and_then(|it| it.segments.clone()) else {
+        let Some(segments) = self.waiting.front().and_then(|it| it.offered().cloned()) else {
             return true;
         };
         let Some(remote) = &mut self.remote else {
@@ -198,7 +214,7 @@ impl Lane {
         let has_room = remote.unanswered < messages_max;
         let bytes = self.waiting.front().map_or(0, Request::written_bytes);
         let arriving = context.arriving_elsewhere + remote.arriving_bytes;
-        remote.awaits_window = arriving > 0 && arriving + bytes > context.window_bytes;
+        remote.awaits_window = bytes > 0 && arriving > 0 && arriving + bytes > context.window_bytes;
         is_open && has_room && !remote.awaits_window && self.offer_regions(context)
     }
 
@@ -241,25 +257,37 @@ impl Lane {
         })
     }
 
-    /// Lets the queue pair go: its number, and what it carried.
-    pub(crate) fn end_remote(&mut self) -> Option<(u64, Vec<Request>)> {
+    /// Lets the queue pair go: its number, what it carried, and the bounce buffers that it may
+    /// still write. Their gets stay, and go first over the stream.
+    pub(crate) fn end_remote(&mut self) -> Option<(u64, Vec<Request>, Vec<Bounce>)> {
         let remote = self.remote.take()?;
         self.offers.forget();
         for request in &mut self.requests {
             request.abandoned |= request.kind == RequestKind::Connect;
         }
         let carried = |request: &mut Request| request.pair == remote.pair;
-        let requests: Vec<Request> = self.requests.extract_if(.., carried).collect();
-        for request in &requests {
-            self.settle(request);
+        let carried: Vec<Request> = self.requests.extract_if(.., carried).collect();
+        let (mut requests, mut bounces) = (Vec::new(), Vec::new());
+        for mut request in carried {
+            self.settle(&request);
+            let Some(bounce) = request.bounce.take() else {
+                requests.push(request);
+                continue;
+            };
+            bounces.push(bounce);
+            if !request.abandoned {
+                (request.pair, request.sent_at) = (0, None);
+                self.outstanding_bytes += request.payload_bytes();
+                self.waiting.push_front(request);
+            }
         }
-        Some((remote.pair, requests))
+        Some((remote.pair, requests, bounces))
     }
 
     /// Whether an operation has a get whose memory a card may write.
     pub(crate) fn is_written_for(&self, operation: u64) -> bool {
         self.requests.iter().any(|request| {
-            request.operation == operation && request.pair != 0 && request.kind == RequestKind::Get
+            request.operation == operation && request.pair != 0 && request.written_bytes() > 0
         })
     }
 
@@ -303,7 +331,7 @@ impl Lane {
         Ok(())
     }
 
-    /// Blocks lie in the caller's memory: they are summed there, without the client's lock.
+    /// Blocks have arrived: they are summed, and chunks copied, without the client's lock.
     fn on_written(
         &mut self,
         mut request: Request,
@@ -313,6 +341,10 @@ impl Lane {
         let answers = GetAnswer::decode(body, request.ids.len())?;
         let mut blocks = Vec::with_capacity(answers.len());
         request.results = vec![None; answers.len()];
+        if let Some(bounce) = &mut request.bounce {
+            bounce.note_arrived();
+            request.sums = answers.iter().map(|answer| answer.crc).collect();
+        }
         for (at, answer) in answers.into_iter().enumerate() {
             if answer.status == KeyStatus::Hit {
                 blocks.push(CopyBlock {

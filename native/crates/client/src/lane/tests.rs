@@ -101,6 +101,7 @@ impl Bed {
             now: Instant::now(),
             arriving_elsewhere: 0,
             window_bytes: u64::MAX,
+            bounce: &Pool::new(0),
         };
         self.lane.pump(&context, &mut Vec::new());
         self.lane.flush(1 << 20).expect("sent");

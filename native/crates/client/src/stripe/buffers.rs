@@ -18,7 +18,7 @@ pub(crate) struct Buffers {
 }
 
 /// An anonymous mapping.
-struct Pages {
+pub(super) struct Pages {
     start: NonNull<u8>,
     bytes: usize,
 }
@@ -47,7 +47,7 @@ impl Buffers {
         };
         // SAFETY: the loan keeps the pages mapped and writable until it is dropped.
         let region = unsafe { Region::new(address, bytes, false, Box::new(loan), None) };
-        Ok(Arc::new(region))
+        Ok(Arc::new(region.for_one_call()))
     }
 
     fn take(&self, bytes: usize) -> Option<Pages> {
@@ -66,7 +66,18 @@ impl Buffers {
 }
 
 impl Pages {
-    fn map(bytes: usize) -> Result<Self, ClientError> {
+    /// A region that owns them, in huge pages where there are some: a card has few places for
+    /// translations.
+    pub(super) fn into_region(self) -> Region {
+        let (start, bytes) = (self.start.as_ptr(), self.bytes);
+        // SAFETY: mapped and writable until the region drops its owner; advice changes no byte.
+        unsafe {
+            libc::madvise(start.cast(), bytes, libc::MADV_HUGEPAGE);
+            Region::new(start as usize, bytes, false, Box::new(self), None)
+        }
+    }
+
+    pub(super) fn map(bytes: usize) -> Result<Self, ClientError> {
         // SAFETY: a fresh anonymous mapping, at an address of the kernel's choice.
         let start = unsafe {
             libc::mmap(

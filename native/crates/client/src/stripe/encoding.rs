@@ -29,10 +29,13 @@ impl Client {
                 return Err(SegmentsError::StripedOnDevice.into());
             }
             (OperationKind::Get, Some(segments)) => {
-                Some(StripeMemory::new(scheme, segments, self.buffers())?)
+                Some(StripeMemory::new(scheme, segments, self.buffers(), None)?)
             }
             (OperationKind::Put, Some(segments)) => {
-                let memory = StripeMemory::new(scheme, segments, self.buffers())?;
+                let state = self.lock()?;
+                let pool = state.uses_cards().then(|| Arc::clone(&state.pools.parity));
+                drop(state);
+                let memory = StripeMemory::new(scheme, segments, self.buffers(), pool.as_ref())?;
                 segments.acquire()?;
                 sums = memory.encode(segments, || self.keep_moving());
                 segments.release();

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use holdfast_erasure::{SHARD_TAIL_BYTES, Scheme};
 
 use super::buffers::{Buffers, plane};
+use super::pool::{Lease, Pool};
 use crate::segments::BlockCursor;
 use crate::{ClientError, Region, Segments};
 
@@ -17,26 +18,38 @@ pub(crate) struct StripeMemory {
     shard_bytes: usize,
     blocks: usize,
     buffer: Arc<Region>,
+    /// Where the buffer is part of a pool. Nodes only read there, and compare checksums.
+    _lease: Option<Lease>,
+    parity_at: usize,
     tails_at: usize,
     /// Of each slot, the chunks of all blocks.
     chunks: Vec<Arc<Segments>>,
 }
 
 impl StripeMemory {
-    /// Memory for the chunks of `segments`; a buffer is lent for what the caller has no room for.
+    /// Memory for the chunks of `segments`; a buffer is lent for what the caller has no room for,
+    /// out of `pool` if it fits there.
     pub(crate) fn new(
         scheme: Scheme,
         segments: &Segments,
         buffers: &Arc<Buffers>,
+        pool: Option<&Arc<Pool>>,
     ) -> Result<Self, ClientError> {
         let block_bytes = segments.block_bytes();
         let shard_bytes = scheme.shard_bytes(block_bytes);
         let (data, parity) = (scheme.data(), scheme.parity());
         let blocks = segments.blocks();
-        let tails_at = parity * blocks * shard_bytes;
-        let padding_at = tails_at + scheme.shards() * blocks * SHARD_TAIL_BYTES;
+        let parity_bytes = parity * blocks * shard_bytes;
+        let tails_bytes = scheme.shards() * blocks * SHARD_TAIL_BYTES;
         let padding_bytes = data * shard_bytes - block_bytes;
-        let buffer = buffers.lend(padding_at + blocks * padding_bytes)?;
+        let bytes = parity_bytes + tails_bytes + blocks * padding_bytes;
+        let lease = pool.and_then(|pool| pool.lease(bytes));
+        let (buffer, parity_at) = match &lease {
+            Some(lease) => (Arc::clone(&lease.region), lease.at),
+            None => (buffers.lend(bytes)?, 0),
+        };
+        let tails_at = parity_at + parity_bytes;
+        let padding_at = tails_at + tails_bytes;
         let mut padded = 0;
         let mut chunks = Vec::with_capacity(scheme.shards());
         for slot in 0..scheme.shards() {
@@ -52,7 +65,7 @@ impl StripeMemory {
                     padded += padding;
                 }
             } else {
-                let base = (slot - data) * blocks * shard_bytes;
+                let base = parity_at + (slot - data) * blocks * shard_bytes;
                 behind.push(plane(&buffer, base, shard_bytes, shard_bytes));
             }
             let tails = tails_at + slot * blocks * SHARD_TAIL_BYTES;
@@ -64,6 +77,8 @@ impl StripeMemory {
             shard_bytes,
             blocks,
             buffer,
+            _lease: lease,
+            parity_at,
             tails_at,
             chunks,
         };
@@ -124,7 +139,7 @@ impl StripeMemory {
     pub(super) fn parity_address(&self, slot: usize, block: usize) -> *mut u8 {
         let data = self.scheme.data();
         assert!(slot >= data && slot < self.chunks.len() && block < self.blocks);
-        let at = ((slot - data) * self.blocks + block) * self.shard_bytes;
+        let at = self.parity_at + ((slot - data) * self.blocks + block) * self.shard_bytes;
         (self.buffer.address() + at) as *mut u8
     }
 

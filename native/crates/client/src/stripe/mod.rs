@@ -18,6 +18,7 @@ mod late;
 mod memory;
 mod pace;
 mod placed;
+mod pool;
 mod present;
 mod read;
 mod succession;
@@ -37,6 +38,7 @@ pub(crate) use key::StripeKey;
 pub(crate) use memory::StripeMemory;
 pub(crate) use pace::Pace;
 pub(crate) use placed::ChunkGroups;
+pub(crate) use pool::{Bounce, Pool, Pools};
 pub(crate) use touch::Touches;
 
 /// The stripes of one operation.

@@ -28,6 +28,8 @@ pub struct Device<'a> {
     pub refuses_memory: bool,
     /// Messages other than the first of a queue pair wait for `release`.
     pub holds_messages: bool,
+    /// The same for those to these nodes.
+    pub stalled: Vec<u16>,
     pub held: Vec<(u64, Vec<u8>)>,
     pub carried: usize,
     /// The newest queue pair.
@@ -53,6 +55,7 @@ impl<'a> Device<'a> {
             refuses_memory: false,
             holds_messages: false,
             held: Vec::new(),
+            stalled: Vec::new(),
             carried: 0,
             pair: 0,
             peers: HashMap::new(),
@@ -88,7 +91,7 @@ impl<'a> Device<'a> {
             RemoteCommand::Send { message, .. } if self.loses_messages && message.len() > 40 => {
                 Ok(())
             }
-            RemoteCommand::Send { pair, message } if self.holds_messages && message.len() > 40 => {
+            RemoteCommand::Send { pair, message } if self.holds(pair) && message.len() > 40 => {
                 self.held.push((pair, message));
                 Ok(())
             }
@@ -105,6 +108,10 @@ impl<'a> Device<'a> {
                 self.client.remote_closed(pair)
             }
         }
+    }
+
+    fn holds(&self, pair: u64) -> bool {
+        self.holds_messages || self.stalled.contains(&self.peers[&pair].lid)
     }
 
     fn carry(&self, pair: u64, message: &[u8]) -> Result<(), ClientError> {

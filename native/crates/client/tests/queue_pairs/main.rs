@@ -1,5 +1,7 @@
 //! Payload that network cards move, with cards that are a few lines of the test.
 
+mod chunks;
+#[path = "../support/mod.rs"]
 mod support;
 
 use std::time::Instant;
@@ -11,6 +13,7 @@ use holdfast_wire::KeyStatus;
 use holdfast_wire::limits::REGIONS_PER_CONNECTION_MAX;
 use support::device::{Device, LONG_MS, is_done};
 use support::scripted::{Behaviour, ScriptedNode};
+use support::striped::counter;
 use support::{
     BLOCK, BLOCKS, Memory, PATIENCE, client, config, eventually, keys_of, map, random_bytes, start,
 };
@@ -30,12 +33,6 @@ fn client_of(
     set(&mut config);
     let map = map(1, std::slice::from_ref(&node.entry), &[]);
     client(config, BLOCK as u32, 1, map)
-}
-
-fn counter(client: &Client, name: &str) -> u64 {
-    let stats = client.stats().expect("stats");
-    let found = stats.iter().find(|(known, _)| *known == name);
-    found.expect("a counter of that name").1
 }
 
 #[test]

@@ -1,0 +1,167 @@
+//! Memory of the client's own that network cards reach (docs/decisions/0022). Registering and
+//! offering take far longer than a call, so a pool is one region whose parts are leased.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::buffers::{Pages, plane};
+use crate::{Region, Segments};
+
+/// Parity of the puts under way, bytes: that of 256 MiB with `ec:4+2`.
+const PARITY_BYTES: usize = 128 << 20;
+/// Of bounce buffers however large the window is, bytes.
+const BOUNCE_BYTES_MAX: u64 = 1 << 30;
+const ALIGN_BYTES: usize = 4096;
+
+/// The pools of a client.
+pub(crate) struct Pools {
+    /// Where chunks arrive.
+    pub bounce: Arc<Pool>,
+    /// What nodes read parity and tails from.
+    pub parity: Arc<Pool>,
+}
+
+impl Pools {
+    pub(crate) fn new(window_bytes: u64) -> Self {
+        Self {
+            bounce: Pool::new(window_bytes.min(BOUNCE_BYTES_MAX) as usize),
+            parity: Pool::new(PARITY_BYTES),
+        }
+    }
+}
+
+/// Mapped at its first lease.
+pub(crate) struct Pool {
+    bytes: usize,
+    books: Mutex<Books>,
+}
+
+#[derive(Default)]
+struct Books {
+    region: Option<Arc<Region>>,
+    /// Begin and end of each lease.
+    leased: BTreeMap<usize, usize>,
+    /// Leases that wait for this process alone.
+    arrived: usize,
+    has_freed: bool,
+}
+
+/// Part of a pool, until it is dropped. No card may be writing there by then.
+pub(crate) struct Lease {
+    pool: Arc<Pool>,
+    pub region: Arc<Region>,
+    /// First byte in the region.
+    pub at: usize,
+    has_arrived: bool,
+}
+
+/// A bounce buffer: the chunks of one get, one behind the other.
+pub(crate) struct Bounce {
+    lease: Lease,
+    pub segments: Arc<Segments>,
+}
+
+impl Pool {
+    pub(crate) fn new(bytes: usize) -> Arc<Self> {
+        Arc::new(Self {
+            bytes,
+            books: Mutex::default(),
+        })
+    }
+
+    /// The first gap that is large enough, which the caches know best; `None` without one.
+    pub(crate) fn lease(self: &Arc<Self>, bytes: usize) -> Option<Lease> {
+        let bytes = bytes.max(1).next_multiple_of(ALIGN_BYTES);
+        let mut books = self.books.lock();
+        let mut at = 0;
+        for (begin, end) in &books.leased {
+            if at + bytes <= *begin {
+                break;
+            }
+            at = *end;
+        }
+        if at + bytes > self.bytes {
+            return None;
+        }
+        if books.region.is_none() {
+            books.region = Some(Arc::new(Pages::map(self.bytes).ok()?.into_region()));
+        }
+        let region = books.region.clone()?;
+        books.leased.insert(at, at + bytes);
+        Some(Lease {
+            pool: Arc::clone(self),
+            region,
+            at,
+            has_arrived: false,
+        })
+    }
+
+    /// Room for `count` chunks.
+    pub(crate) fn bounce(self: &Arc<Self>, count: usize, chunk_bytes: usize) -> Option<Bounce> {
+        let lease = self.lease(count * chunk_bytes)?;
+        let plane = plane(&lease.region, lease.at, chunk_bytes, chunk_bytes);
+        let segments = Segments::new(vec![plane], (0..count as i64).collect()).ok()?;
+        Some(Bounce {
+            lease,
+            segments: Arc::new(segments),
+        })
+    }
+
+    /// Whether waiting for room is of use whatever nodes do.
+    pub(crate) fn frees_soon(&self, wanted_bytes: usize) -> bool {
+        wanted_bytes <= self.bytes && self.books.lock().arrived > 0
+    }
+
+    /// Whether a lease has ended since this was asked last.
+    pub(crate) fn take_freed(&self) -> bool {
+        std::mem::take(&mut self.books.lock().has_freed)
+    }
+}
+
+impl Bounce {
+    /// The node has answered: its chunks are copied out next.
+    pub(crate) fn note_arrived(&mut self) {
+        if !std::mem::replace(&mut self.lease.has_arrived, true) {
+            self.lease.pool.books.lock().arrived += 1;
+        }
+    }
+
+    /// First byte of the chunk at a place of its request.
+    pub(crate) fn chunk(&self, at: usize) -> *const u8 {
+        assert!(at < self.segments.blocks());
+        (self.lease.region.address() + self.lease.at + at * self.segments.block_bytes())
+            as *const u8
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let mut books = self.pool.books.lock();
+        books.leased.remove(&self.at);
+        books.arrived -= usize::from(self.has_arrived);
+        books.has_freed = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_never_overlap_and_their_gaps_join() {
+        let pool = Pool::new(4 * ALIGN_BYTES);
+        let [first, second, third] =
+            [0, ALIGN_BYTES + 1, 1].map(|it| pool.lease(it).expect("room"));
+        assert_eq!(
+            [first.at, second.at, third.at],
+            [0, ALIGN_BYTES, 3 * ALIGN_BYTES]
+        );
+        assert!(pool.lease(1).is_none() && !pool.take_freed());
+        drop(second);
+        assert!(pool.lease(3 * ALIGN_BYTES).is_none() && pool.take_freed());
+        drop(first);
+        assert_eq!(pool.lease(3 * ALIGN_BYTES).expect("room").at, 0);
+    }
+}
