@@ -40,7 +40,7 @@ class Progress:
         took = f"{result.seconds:.1f} s{prepared if result.preparation_s >= 1 else ''}"
         self.say(f"{'passed' if result.passed else 'FAILED'}  {result.name} ({took})")
         for name, figure in result.figures.items():
-            self.say(f"        {name} {figure['median']:.3g} (must: {figure['must'] or '-'})")
+            self.say(f"        {name} {figure['median']:.4g} (must: {figure['must'] or '-'})")
         if result.failure:
             print(result.failure.rstrip(), flush=True)
 

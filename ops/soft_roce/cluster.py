@@ -219,6 +219,7 @@ def _data_node(
         "metadata_deadline_ms": 60_000,
         "join_deadline_s": int(START_LIMIT_S),
         "rdma": {"pairs_max": PAIRS_MAX[name], **rdma},
+        "serving": {"pin_mib_max": ARENA_MIB},
         "metrics": {"listen": f"{address}:0"},
     }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import mmap
 from collections.abc import Iterator
+from pathlib import Path
 
 import numpy as np
 import numpy.typing as npt
@@ -99,6 +100,52 @@ def scenario_rdma_strided(cluster: RigCluster) -> None:
                 assert set(result.raw) <= {Status.STORED, Status.HIT}, result
         assert np.array_equal(stored[:, order], read[:, order])
         assert not read[:, [1, 2, 4, 6]].any()
+
+
+def scenario_rdma_gathered(cluster: RigCluster) -> None:
+    """The same layer of neighbouring pages is one work request, around a full send queue too."""
+    pages, piece = 4, 520
+    counter = "holdfast_datanode_remote_work_requests_total"
+    with over_rdma(cluster) as connected:
+        for layers in (127, 128, 129):
+            space = connected.space(
+                f"rdma-gathered-{layers}", block_bytes=layers * piece, redundancy="mirror:2",
+                create=True,
+            )  # fmt: skip
+            # One page stays free, so that layers do not touch.
+            stored = contents(layers, layers, (pages + 1) * piece)
+            memory = stored.copy()
+            with space.register(memory) as region:
+                plane = holdfast.Plane(region, 0, piece, piece, layers, (pages + 1) * piece)
+                paged = holdfast.Segments.paged([plane], [2, 0, 3, 1])
+                before = cluster.figure(counter)
+                assert space.put(keys("gathered", pages), paged).stored == pages
+                assert cluster.figure(counter) - before <= 2 * (layers + 2)
+                memory[:, : pages * piece] = 0
+                assert space.get(keys("gathered", pages), paged).all_hit
+            assert np.array_equal(stored, memory)
+
+
+def scenario_rdma_idle_nodes_sleep(cluster: RigCluster) -> None:
+    """A thread that polled for ever would never be seen asleep."""
+    with over_rdma(cluster) as connected:
+        store_and_read(connected, "rdma-idle", 4096, 4 * COUNT)
+        tasks = [
+            it for node in cluster.data_nodes for it in Path(f"/proc/{node.pid}/task").iterdir()
+        ]
+
+        def have_all_slept() -> bool:
+            tasks[:] = filter(_is_running, tasks)
+            return not tasks
+
+        wait_for("sleep of every thread", have_all_slept, LIMIT_S)
+
+
+def _is_running(task: Path) -> bool:
+    try:
+        return "State:\tR" in (task / "status").read_text()
+    except OSError:  # it has ended
+        return False
 
 
 def scenario_rdma_region_of_two_clusters(cluster: RigCluster) -> None:

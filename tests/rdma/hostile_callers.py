@@ -6,6 +6,7 @@ import contextlib
 import os
 import tempfile
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -168,6 +169,45 @@ def scenario_rdma_flood(cluster: RigCluster) -> None:
                     pass
             assert space.get(keys("flood", COUNT), source.blocks()).all_hit
         assert connected.stats()["remote_failures"] == 0
+
+
+def scenario_rdma_tenant_budget(cluster: RigCluster) -> None:
+    """A tenant whose cards take nothing runs into its own bound of bytes in flight, and only it."""
+    names, node, address = (
+        keys("budget", COUNT),
+        cluster.data_nodes[0],
+        cluster.address_of("data-1"),
+    )
+    neighbour = replace(
+        cluster.access, tenant="other", key=cluster.admin.create_tenant("other").api_key
+    )
+    with contextlib.ExitStack() as stack:
+        own, other = (
+            stack.enter_context(over_rdma(it)).space(
+                "rdma-budget", block_bytes=256 << 10, create=True
+            )
+            for it in (cluster.access, neighbour)
+        )
+        blocks = stack.enter_context(own.register(contents(20, COUNT, 256 << 10))).blocks()
+        assert own.put(names, blocks).all_kept and other.put(names, blocks).all_kept
+        right = _rights(cluster, "rdma-budget")
+        # Each connection may have half of it.
+        greedy = replace(right, ids=right.ids * 18)
+        callers = [stack.enter_context(raw_caller(address, greedy)) for _ in range(2)]
+        for caller in callers:
+            assert caller.connect().status == 0
+            caller.offer(1, caller.registered.rkey, right.block_bytes)
+        node.pause()
+        try:
+            for caller in callers:
+                caller.send_and_fall_silent([caller.get(region=1)] * 16)
+        finally:
+            node.resume()
+        wait_for("the bound", lambda: "busy" in own.get(names, blocks).reasons, LIMIT_S)
+        assert other.get(names, blocks).all_hit
+        for caller in callers:
+            assert caller.fate().kind == QUEUE_PAIR_ENDED
+        wait_for("the budget's return", lambda: own.get(names, blocks).all_hit, LIMIT_S)
 
 
 def scenario_rdma_strange_address(cluster: RigCluster) -> None:

@@ -11,6 +11,7 @@ import holdfast
 import holdfast_native
 from bench.figure import Bound, Figure
 from bench.pairs import Pairs, Sample, alternate
+from holdfast._rdma.queue_pair import TOLD_EVERY
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.device import RdmaDevice
 from ops.soft_roce.waiting import wait_for
@@ -22,10 +23,21 @@ PAIRS = 7
 TOOL_ROUNDS = 32
 TOOL_LIMIT_S = 60.0
 MIB = 1 << 20
+WORK_REQUESTS = "holdfast_datanode_remote_work_requests_total"
+PER_BATCH_MAX = {
+    "client_sends": 1.0,
+    # The answer, and the end of one send in TOLD_EVERY.
+    "client_completions": 1.01,
+    "client_interrupts": 1.02,
+    # One write for blocks that touch, and the answer.
+    "node_work_requests": 2.0,
+    # The request, and the end of its answer.
+    "node_interrupts": 2.1,
+}
 
 
 def scenario_rdma_speed(device: RdmaDevice, cluster: RigCluster) -> list[Figure]:
-    """Batches of 32 x 1 MiB, and what processors and devices are asked to do for one."""
+    """Batches of 32 x 1 MiB."""
     with over_rdma(cluster) as connected:
         space = connected.space("rdma-speed", block_bytes=BLOCK_BYTES, create=True)
         stored = contents(10, COUNT, BLOCK_BYTES)
@@ -48,13 +60,30 @@ def scenario_rdma_speed(device: RdmaDevice, cluster: RigCluster) -> list[Figure]
 
             # A put is summed before it is sent and where it has arrived, a get where it has.
             puts = alternate(put, lambda: limit(device, "ib_read_bw", stored, 2), PAIRS)
-            before = counts(cluster, connected)
+            before = cluster.figure(WORK_REQUESTS)
             gets = alternate(get, lambda: limit(device, "ib_write_bw", stored, 1), PAIRS)
-            after = counts(cluster, connected)
+            requests = cluster.figure(WORK_REQUESTS) - before
         assert np.array_equal(stored, read)
-    batches = (PAIRS + 1) * len(cluster.data_nodes)
-    per_batch = {name: (after[name] - before[name]) / batches for name in after}
-    return [ratio("get", gets), ratio("put", puts), *counted(per_batch)]
+    # One write a block, and each node's answer.
+    per_mib = counted("work_requests_per_mib", requests / (PAIRS + 1) / COUNT, 1.1)
+    return [ratio("get", gets), ratio("put", puts), per_mib]
+
+
+def scenario_rdma_counts(cluster: RigCluster) -> list[Figure]:
+    """What a get of one node asks of both sides, over more batches than a send queue holds."""
+    names, batches = keys("counts", 1) * 4, 2 * TOLD_EVERY
+    with over_rdma(cluster) as connected:
+        space = connected.space("rdma-counts", block_bytes=4096, create=True)
+        with space.register(contents(19, len(names), 4096)) as region:
+            blocks = region.blocks()
+            assert space.put(names, blocks).all_kept
+            before = counts(cluster, connected)
+            assert all(space.get(names, blocks).all_hit for _ in range(batches))
+            after = counts(cluster, connected)
+    return [
+        counted(f"{name}_per_batch", (after[name] - before[name]) / batches, bound)
+        for name, bound in PER_BATCH_MAX.items()
+    ]
 
 
 def ratio(what: str, pairs: Pairs) -> Figure:
@@ -70,38 +99,17 @@ def ratio(what: str, pairs: Pairs) -> Figure:
 def counts(cluster: RigCluster, connected: holdfast.Cluster) -> dict[str, float]:
     """What both sides have counted so far."""
     stats = connected.stats()
-    node = "holdfast_datanode_remote_"
     return {
         "client_sends": stats["remote_requests"],
         "client_completions": stats["remote_ends"],
         "client_interrupts": stats["remote_wakes"],
-        "node_work_requests": cluster.figure(f"{node}work_requests_total"),
-        "node_interrupts": cluster.figure(f"{node}wakes_total"),
+        "node_work_requests": cluster.figure(WORK_REQUESTS),
+        "node_interrupts": cluster.figure("holdfast_datanode_remote_wakes_total"),
     }
 
 
-def counted(per_batch: dict[str, float]) -> list[Figure]:
-    """What a get asks of both sides for each data node."""
-    blocks = COUNT / 2
-    bounds = {
-        "client_sends": 1.0,
-        # The answer, and the end of every eighth send.
-        "client_completions": 1.25,
-        "client_interrupts": 1.25,
-        # One write a block, and the answer.
-        "node_work_requests": 1.5 * blocks,
-        "node_interrupts": 3.0,
-    }
-    return [
-        Figure(
-            f"rdma_{name}_per_batch",
-            "count",
-            [per_batch[name]],
-            Bound(must=bound, aim=bound, at_least=False),
-            {},
-        )
-        for name, bound in bounds.items()
-    ]
+def counted(name: str, count: float, most: float) -> Figure:
+    return Figure(f"rdma_{name}", "count", [count], Bound(must=most, aim=most, at_least=False), {})
 
 
 def limit(device: RdmaDevice, tool: str, blocks: np.ndarray, passes: int) -> Sample:

@@ -16,8 +16,9 @@ MESSAGES = 16
 MESSAGE_BYTES = 16 << 10
 _SENDS = 2 * MESSAGES
 """Places that messages are sent from, in turn. Half of them at most are unanswered."""
-_TOLD_EVERY = 8
-"""Of so many sends the end of one is told: enough to use their places in the queue again."""
+TOLD_EVERY = 256
+"""Of so many sends the end of one is told. Answers say as much, but verbs give places of a send
+queue back only then."""
 SEND_ID = 1 << 32
 """Numbers of sends begin here, those of receives below."""
 COMPLETIONS = MESSAGES + _SENDS
@@ -63,7 +64,7 @@ class QueuePair:
         self._verbs = verbs
         _, self._port, self._gid_index, self._gid = port
         cap = verbs.qp.QPCap(
-            max_send_wr=_SENDS, max_recv_wr=MESSAGES, max_send_sge=1, max_recv_sge=1
+            max_send_wr=TOLD_EVERY + _SENDS, max_recv_wr=MESSAGES, max_send_sge=1, max_recv_sge=1
         )
         queues = {"scq": device.completions, "rcq": device.completions}
         # Of its own accord pyverbs asks for the end of every send.
@@ -98,9 +99,8 @@ class QueuePair:
 
     def _send(self, slot: int) -> tuple[Any, Any]:
         piece = self._piece(MESSAGES + slot)
-        flags = v.SEND_SIGNALED if slot % _TOLD_EVERY == 0 else 0
         request = self._verbs.wr.SendWR(
-            wr_id=SEND_ID + slot, opcode=v.WR_SEND, num_sge=1, sg=[piece], send_flags=flags
+            wr_id=SEND_ID + slot, opcode=v.WR_SEND, num_sge=1, sg=[piece], send_flags=0
         )
         request.close()  # It has a copy of the piece.
         # From here on it has the piece itself, so that a length can be set in it.
@@ -170,11 +170,12 @@ class QueuePair:
     def send(self, message: bytes) -> None:
         """Sends a message, of which the native client has as many unanswered as the node awaits."""
         slot = self._sent % _SENDS
-        self._sent += 1
         place = (MESSAGES + slot) * MESSAGE_BYTES
         self._memory[place : place + len(message)] = message
         request, piece = self._sends[slot]
         piece.length = len(message)
+        request.send_flags = 0 if self._sent % TOLD_EVERY else v.SEND_SIGNALED
+        self._sent += 1
         self._pair.post_send(request)
 
     def received(self, slot: int, nbytes: int) -> memoryview:

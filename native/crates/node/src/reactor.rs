@@ -210,7 +210,7 @@ impl Reactor {
     }
 
     fn timeout(&self) -> Duration {
-        if !self.ready.is_empty() {
+        if !self.ready.is_empty() || self.desks.are_polled() {
             return Duration::ZERO;
         }
         let now_us = self.shared.clock.monotonic_us();
@@ -350,9 +350,9 @@ impl Reactor {
     /// Hands on what RDMA devices have done. A reactor that does not sleep looks without being told.
     fn take_remote_ends(&mut self, awake: bool) {
         let told = std::mem::take(&mut self.desks_ready);
-        let now_ms = self.shared.clock.monotonic_us() / 1000;
+        let now_us = self.shared.clock.monotonic_us();
         let mut ends = std::mem::take(&mut self.remote_ends);
-        self.desks.take_ends((told, awake), now_ms, &mut ends);
+        self.desks.take_ends((told, awake), now_us, &mut ends);
         for (token, end) in ends.drain(..) {
             if let Some(connection) = self.connections.get_mut(&token) {
                 connection.note_remote(&end);

@@ -40,6 +40,12 @@ impl Chain {
         self.push(id, WR_RDMA_READ, 0, local, remote);
     }
 
+    /// Lets the last write or read go on with other local memory; the other side's continues.
+    pub fn extend_last(&mut self, local: Local) {
+        self.work.last_mut().expect("work to extend").num_sge += 1;
+        self.push_piece(local);
+    }
+
     /// Sends a message. `inline`: its bytes are taken when it is posted, not later.
     pub fn send(&mut self, id: u64, local: Local, inline: bool) {
         let flags = if inline { SEND_INLINE } else { 0 };
@@ -59,13 +65,16 @@ impl Chain {
         self.pieces.clear();
     }
 
-    fn push(&mut self, id: u64, opcode: u32, flags: u32, local: Local, remote: Remote) {
-        let (address, bytes, key) = local;
+    fn push_piece(&mut self, (address, bytes, key): Local) {
         self.pieces.push(Sge {
             addr: address as u64,
             length: bytes,
             lkey: key,
         });
+    }
+
+    fn push(&mut self, id: u64, opcode: u32, flags: u32, local: Local, remote: Remote) {
+        self.push_piece(local);
         self.work.push(SendWr {
             wr_id: id,
             next: ptr::null_mut(),
@@ -82,14 +91,15 @@ impl Chain {
 
     /// Makes the list that a driver takes; null when there is nothing.
     pub(crate) fn linked(&mut self) -> *mut SendWr {
-        let pieces = self.pieces.as_mut_ptr();
+        let mut pieces = self.pieces.as_mut_ptr();
         let work = self.work.as_mut_ptr();
         for place in 0..self.work.len() {
             let is_last = place + 1 == self.work.len();
-            // SAFETY: both vectors have as many entries, which stay where they are until the next
-            // push.
+            // SAFETY: each work has as many pieces as it counts, in order; all stay where they are
+            // until the next push.
             unsafe {
-                (*work.add(place)).sg_list = pieces.add(place);
+                (*work.add(place)).sg_list = pieces;
+                pieces = pieces.add((*work.add(place)).num_sge as usize);
                 (*work.add(place)).next = match is_last {
                     true => ptr::null_mut(),
                     false => work.add(place + 1),

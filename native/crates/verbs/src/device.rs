@@ -12,6 +12,8 @@ use crate::library::Library;
 pub struct DeviceLimits {
     /// Work that one queue pair may have under way.
     pub work_max: u32,
+    /// Pieces of local memory that one write gathers, or one read scatters to.
+    pub pieces_max: u32,
     /// Entries of one completion queue.
     pub completions_max: u32,
     /// Messages that may be awaited in one shared receive queue.
@@ -63,6 +65,7 @@ impl OpenDevice {
             context,
             limits: DeviceLimits {
                 work_max: positive(attributes.max_qp_wr),
+                pieces_max: positive(attributes.max_sge.min(attributes.max_sge_rd)).max(1),
                 completions_max: positive(attributes.max_cqe),
                 receives_max: positive(attributes.max_srq_wr),
                 reads_max: reads.clamp(1, 16) as u8,

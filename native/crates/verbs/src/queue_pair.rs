@@ -24,6 +24,8 @@ const NOT_READY_TIME: u8 = 18;
 pub struct QueuePairSettings {
     /// Work that may be under way.
     pub work_max: u32,
+    /// Pieces of local memory in each.
+    pub pieces_max: u32,
     /// Bytes of a message that may be taken when it is posted.
     pub inline_bytes: u32,
     /// Time after which a packet without answer is sent again: 4.096 microseconds times two to the
@@ -91,7 +93,7 @@ impl QueuePair {
             cap: QpCap {
                 max_send_wr: settings.work_max,
                 max_recv_wr: 0,
-                max_send_sge: 1,
+                max_send_sge: settings.pieces_max,
                 max_recv_sge: 0,
                 max_inline_data: settings.inline_bytes,
             },

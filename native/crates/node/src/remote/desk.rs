@@ -22,6 +22,8 @@ pub(crate) const MESSAGE_BYTES: u32 = 16 << 10;
 pub(super) const WORK_MAX: u32 = 128;
 /// Answers up to this size are taken when they are posted, bytes.
 pub(super) const INLINE_BYTES: u32 = 256;
+/// Pieces of the arena in one work: their list is no larger than an answer that is taken at once.
+const PIECES_MAX: u32 = 16;
 /// How long a device may take to tell the end of what a failed queue pair had under way. Closing the
 /// queue pair ends it in any case.
 const LEFTOVER_MS_MAX: u64 = 5_000;
@@ -36,6 +38,8 @@ pub(crate) struct Desk {
     card: Arc<Card>,
     owners: HashMap<u32, Token>,
     pairs_max: usize,
+    /// Until when it is polled, monotonic microseconds; `None` while its device interrupts instead.
+    pub(super) polled_until_us: Option<u64>,
 }
 
 impl Desk {
@@ -60,6 +64,7 @@ impl Desk {
             card: Arc::clone(card),
             owners: HashMap::new(),
             pairs_max: pairs_max as usize,
+            polled_until_us: None,
         })
     }
 
@@ -69,6 +74,10 @@ impl Desk {
 
     pub(super) fn completions(&mut self) -> &mut CompletionQueue {
         &mut self.completions
+    }
+
+    pub(super) fn pieces_max(&self) -> u32 {
+        PIECES_MAX.min(self.card.domain.limits().pieces_max)
     }
 
     /// Whether one more queue pair fits. Those that are ending have their places still.
@@ -88,6 +97,7 @@ impl Desk {
         while self.receives.slots() < pairs * SLOTS as usize && self.receives.grow()? {}
         let settings = QueuePairSettings {
             work_max: WORK_MAX.min(self.card.domain.limits().work_max),
+            pieces_max: self.pieces_max(),
             inline_bytes: INLINE_BYTES,
             timeout,
         };

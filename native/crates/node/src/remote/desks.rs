@@ -16,6 +16,9 @@ use crate::session::Denied;
 
 /// Cards that one reactor serves at most.
 pub(crate) const DESKS_MAX: usize = 8;
+/// How long a device is polled after its last news, microseconds: some round trips, so that the end
+/// of a small transfer costs no interrupt.
+const POLL_US: u64 = 50;
 /// What callers may ask for as [`Endpoint::ack_timeout`]: 67 ms to 1.1 s. With all tries a silent
 /// one is given up after 0.5 to 7.5 s, and holds its blocks no longer.
 const ACK_TIMEOUT_MIN: u8 = 14;
@@ -128,7 +131,7 @@ impl Desks {
     pub(crate) fn take_ends(
         &mut self,
         (told, awake): (u32, bool),
-        now_ms: u64,
+        now_us: u64,
         ends: &mut Vec<(Token, Completion)>,
     ) {
         for (place, desk) in self.desks.iter_mut().enumerate() {
@@ -138,11 +141,22 @@ impl Desks {
             }
             if is_told {
                 while desk.completions().take_event() {}
+                desk.polled_until_us = Some(now_us + POLL_US);
+            } else if desk
+                .polled_until_us
+                .take_if(|until_us| now_us >= *until_us)
+                .is_some()
+            {
                 // Before the look: what ends after it makes the descriptor readable again. A device
                 // that has failed ends its connections by their deadlines.
                 let _ = desk.completions().arm();
             }
             while let Ok(more) = desk.completions().poll(&mut self.ends) {
+                if !self.ends.is_empty()
+                    && let Some(until_us) = &mut desk.polled_until_us
+                {
+                    *until_us = now_us + POLL_US;
+                }
                 for end in self.ends.drain(..) {
                     ends.extend(desk.owner_of(&end).map(|owner| (owner, end)));
                 }
@@ -150,8 +164,13 @@ impl Desks {
                     break;
                 }
             }
-            desk.close_ended(now_ms);
+            desk.close_ended(now_us / 1000);
         }
+    }
+
+    /// Whether a device is being polled: it would not wake a reactor that slept.
+    pub(crate) fn are_polled(&self) -> bool {
+        self.desks.iter().any(|desk| desk.polled_until_us.is_some())
     }
 
     /// Whether queue pairs are ending: they are closed by the next looks.

@@ -1,9 +1,13 @@
 use holdfast_engine::PinnedBlock;
+use holdfast_verbs::Chain;
 
-use super::pieces::Run;
+use super::pieces::{Run, touching};
 use crate::budget::Charge;
 use crate::grant::AdmittedPut;
 use crate::outgoing::Ends;
+
+/// Runs are joined up to so many bytes: larger work is no faster.
+const JOINED_BYTES_MAX: u32 = 1 << 20;
 
 /// One run between the arena and a caller's memory.
 pub(super) struct Step {
@@ -17,10 +21,10 @@ unsafe impl Send for Step {}
 
 /// Work for a card that belongs together, done in order.
 pub(super) struct Job {
-    /// What is moved.
+    /// What is moved, in the order of the caller's memory.
     pub(super) steps: Vec<Step>,
     /// Steps that were begun.
-    pub(super) begun: usize,
+    begun: usize,
     /// What follows.
     pub(super) then: Then,
 }
@@ -51,6 +55,46 @@ pub(super) struct Fetched {
 }
 
 impl Job {
+    pub(super) fn new(mut steps: Vec<Step>, then: Then) -> Self {
+        // In a paged layout it is the same layer of neighbouring blocks that touches.
+        steps.sort_by_key(|step| (step.run.key, step.run.address));
+        Self {
+            steps,
+            begun: 0,
+            then,
+        }
+    }
+
+    pub(super) fn has_steps_left(&self) -> bool {
+        self.begun < self.steps.len()
+    }
+
+    /// Appends the next write or read to `chain`, with all steps that it can do.
+    pub(super) fn begin_next(
+        &mut self,
+        chain: &mut Chain,
+        id: u64,
+        pieces_max: usize,
+        bytes_max: u32,
+    ) {
+        let left = &self.steps[self.begun..];
+        let runs = left.iter().take(pieces_max).map(|step| step.run);
+        let count = touching(runs, bytes_max.min(JOINED_BYTES_MAX));
+        let Some((first, further)) = left[..count].split_first() else {
+            return;
+        };
+        let local = |step: &Step| (step.local.cast_const(), step.run.bytes, step.local_key);
+        let remote = (first.run.address, first.run.key);
+        match self.then {
+            Then::Answer(_) => chain.write(id, local(first), remote),
+            Then::Store(_) => chain.read(id, local(first), remote),
+        }
+        for step in further {
+            chain.extend_last(local(step));
+        }
+        self.begun += count;
+    }
+
     /// The request that it ends.
     pub(super) fn ends(&self) -> &Ends {
         match &self.then {

@@ -158,27 +158,22 @@ impl RemotePair {
         steps: Vec<PlacedRun>,
     ) {
         let steps = steps.into_iter().map(|PlacedRun(step)| step).collect();
-        self.waiting.push_back(Job {
-            steps,
-            begun: 0,
-            then: Then::Answer(Box::new(Answer {
-                slot,
-                ends,
-                frame,
-                blocks,
-                _charge: charge,
-            })),
-        });
+        let answer = Answer {
+            slot,
+            ends,
+            frame,
+            blocks,
+            _charge: charge,
+        };
+        self.waiting
+            .push_back(Job::new(steps, Then::Answer(Box::new(answer))));
     }
 
     /// Queues the reading of a put's blocks.
     pub(crate) fn fetch(&mut self, put: AdmittedPut, expected: Vec<u32>, steps: Vec<PlacedRun>) {
         let steps = steps.into_iter().map(|PlacedRun(step)| step).collect();
-        self.waiting.push_back(Job {
-            steps,
-            begun: 0,
-            then: Then::Store(Box::new(Fetched { put, expected })),
-        });
+        let then = Then::Store(Box::new(Fetched { put, expected }));
+        self.waiting.push_back(Job::new(steps, then));
     }
 
     /// The runs between a block, from `local` on, and the pieces that it goes to or comes from.
@@ -202,30 +197,17 @@ impl RemotePair {
 
     /// Begins as much work as there is room for; returns how many requests the card was given.
     pub(crate) fn post(&mut self, desk: &mut Desk, chain: &mut Chain) -> io::Result<u64> {
-        let room = self.room();
-        while let Some(job) = self.waiting.front_mut() {
-            if chain.len() >= room {
-                break;
-            }
-            let steps = job.steps.len().min(job.begun + room - chain.len());
-            for step in &job.steps[job.begun..steps] {
-                let id = self.begun + chain.len() as u64;
-                let local = (step.local.cast_const(), step.run.bytes, step.local_key);
-                let remote = (step.run.address, step.run.key);
-                match job.then {
-                    Then::Answer(_) => chain.write(id, local, remote),
-                    Then::Store(_) => chain.read(id, local, remote),
+        let (room, pieces_max) = (self.room(), desk.pieces_max() as usize);
+        while chain.len() < room
+            && let Some(job) = self.waiting.front_mut()
+        {
+            let id = self.begun + chain.len() as u64;
+            if job.has_steps_left() {
+                job.begin_next(chain, id, pieces_max, self.run_bytes_max);
+                if job.has_steps_left() || matches!(job.then, Then::Answer(_)) {
+                    continue;
                 }
-            }
-            job.begun = steps;
-            if steps < job.steps.len() {
-                break;
-            }
-            if let Then::Answer(answer) = &job.then {
-                if chain.len() >= room {
-                    break;
-                }
-                let id = self.begun + chain.len() as u64;
+            } else if let Then::Answer(answer) = &job.then {
                 let bytes = answer.frame.len() as u32;
                 if bytes <= INLINE_BYTES {
                     chain.send(id, (answer.frame.as_ptr(), bytes, 0), true);

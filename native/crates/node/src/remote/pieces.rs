@@ -21,6 +21,26 @@ pub(crate) struct Run {
     pub(crate) key: u32,
 }
 
+impl Run {
+    fn continues_at(&self, key: u32, address: u64) -> bool {
+        self.key == key && self.address.wrapping_add(u64::from(self.bytes)) == address
+    }
+}
+
+/// How many runs, from the first on, are one range of the caller's memory within `bytes_max`. The
+/// first counts whatever its size.
+pub(super) fn touching(mut runs: impl Iterator<Item = Run>, bytes_max: u32) -> usize {
+    let Some(mut range) = runs.next() else {
+        return 0;
+    };
+    let further = runs.take_while(|run| {
+        let touches = range.continues_at(run.key, run.address);
+        range.bytes = range.bytes.saturating_add(run.bytes);
+        touches && range.bytes <= bytes_max
+    });
+    1 + further.count()
+}
+
 impl RemoteRegions {
     pub(crate) fn offer(&mut self, region: RemoteRegion) -> Result<(), OfferError> {
         if self.regions.contains_key(&region.region) {
@@ -64,9 +84,7 @@ impl RemoteRegions {
             let mut left = piece.bytes;
             while left > 0 {
                 let last = runs[first..].last_mut().filter(|last| {
-                    last.key == region.key
-                        && last.address.wrapping_add(u64::from(last.bytes)) == address
-                        && last.bytes < run_bytes_max
+                    last.continues_at(region.key, address) && last.bytes < run_bytes_max
                 });
                 let bytes = match last {
                     Some(last) => {
@@ -147,6 +165,24 @@ mod tests {
         // The next block's first run is never joined with this one's last.
         regions.runs(&[piece(2, 100, 10)], 500, &mut runs);
         assert_eq!((runs.len(), runs[3].at), (4, 0));
+    }
+
+    #[test]
+    fn one_work_ends_at_a_gap_another_key_or_its_size() {
+        let count = |runs: &[(u32, u64)], bytes_max| {
+            let run = |&(key, address)| Run {
+                at: 0,
+                bytes: 10,
+                address,
+                key,
+            };
+            touching(runs.iter().map(run), bytes_max)
+        };
+        let row = [(1, 0), (1, 10), (1, 20), (1, 31)];
+        assert_eq!([5, 29, 30, 99].map(|most| count(&row, most)), [1, 2, 3, 3]);
+        assert_eq!(count(&[(1, 0), (2, 10)], 99), 1);
+        assert_eq!(count(&[(1, 0), (1, 0)], 99), 1);
+        assert_eq!(count(&[], 99), 0);
     }
 
     #[test]
