@@ -107,3 +107,30 @@ def test_blocks_that_are_let_go_are_not_stored_with_what_comes_next(
         assert engine.run("b", prompt(BLOCKS)) % HASH_TOKENS == 0
         assert engine.run("c", prompt(BLOCKS)) == BLOCKS * HASH_TOKENS
         assert not engine.link.health.failing
+
+
+def test_nothing_of_an_engine_that_sleeps_is_read_or_written(
+    reach: dict[str, Any], model: str
+) -> None:
+    unseen = prompt(BLOCKS)[::-1]
+    with engine_of(reach, model) as engine:
+        engine.until_open()
+        (worker,) = engine.workers
+        loading, saving = engine.arrive("a", prompt(BLOCKS)), engine.arrive("b", unseen)
+        found = engine.matched(loading)
+        worker.device.work()
+        engine.begin_load(loading, found)
+        engine.compute(saving)
+        worker.device.end_work()
+        for _ in range(2):
+            worker.side.unregister()
+        worker.memory[:] = 255
+        engine.scheduler.spaces.gather(worker.shards, lambda: {"weights": "read anew"})
+        engine.until(lambda: "a" in engine.received.requests and not engine.scheduler.busy)
+        assert engine.failed == {"a"}
+        assert (worker.memory == 255).all()
+        assert engine.run("c", prompt(40)[1:]) == 0
+    with engine_of(reach, model) as fresh:
+        fresh.until_open()
+        fresh.run("b", unseen)  # checks whatever was stored
+        assert fresh.run("c", prompt(40)[1:]) == 40 * HASH_TOKENS

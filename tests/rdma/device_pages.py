@@ -4,6 +4,8 @@ is forbidden to touch as it is a real one's."""
 from __future__ import annotations
 
 import contextlib
+import ctypes
+import mmap
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -74,6 +76,26 @@ def scenario_rdma_device_pages(cluster: RigCluster) -> None:
         assert rig.counters.total("load_blocks_direct") == COUNT
         assert rig.empty(cancelled)
         assert rig.memory.load(rig.door, rig.blocks(range(6, 10))).outcome().prefix == 2
+
+
+def scenario_rdma_device_sleep(cluster: RigCluster) -> None:
+    """Cards let go of the pages, and afterwards reach the new ones at the same addresses."""
+    with worker(cluster) as rig:
+        await_queue_pairs(rig)
+        blocks = rig.stored(range(COUNT))
+        awake_bytes = pinned_bytes()
+        rig.memory.unregister()
+        assert pinned_bytes() <= awake_bytes - rig.kv.nbytes
+        first = ctypes.c_void_p((rig.kv.ctypes.data // mmap.PAGESIZE + 1) * mmap.PAGESIZE)
+        inner = ctypes.c_size_t(rig.kv.nbytes - 2 * mmap.PAGESIZE)
+        assert ctypes.CDLL(None).madvise(first, inner, mmap.MADV_DONTNEED) == 0
+        assert rig.memory.load(rig.door, blocks).outcome().good.all()
+        assert all(rig.right(blocks))
+        assert not rig.device.copied, rig.counters.totals()
+
+
+def pinned_bytes() -> int:
+    return int(Path("/proc/self/status").read_text().partition("VmPin:")[2].split()[0]) << 10
 
 
 def scenario_rdma_device_node_stopped(cluster: RigCluster) -> None:

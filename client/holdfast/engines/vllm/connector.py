@@ -282,6 +282,11 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         except Unsupported as error:
             self._shards = HoldfastShards((), str(error))
 
+    def unregister_kv_caches(self) -> None:
+        """Before sleep, from vLLM 0.33 on. The first move after it registers the memory again."""
+        if self._worker is not None:
+            self._worker.unregister()
+
     def get_handshake_metadata(self) -> HoldfastShards:
         """What this worker holds."""
         return self._shards

@@ -78,6 +78,13 @@ class DeviceMemory:
         """Starts to write `blocks`, whose pages stay as they are until it ends."""
         return self._started(self._saves, door, blocks)
 
+    def unregister(self) -> None:
+        """No kernel and no card has the pages until the next move. Raises DeadlineExceeded."""
+        self._loads.wait_until_idle()
+        self._saves.wait_until_idle()
+        if self._direct is not None:
+            self._direct.unregister()
+
     def close(self) -> None:
         """Lets the memory go; nothing is under way any more."""
         self._loads.close()

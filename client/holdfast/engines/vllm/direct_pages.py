@@ -41,14 +41,23 @@ class DirectPages:
         self, allocations: Sequence[Allocation], pages: Mapping[int, Sequence[Page]]
     ) -> None:
         """allocations: as the pages number them. pages: by KV group, its layers in order."""
+        self._allocations = allocations
+        self._pages = pages
+        self._regions: dict[int, Region] = {}
+        self._again_at = 0.0
+        self.unregister()
+
+    def unregister(self) -> None:
+        """Cards let go of the memory, and the next move registers what lies at its addresses then.
+        Nothing is under way."""
+        self.close()
         self._regions = {
             number: Region(
                 NativeRegion.on_device(it.address, it.nbytes, it.owner), None, 1, CLOSE_S
             )
-            for number, it in enumerate(allocations)
+            for number, it in enumerate(self._allocations)
         }
-        self._planes = {group: planes_of(each, self._regions) for group, each in pages.items()}
-        self._again_at = 0.0
+        self._planes = {group: planes_of(it, self._regions) for group, it in self._pages.items()}
 
     @property
     def worth_trying(self) -> bool:

@@ -46,6 +46,10 @@ class KvMemory(Protocol):
     def save(self, door: Door, blocks: Blocks) -> Moving:
         """Starts to write `blocks`, whose memory stays as it is until it ends."""
 
+    def unregister(self) -> None:
+        """Leaves the memory alone until the next move, so that the engine may unmap it. All moves
+        have ended. Raises DeadlineExceeded if it is still in use."""
+
     def close(self) -> None:
         """Lets the memory go; nothing is under way any more."""
 
@@ -135,6 +139,9 @@ class HostMemory:
 
         parts = [blocks.part(first, first + most) for first in range(0, len(blocks.ids), most)]
         return Pieces([(len(part.ids), partial(next_piece, part)) for part in parts])
+
+    def unregister(self) -> None:
+        """Nothing: sleep mode unmaps only a GPU's memory."""
 
     def close(self) -> None:
         """Closes the regions; nothing is under way any more."""

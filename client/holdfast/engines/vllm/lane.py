@@ -24,6 +24,7 @@ from holdfast.engines.vllm.device_move import DeviceMove, Piece
 from holdfast.engines.vllm.direct_pages import DirectPages
 from holdfast.engines.vllm.staging import Staging
 from holdfast.engines.vllm.step import Blocks
+from holdfast.errors import DeadlineExceeded
 
 _WAITING_MAX = 4_096
 """Moves that wait for slots; a further one is given up at once."""
@@ -102,6 +103,16 @@ class Lane(ABC):
             # As long as the engine's own work on the GPU and the copy behind it: neither can be
             # taken back.
             self._condition.wait_for(lambda: not move.copying)
+
+    def wait_until_idle(self) -> None:
+        """A kernel may still sum the pages of a cancelled move. Raises DeadlineExceeded."""
+        staging = self._staging
+        with self._condition:
+            if not self._condition.wait_for(lambda: staging.free == staging.slots, _JOIN_S):
+                raise DeadlineExceeded(
+                    f"a {self.what} still uses the KV cache after {_JOIN_S} s: see whether the GPU "
+                    "works, then try again"
+                )
 
     def close(self) -> None:
         """Ends the thread and lets the memory go; nothing is under way any more."""
@@ -221,6 +232,7 @@ class Lane(ABC):
     def _end(self, piece: Piece, good: npt.NDArray[np.bool_], reasons: Mapping[str, int]) -> None:
         with self._condition:
             self._staging.give(piece.slots)
+            self._condition.notify_all()
             piece.move.tell(piece, good, reasons)
             if not good.all():
                 # What stands behind a gap in a prefix is of no use.

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1
 from vllm.v1.core.kv_cache_utils import resolve_kv_cache_block_sizes
 from vllm.v1.kv_cache_interface import (
     ChunkedLocalAttentionSpec,
@@ -63,8 +64,9 @@ def _check_engine(vllm_config: Any) -> None:
         "a draft model that shares the KV cache writes into blocks after they are full": (
             speculative is not None and speculative.use_eagle()
         ),
-        "sleep mode takes the KV cache away without a word to connectors": (
+        "before vLLM 0.33 sleep mode takes the KV cache away without a word to connectors": (
             vllm_config.model_config.enable_sleep_mode
+            and not hasattr(KVConnectorBase_V1, "unregister_kv_caches")
         ),
         f"kv_cache_dtype={cache.cache_dtype} keeps its scales outside of the blocks": (
             kv_cache_uses_per_token_head_scales(cache.cache_dtype)

@@ -30,6 +30,8 @@ class Spaces:
 
     def gather(self, shards: Sequence[Shard], facts: Callable[[], Facts]) -> None:
         """Takes every worker's shards, and calls `facts` on a thread of its own."""
+        if self._shards:
+            return  # The engine tells the same again each time that it wakes.
         self._shards = {shard.identity: shard for shard in shards}
         self._gathered_soon_until = time.monotonic() + _GATHERED_SOON_S
         SlowFacts(self._link, facts).when_known(self._known)

@@ -34,7 +34,7 @@ class _Loading:
     moving: list[tuple[Blocks, Moving]]
     unwanted: bool = False
     outdated: bool = False
-    """Whether its blocks were made with other weights."""
+    """Whether its blocks were made with other weights, or their memory was unmapped."""
 
 
 @dataclass(slots=True)
@@ -42,6 +42,11 @@ class _Saving:
     save: Save
     moving: list[Moving | None]
     """None for a part that another worker stores."""
+
+    def cancel(self) -> None:
+        for moving in self.moving:
+            if moving is not None:
+                moving.cancel()
 
 
 class WorkerSide:
@@ -80,9 +85,7 @@ class WorkerSide:
         self._report.step = step.number
         for saving in self._saving:
             if saving.save.number in step.cancelled:
-                for moving in saving.moving:
-                    if moving is not None:
-                        moving.cancel()
+                saving.cancel()
         if step.generation > self._generation:
             self._generation = step.generation
             self._fail_loads()
@@ -134,6 +137,14 @@ class WorkerSide:
         report, self._report = self._report, Report(self._report.step, weights=self._weights)
         return report
 
+    def unregister(self) -> None:
+        """The engine is about to unmap its KV cache: what is under way is given up, and reported
+        after its sleep. Raises DeadlineExceeded if the memory is still in use."""
+        self._fail_loads()
+        for saving in self._saving:
+            saving.cancel()
+        self._memory.unregister()
+
     def close(self) -> None:
         """Ends loads, gives saves the time that they have, and lets the memory go."""
         for loading in self._loading.values():
@@ -153,7 +164,7 @@ class WorkerSide:
             self._doors[group] = self._link.open(label, fingerprint, shard.block_bytes)
 
     def _fail_loads(self) -> None:
-        """The blocks of all loads under way were made with other weights."""
+        """No block of a load under way may be used."""
         for loading in self._loading.values():
             loading.outdated = True
             for _, moving in loading.moving:
