@@ -111,11 +111,13 @@ class Space:
     def register(self, buffer: Any) -> Region:
         """Registers C-contiguous host memory: buffer protocol, `__array_interface__` or DLPack.
 
-        The region holds `buffer` until it is closed. Raises Unsupported for GPU memory and
-        InvalidArgument for anything that is not contiguous memory.
+        The region holds `buffer` until it is closed. Where RDMA is used this pins it, which takes a
+        second for some gigabytes. Raises Unsupported for GPU memory and InvalidArgument for
+        anything that is not contiguous memory.
         """
         self._session.check_usable()
-        return Region.of_buffer(buffer, self.block_bytes, self._session.timeouts.close_s)
+        close_s = self._session.timeouts.close_s
+        return register_ahead(self, Region.of_buffer(buffer, self.block_bytes, close_s))
 
     def allocate(self, nbytes: int) -> Region:
         """Memory that data nodes of this host can map: puts out of it need one copy, theirs.
@@ -123,7 +125,8 @@ class Space:
         nbytes: its size. Raises InvalidArgument, and Unavailable when memory is short.
         """
         self._session.check_usable()
-        return Region.allocated(nbytes, self.block_bytes, self._session.timeouts.close_s)
+        close_s = self._session.timeouts.close_s
+        return register_ahead(self, Region.allocated(nbytes, self.block_bytes, close_s))
 
     # ------------------------------------------------------------------------ calls
 
@@ -189,3 +192,10 @@ class Space:
 
     def __repr__(self) -> str:
         return f"<Space {self.name!r}: number {self.number}, blocks of {self.block_bytes} bytes>"
+
+
+def register_ahead(space: Space, region: Region) -> Region:
+    """Registers `region` with the RDMA devices that calls on `space` will use; answers it."""
+    if space._session.rdma is not None:
+        space._session.rdma.register(region._native)
+    return region

@@ -213,6 +213,7 @@ def _data_node(
         "listen": f"{'0.0.0.0' if rails else address}:{port}",
         "advertise": f"{address}:{port}",
         "rails": [f"{rail}:{port}" for rail in rails],
+        "unix_path": files / f"{name}.socket",
         "insecure_network": True,
         "host": name,
         "arena_mib": ARENA_MIB,

@@ -13,10 +13,12 @@ from pathlib import Path
 import pytest
 
 from holdfast.engines.vllm.direct_pages import Allocation, check_reach
+from holdfast.engines.vllm.worker_side import WorkerSide
 from holdfast.errors import Unsupported
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.waiting import wait_for
 from tests.engines.device_rig import Rig
+from tests.rdma.blocks_over_rdma import pinned_bytes
 
 COUNT = 8
 LIMIT_S = 120
@@ -78,6 +80,16 @@ def scenario_rdma_device_pages(cluster: RigCluster) -> None:
         assert rig.memory.load(rig.door, rig.blocks(range(6, 10))).outcome().prefix == 2
 
 
+def scenario_rdma_device_registered_ahead(cluster: RigCluster) -> None:
+    """An engine's memory is registered before its space opens."""
+    with worker(cluster) as rig:
+        before = pinned_bytes()
+        WorkerSide(rig.link, rig.memory, [])
+        door = rig.link.open("ahead", rig.door.fingerprint, rig.block_bytes)
+        wait_for("the space", lambda: door.ready, LIMIT_S)
+        assert pinned_bytes() > before + rig.kv.nbytes
+
+
 def scenario_rdma_device_sleep(cluster: RigCluster) -> None:
     """Cards let go of the pages, and afterwards reach the new ones at the same addresses."""
     with worker(cluster) as rig:
@@ -92,10 +104,6 @@ def scenario_rdma_device_sleep(cluster: RigCluster) -> None:
         assert rig.memory.load(rig.door, blocks).outcome().good.all()
         assert all(rig.right(blocks))
         assert not rig.device.copied, rig.counters.totals()
-
-
-def pinned_bytes() -> int:
-    return int(Path("/proc/self/status").read_text().partition("VmPin:")[2].split()[0]) << 10
 
 
 def scenario_rdma_device_node_stopped(cluster: RigCluster) -> None:

@@ -22,7 +22,7 @@ _opening = Lock()
 
 
 class Device:
-    """An opened device. Used by the driver's thread alone, but for `register`'s results."""
+    """An opened device. Only the driver's thread calls it; others may drop `register`'s results."""
 
     def __init__(self, verbs: Verbs, name: str, number: int) -> None:
         """Raises what pyverbs raises when it cannot be opened."""

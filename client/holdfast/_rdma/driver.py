@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import logging
 import select
 import time
-from threading import Thread
+from threading import Condition, Lock, Thread
 from typing import Any
 
 from holdfast._rdma.device import Device
@@ -14,13 +15,15 @@ from holdfast._rdma.queue_pair import COMPLETIONS, SEND_ID, Endpoint, QueuePair
 from holdfast._rdma.searches import Searches
 from holdfast._rdma.verbs import STATUS_FLUSHED, Verbs
 from holdfast.errors import Busy
-from holdfast_native import Client, NativeError, RdmaLink, rdma_ports
+from holdfast_native import Client, NativeError, RdmaLink, Region, rdma_ports
 
 _LOG = logging.getLogger("holdfast")
 _POLL_S = 1.0
 """How often it looks around without being told."""
 _DRAIN_S = 1.0
 """How long a queue pair that has failed may take to tell of its receives."""
+_REGISTER_S = 600.0
+"""How long memory is waited for that is being registered: a terabyte takes minutes."""
 _PORTS_S = 1.0
 """How long ports are remembered: their tables are thousands of files, and lanes open in bursts."""
 _NUMBERS = itertools.count(1)
@@ -45,6 +48,9 @@ class RdmaDriver:
         self._poller = select.epoll()
         self._poller.register(self._link.event_fd(), select.EPOLLIN)
         self._poller.register(self._searches.descriptor, select.EPOLLIN)
+        self._registered = Condition()
+        self._devices_lock = Lock()
+        """Guards the next two: callers of `register` open devices, too."""
         self._devices: dict[str, Device] = {}
         self._by_descriptor: dict[int, Device] = {}
         self._pairs: dict[int, QueuePair] = {}
@@ -56,6 +62,23 @@ class RdmaDriver:
         self._thread = Thread(target=self._run, name="holdfast-rdma", daemon=True)
         self._thread.start()
 
+    def register(self, region: Region) -> None:
+        """Registers memory with the devices that lead to data nodes, and waits: that may take
+        longer than any call has. What goes wrong is left for calls to find."""
+        with contextlib.suppress(NativeError):
+            numbers = self._open_routed()
+            with self._registered:
+                self._registered.wait_for(
+                    lambda: not any(self._link.register(it, region) for it in numbers), _REGISTER_S
+                )
+
+    def _open_routed(self) -> set[int]:
+        numbers = set()
+        for address in self._link.local_addresses():
+            with contextlib.suppress(Exception):  # no port, or errors of pyverbs' own
+                numbers |= {self._device(port[0]).number for port in self._ports_of(address)}
+        return numbers
+
     def join(self, deadline_s: float) -> None:
         """Waits for its end, which follows that of the native client."""
         self._thread.join(deadline_s)
@@ -66,10 +89,11 @@ class RdmaDriver:
                 self._turn()
         except NativeError:
             return  # A forked child: nothing here is its own.
-        for device in self._devices.values():
-            device.close()
+        with self._devices_lock:
+            for device in self._devices.values():
+                device.close()
+            self._poller.close()
         self._searches.close()
-        self._poller.close()
 
     def _turn(self) -> None:
         """Waits for news and deals with it."""
@@ -91,7 +115,8 @@ class RdmaDriver:
     def _lose(self, device: Device, error: Exception) -> None:
         """Gives up a device that does not tell what it has done, and every queue pair on it."""
         self._poller.unregister(device.descriptor)
-        del self._devices[device.name], self._by_descriptor[device.descriptor]
+        with self._devices_lock:
+            del self._devices[device.name], self._by_descriptor[device.descriptor]
         for pair, queue_pair in self._pairs.items():
             if queue_pair.device is device:
                 queue_pair.posted = 0
@@ -109,6 +134,8 @@ class RdmaDriver:
                 self._connect(arguments[0], Endpoint(*arguments[1]), is_found=not self._choice)
             case "register":
                 self._register(*arguments)
+                with self._registered:
+                    self._registered.notify_all()
             case "close":
                 self._close(*arguments)
 
@@ -121,10 +148,11 @@ class RdmaDriver:
 
     def _open(self, pair: int, address: str) -> None:
         try:
-            port = self._port(address)
+            ports = self._ports_of(address)
         except OSError as error:
             self._link.failed(pair, str(error))
             return
+        port = ports[next(self._turns) % len(ports)]
         try:
             device = self._device(port[0])
             queue_pair = self._make(device, port)
@@ -136,12 +164,12 @@ class RdmaDriver:
             return
         self._link.opened(pair, device.number, own)
 
-    def _port(self, address: str) -> tuple[str, int, int, bytes]:
+    def _ports_of(self, address: str) -> list[tuple[str, int, int, bytes]]:
         until_s, ports = self._ports.get(address, (0.0, []))
         if time.monotonic() >= until_s:
             ports = rdma_ports(self._choice, address)
             self._ports[address] = time.monotonic() + _PORTS_S, ports
-        return ports[next(self._turns) % len(ports)]
+        return ports
 
     def _make(self, device: Device, port: tuple[str, int, int, bytes]) -> QueuePair:
         if not device.reserve(COMPLETIONS):
@@ -153,13 +181,14 @@ class RdmaDriver:
             raise
 
     def _device(self, name: str) -> Device:
-        known = self._devices.get(name)
-        if known is None:
-            known = Device(self._verbs, name, next(_NUMBERS))
-            self._devices[name] = known
-            self._by_descriptor[known.descriptor] = known
-            self._poller.register(known.descriptor, select.EPOLLIN)
-        return known
+        with self._devices_lock:
+            known = self._devices.get(name)
+            if known is None:
+                known = Device(self._verbs, name, next(_NUMBERS))
+                self._poller.register(known.descriptor, select.EPOLLIN)
+                self._devices[name] = known
+                self._by_descriptor[known.descriptor] = known
+            return known
 
     def _connect(self, pair: int, peer: Endpoint, *, is_found: bool) -> None:
         """is_found: whether the kernel knows the way there, as it does a stream's."""
@@ -186,7 +215,8 @@ class RdmaDriver:
     def _register(
         self, domain: int, region: int, address: int, nbytes: int, readonly: bool
     ) -> None:
-        device = next((it for it in self._devices.values() if it.number == domain), None)
+        with self._devices_lock:
+            device = next((it for it in self._devices.values() if it.number == domain), None)
         if device is None:
             self._link.not_registered(domain, region, "the RDMA device has failed")
             return

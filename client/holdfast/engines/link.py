@@ -6,12 +6,13 @@ import contextlib
 import logging
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from threading import Event, Lock, Thread
 
 import holdfast
 from holdfast._cluster import Cluster, list_space_infos
-from holdfast._space import Space
+from holdfast._region import Region
+from holdfast._space import Space, register_ahead
 from holdfast._tls import Tls
 from holdfast.engines.counters import Counters
 from holdfast.engines.door import Door
@@ -56,6 +57,7 @@ class Link:
         self._cluster = _cluster_of(settings)
         self._lock = Lock()
         self._doors: list[Door] = []
+        self._regions: list[Region] = []
         self._closing = Event()
         self._wake = Event()
         self._thread: Thread | None = None
@@ -75,6 +77,10 @@ class Link:
                 self._thread.start()
         self._wake.set()
         return door
+
+    def will_use(self, regions: Iterable[Region]) -> None:
+        """Names memory that lasts: RDMA devices get it before doors open, not in a call's time."""
+        self._regions = [*self._regions, *regions]
 
     def space_names(self) -> list[str]:
         """Names of the tenant's spaces. Waits for the cluster, so never on an engine's own
@@ -141,6 +147,8 @@ class Link:
         except HoldfastError as error:
             return self._closing.is_set() or self._not_opened(door, error)
         self._note_members(None)
+        for region in self._regions:
+            register_ahead(space, region)
         door.enter(space)
         self.log.info("space %s is open", door.name)
         self._tell_kin(door)

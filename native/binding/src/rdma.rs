@@ -11,6 +11,7 @@ use pyo3::types::{PyBytes, PyList, PyTuple};
 use crate::client::Client;
 use crate::client_errors::raised;
 use crate::owners::{Owner, release_left_behind};
+use crate::region::Region;
 
 /// The fields of [`Endpoint`], in order.
 type EndpointTuple = (u32, u32, [u8; 16], u16, u8, u8, u32, u32, u8, u8, u8);
@@ -84,6 +85,18 @@ impl RdmaLink {
     fn connected(&self, py: Python<'_>, pair: u64) -> PyResult<()> {
         let client = self.client.get().native();
         py.detach(|| client.remote_connected(pair)).map_err(raised)
+    }
+
+    fn local_addresses(&self, py: Python<'_>) -> PyResult<Vec<String>> {
+        let client = self.client.get().native();
+        let addresses = py.detach(|| client.local_addresses()).map_err(raised)?;
+        Ok(addresses.iter().map(ToString::to_string).collect())
+    }
+
+    fn register(&self, py: Python<'_>, domain: u64, region: &Region) -> PyResult<bool> {
+        let (client, region) = (self.client.get().native(), region.native());
+        py.detach(|| client.remote_register(domain, region))
+            .map_err(raised)
     }
 
     fn registered(

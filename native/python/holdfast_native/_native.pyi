@@ -927,6 +927,11 @@ class RdmaLink:
     def opened(self, pair: int, domain: int, own: _Endpoint) -> None:
         """A queue pair was made, on the device that is called `domain`."""
     def connected(self, pair: int) -> None: ...
+    def local_addresses(self) -> list[str]:
+        """This machine's on its routes to nodes that share no memory with it. Raises ClosedError."""
+    def register(self, domain: int, region: Region) -> bool:
+        """Gives the command to register it, unless that was done or tried; True until the command
+        is answered. Raises ClosedError."""
     def registered(self, domain: int, region: int, key: int, handle: object) -> None:
         """Memory was registered; it is not any more when `handle` is dropped."""
     def not_registered(self, domain: int, region: int, why: str) -> None: ...

@@ -98,6 +98,7 @@ class Backend:
     def _store_of(self, name: str, pool: Any, as_indices: Callable[[Numbers], Any]) -> PageStore:
         layout = layout_of_pool(pool, as_indices)
         pages = HostPages(layout, CLOSE_S)
+        self._link.will_use(pages.regions)
         facts = {**self._engine.facts, **pool_facts(name, pool, layout, self._config)}
         label = label_of(facts)
         opening = Opening(self._link, label, facts, self._slow, pages.part_bytes)

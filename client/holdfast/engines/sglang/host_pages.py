@@ -24,11 +24,11 @@ class HostPages:
         self.layout = layout
         self.parts = layout.parts
         self.part_bytes = layout.page_bytes // self.parts
-        self._regions = [Region.of_buffer(span, self.part_bytes, close_s) for span in layout.spans]
+        self.regions = [Region.of_buffer(span, self.part_bytes, close_s) for span in layout.spans]
         self._planes = [
             [
                 Plane(
-                    self._regions[piece.span],
+                    self.regions[piece.span],
                     base=piece.offset,
                     block_stride=piece.stride,
                     run_bytes=piece.nbytes,
@@ -45,7 +45,7 @@ class HostPages:
 
     def close(self) -> None:
         """Lets the memory go. Raises DeadlineExceeded while calls still use it."""
-        for region in self._regions:
+        for region in self.regions:
             region.close()
 
 

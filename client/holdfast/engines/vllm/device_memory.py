@@ -48,6 +48,7 @@ class DeviceMemory:
         self._block_bytes = dict(block_bytes)
         self._blocks = blocks
         self._direct = direct
+        self.regions = list(direct.regions.values()) if direct else []
 
         def lane(kind: type[L], deadline_ms: int) -> L:
             largest = max(self._block_bytes.values())
@@ -57,6 +58,7 @@ class DeviceMemory:
             except Unsupported:
                 staging.close()
                 raise
+            self.regions.append(staging.region)
             return kind(stream, staging, deadline_ms / 1000, counters, log, direct)
 
         self._loads = lane(LoadLane, settings.load_deadline_ms)

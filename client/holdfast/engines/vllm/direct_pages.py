@@ -43,7 +43,7 @@ class DirectPages:
         """allocations: as the pages number them. pages: by KV group, its layers in order."""
         self._allocations = allocations
         self._pages = pages
-        self._regions: dict[int, Region] = {}
+        self.regions: dict[int, Region] = {}
         self._again_at = 0.0
         self.unregister()
 
@@ -51,13 +51,13 @@ class DirectPages:
         """Cards let go of the memory, and the next move registers what lies at its addresses then.
         Nothing is under way."""
         self.close()
-        self._regions = {
+        self.regions = {
             number: Region(
                 NativeRegion.on_device(it.address, it.nbytes, it.owner), None, 1, CLOSE_S
             )
             for number, it in enumerate(self._allocations)
         }
-        self._planes = {group: planes_of(it, self._regions) for group, it in self._pages.items()}
+        self._planes = {group: planes_of(it, self.regions) for group, it in self._pages.items()}
 
     @property
     def worth_trying(self) -> bool:
@@ -74,7 +74,7 @@ class DirectPages:
 
     def close(self) -> None:
         """Ends the cards' access; nothing is under way any more."""
-        for region in self._regions.values():
+        for region in self.regions.values():
             region.close()
 
 

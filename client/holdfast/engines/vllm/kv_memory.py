@@ -37,6 +37,9 @@ class Moving(Protocol):
 class KvMemory(Protocol):
     """Where the KV cache lies. One implementation for host memory, one for a GPU's."""
 
+    regions: list[Region]
+    """What its calls name at the start."""
+
     def block_bytes(self, group: int) -> int:
         """Bytes of one block of `group`."""
 
@@ -98,7 +101,7 @@ class HostMemory:
 
     def __init__(self, regions: Mapping[int, Region], pages: Mapping[int, Sequence[Page]]) -> None:
         """regions: by storage. pages: by KV group, its layers in order."""
-        self._regions = dict(regions)
+        self.regions = list(regions.values())
         self._planes = {group: planes_of(layers, regions) for group, layers in pages.items()}
 
     def block_bytes(self, group: int) -> int:
@@ -145,5 +148,5 @@ class HostMemory:
 
     def close(self) -> None:
         """Closes the regions; nothing is under way any more."""
-        for region in self._regions.values():
+        for region in self.regions:
             region.close()

@@ -32,10 +32,10 @@ class Staging:
             )
         try:
             # Allocated, not merely registered: data nodes of this host can map it.
-            self._region = Region.allocated(self.nbytes, self.slot_bytes, CLOSE_S)
+            self.region = Region.allocated(self.nbytes, self.slot_bytes, CLOSE_S)
         except Unavailable as error:
             raise Unsupported(f"staging_bytes is more than there is: {error}") from error
-        self.address = int(np.frombuffer(self._region.memory, np.uint8).ctypes.data)
+        self.address = int(np.frombuffer(self.region.memory, np.uint8).ctypes.data)
         """Of the first slot."""
         self._free = list(range(self.slots))
 
@@ -62,8 +62,8 @@ class Staging:
 
     def segments(self, slots: Sequence[int], block_bytes: int) -> Segments:
         """Blocks of `block_bytes` bytes in `slots`."""
-        return Segments.paged([Plane(self._region, 0, self.slot_bytes, block_bytes)], slots)
+        return Segments.paged([Plane(self.region, 0, self.slot_bytes, block_bytes)], slots)
 
     def close(self) -> None:
         """Lets the memory go. Raises DeadlineExceeded when calls still use it."""
-        self._region.close()
+        self.region.close()

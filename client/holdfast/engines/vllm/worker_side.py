@@ -61,6 +61,7 @@ class WorkerSide:
         """shards: this worker's, one for each KV group."""
         self._link = link
         self._memory = memory
+        link.will_use(memory.regions)
         self._shards = {shard.group: shard for shard in shards}
         self._doors: dict[int, Door] = {}
         self._loading: dict[str, _Loading] = {}

@@ -89,6 +89,7 @@ class HoldfastTier(SecondaryTierManager):
         }
         rows = Rows(primary_kv_view, shape, CLOSE_S)
         link = Link(settings, Counters(), init_logger("vllm.holdfast_tier"))
+        link.will_use([rows.region])
         self._counters = link.counters
         self._used_bytes = shape.used_bytes
         slow = SlowFacts(link, lambda: {"weights": weights()})

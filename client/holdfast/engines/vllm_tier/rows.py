@@ -60,7 +60,7 @@ class Rows:
         """memory: [rows, row_bytes], contiguous; held until `close`."""
         self.shape = shape
         self.count = len(memory)
-        self._region = Region.of_buffer(memory, shape.part_bytes, close_s)
+        self.region = Region.of_buffer(memory, shape.part_bytes, close_s)
 
     @property
     def nbytes(self) -> int:
@@ -81,7 +81,7 @@ class Rows:
             Segments.paged(
                 [
                     Plane(
-                        self._region,
+                        self.region,
                         base=part * shape.part_bytes,
                         block_stride=shape.row_bytes,
                         run_bytes=shape.part_bytes,
@@ -94,7 +94,7 @@ class Rows:
 
     def close(self) -> None:
         """Lets the memory go. Raises DeadlineExceeded while calls still use it."""
-        self._region.close()
+        self.region.close()
 
 
 def _packed(keys: Sequence[bytes], suffix: bytes) -> PackedKeys:

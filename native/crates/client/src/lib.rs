@@ -36,6 +36,7 @@ mod poller;
 mod rails;
 mod random;
 mod region;
+mod registration;
 mod remote;
 mod request;
 mod routing;

@@ -10,7 +10,6 @@
 use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::os::fd::RawFd;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use holdfast_wire::{Endpoint, FEATURE_RDMA, Welcome};
@@ -19,10 +18,7 @@ use crate::lane::{LaneEvent, LaneFailure, RemoteWork};
 use crate::request::{Request, RequestKind};
 use crate::state::{State, Timer};
 use crate::stripe::Bounce;
-use crate::{Client, ClientError, Region, TransportChoice};
-
-/// How long memory goes without a device that would not register it.
-const RETRY_AFTER: Duration = Duration::from_secs(30);
+use crate::{Client, ClientError, TransportChoice};
 
 /// What the thread that drives the device's library is to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -267,34 +263,6 @@ impl State {
         self.register(work.unregistered);
     }
 
-    /// Sees to it that memory which a lane's requests need is registered with its device.
-    fn register(&mut self, regions: Vec<(u64, Arc<Region>)>) {
-        for (domain, region) in regions {
-            let known = (domain, region.number());
-            // Held, so that its memory stays what it is until the device has taken note of it.
-            if self.registering.contains_key(&known) || !region.hold() {
-                continue;
-            }
-            self.command(RemoteCommand::Register {
-                domain,
-                region: region.number(),
-                address: region.address(),
-                nbytes: region.nbytes(),
-                readonly: region.readonly(),
-            });
-            self.registering.insert(known, region);
-        }
-    }
-
-    /// Says at the nodes of these lanes why payload does not move by RDMA.
-    fn note_refusal(&mut self, lanes: &[u64], why: &str) {
-        for lane in lanes.iter().filter_map(|number| self.lanes.get(number)) {
-            if let Some(peer) = self.peers.get_mut(&lane.node) {
-                peer.last_error = why.to_owned();
-            }
-        }
-    }
-
     fn lane_of(&mut self, pair: u64) -> Option<u64> {
         self.pairs.get(&pair).copied()
     }
@@ -333,7 +301,8 @@ impl Client {
     /// Forked.
     pub fn remote_over(&self) -> Result<bool, ClientError> {
         let state = self.lock_even_closed()?;
-        Ok(state.closed && state.pairs.is_empty() && state.closing.is_empty())
+        let has_pairs = !state.pairs.is_empty() || !state.closing.is_empty();
+        Ok(state.closed && !has_pairs && state.registering.is_empty())
     }
 
     /// A queue pair was made, on a device that is called `domain` from now on.
@@ -367,43 +336,6 @@ impl Client {
         if let Some(message) = lane.and_then(|lane| lane.probe_remote(Instant::now())) {
             state.command(RemoteCommand::Send { pair, message });
         }
-        Ok(())
-    }
-
-    /// Memory was registered: `key` opens it to nodes until `handle` is dropped. Without a key it
-    /// could not be, and its payload goes over streams for a while.
-    ///
-    /// # Errors
-    /// Forked.
-    pub fn remote_registered(
-        &self,
-        domain: u64,
-        region: u64,
-        key: Result<(u32, Box<dyn Send>), String>,
-    ) -> Result<(), ClientError> {
-        let mut state = self.lock_even_closed()?;
-        let Some(registered) = state.registering.remove(&(domain, region)) else {
-            return Ok(());
-        };
-        let lanes: Vec<u64> = state
-            .lanes
-            .iter()
-            .filter(|(_, lane)| lane.remote_domain() == Some(domain))
-            .map(|(number, _)| *number)
-            .collect();
-        match key {
-            Ok((key, handle)) => registered.set_remote_key(domain, key, handle),
-            Err(why) => {
-                registered.set_refused(domain, Instant::now() + RETRY_AFTER);
-                state.counters.remote_failures += 1;
-                state.note_refusal(&lanes, &why);
-            }
-        }
-        state.dirty.extend(lanes);
-        state.settle();
-        self.nudge(&state);
-        drop(state);
-        registered.release();
         Ok(())
     }
 
