@@ -55,7 +55,7 @@ class Limits:
     rdma_window_bytes: int = 32 << 20
     """Bytes that data nodes may be writing here by RDMA at a time, up to 2**50: many that answer at
     once would overrun the network. Further gets wait; a larger one goes alone. As much again, 1 GiB
-    at most, is set aside for chunks of erasure-coded blocks once some are read."""
+    at most, is set aside for chunks of erasure-coded blocks where a space has them."""
     spare_shards: int = 1
     """Shards beyond those that it takes to read a block which must be stored before its put counts,
     up to 8; of erasure-coded blocks that may be evicted."""

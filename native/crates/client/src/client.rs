@@ -101,6 +101,7 @@ impl Client {
             closing: HashMap::default(),
             arriving_bytes: 0,
             window_waiters: Vec::new(),
+            is_window_watched: false,
             registering: HashMap::default(),
             counters: Counters::default(),
             closed: false,

@@ -14,6 +14,7 @@ use crate::lane::{Flushed, Lane, LaneContext, LaneFailure, LaneIdentity};
 use crate::peer::Health;
 use crate::request::Request;
 use crate::state::{State, Timer};
+use crate::stripe::Pools;
 
 /// What a lane may move before another one gets its turn, bytes.
 const SLICE_BYTES: usize = 1 << 20;
@@ -41,6 +42,7 @@ impl State {
         self.dirty.clear();
         self.broken.clear();
         self.timers.clear();
+        self.pools = Pools::new(0);
         self.remote_event.set();
     }
 
@@ -149,7 +151,7 @@ impl State {
                 }
                 self.push_out(number);
             } else if !self.window_waiters.is_empty() && self.pools.bounce.take_freed() {
-                self.dirty.extend(self.window_waiters.drain(..).rev());
+                self.wake_window_waiters();
             } else {
                 return;
             }
@@ -175,9 +177,7 @@ impl State {
         let (node, mut stranded) = (lane.node, Vec::new());
         lane.pump(&context, &mut stranded);
         self.arriving_bytes += lane.arriving_bytes() - arriving;
-        if lane.awaits_window() && !self.window_waiters.contains(&number) {
-            self.window_waiters.push(number);
-        }
+        let awaits_window = lane.awaits_window();
         let remote = lane.take_remote_work();
         if lane.writable && lane.has_output() {
             match lane.flush(SLICE_BYTES) {
@@ -188,6 +188,9 @@ impl State {
                 Ok(_) => {}
                 Err(failure) => self.broken.push((number, failure)),
             }
+        }
+        if awaits_window {
+            self.await_window(number);
         }
         if let Some(remote) = remote {
             self.do_remotely(remote);

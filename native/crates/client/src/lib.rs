@@ -46,6 +46,7 @@ mod stats;
 mod stripe;
 mod timers;
 mod views;
+mod window;
 
 pub use client::{Client, KEYS_PER_CALL_MAX, Operation, Request};
 pub use config::{ClientConfig, SpaceOwners, TransportChoice};

@@ -352,6 +352,9 @@ impl State {
                         self.on_broken(node, request, &failure, true);
                     }
                 }
+            } else if lane.is_read_in_vain() {
+                // Its memory may be deregistered next, and the read would fail the pair for all.
+                self.end_remote(*number, LaneFailure::MidPayload);
             }
             self.dirty.push(*number);
             cut.extend(taken.into_iter().map(|request| (node, request)));

@@ -62,18 +62,24 @@ impl Client {
         Ok(nodes.into_iter().filter_map(source_of_route).collect())
     }
 
-    /// Has memory registered with a device, unless that was done or tried. True while it is under
-    /// way; [`Client::remote_registered`] ends it.
+    /// Has memory registered with a device, and the pools if blocks are striped, unless that was done
+    /// or tried. True while it is under way; [`Client::remote_registered`] ends it.
     ///
     /// # Errors
     /// Closed, or forked.
     pub fn remote_register(&self, domain: u64, region: &Arc<Region>) -> Result<bool, ClientError> {
         let mut state = self.lock()?;
-        if region.nbytes() > 0 && region.remote_key(domain).is_none() && !region.is_refused(domain)
-        {
-            state.register(vec![(domain, Arc::clone(region))]);
+        let mut regions = vec![Arc::clone(region)];
+        if state.spaces.values().any(|space| space.scheme.is_some()) {
+            regions.extend(state.pools.regions());
         }
-        Ok(state.registering.contains_key(&(domain, region.number())))
+        regions.retain(|it| {
+            it.nbytes() > 0 && it.remote_key(domain).is_none() && !it.is_refused(domain)
+        });
+        state.register(regions.iter().map(|it| (domain, Arc::clone(it))).collect());
+        Ok(regions
+            .iter()
+            .any(|it| state.registering.contains_key(&(domain, it.number()))))
     }
 
     /// Memory was registered: `key` opens it to nodes until `handle` is dropped. Without a key it

@@ -176,7 +176,7 @@ impl State {
         self.pairs.remove(&pair);
         // What waited for the pair goes over the stream.
         self.dirty.push(number);
-        self.counters.remote_failures += u64::from(!ours);
+        self.counters.remote_failures += u64::from(alone && !ours);
         if !ours && let Some(peer) = self.peers.get_mut(&node) {
             peer.last_error = failure.to_string();
         }
@@ -210,15 +210,6 @@ impl State {
         self.closing.insert(pair, closing);
         let again = Timer::RemoteAgain(number);
         self.timers.push(Reverse((Instant::now() + pause, again)));
-    }
-
-    /// Notes that so many bytes are not being written any more, and lets gets go on that waited.
-    fn have_arrived(&mut self, bytes: u64) {
-        self.arriving_bytes -= bytes;
-        if bytes > 0 {
-            // The last one is pumped first.
-            self.dirty.extend(self.window_waiters.drain(..).rev());
-        }
     }
 
     /// Gets of an operation that wait for their queue pair to be closed.

@@ -115,6 +115,10 @@ pub(crate) struct Request {
     /// When it was written to the lane.
     pub sent_at: Option<Instant>,
     pub stage: PutStage,
+    /// Its lane has seen to the ticket of its space.
+    pub is_bound: bool,
+    /// Get by RDMA: it takes so long that its bytes no longer count against the window.
+    pub is_overdue: bool,
     /// Its operation has ended: whatever still comes is thrown away.
     pub abandoned: bool,
     /// A second look for blocks whose copy out of shared memory did not match.
@@ -166,6 +170,8 @@ impl Request {
             queued_at: None,
             sent_at: None,
             stage: PutStage::Asked,
+            is_bound: false,
+            is_overdue: false,
             abandoned: false,
             second_look: false,
             retried: false,

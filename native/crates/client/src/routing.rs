@@ -375,6 +375,8 @@ impl Running {
             queued_at: None,
             sent_at: None,
             stage: PutStage::Asked,
+            is_bound: false,
+            is_overdue: false,
             abandoned: false,
             second_look: false,
             retried: false,

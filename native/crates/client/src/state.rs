@@ -48,6 +48,8 @@ pub(crate) enum Timer {
     Remote(u64),
     /// A lane that may be given another one.
     RemoteAgain(u64),
+    /// Lanes that wait for room in the window.
+    Window,
 }
 
 /// Counted since the client was made.
@@ -145,6 +147,8 @@ pub(crate) struct State {
     pub arriving_bytes: u64,
     /// Lanes whose next get waits for that to become less or for a bounce buffer, first come first.
     pub window_waiters: Vec<u64>,
+    /// Whether [`Timer::Window`] is set.
+    pub is_window_watched: bool,
     pub pools: Pools,
     /// Memory that is being registered, by device and region.
     pub registering: Numbered<(u64, u64), Arc<Region>>,
@@ -413,7 +417,7 @@ impl State {
             Timer::Greeting(number) => lanes.get(number).is_some_and(|lane| !lane.ready()),
             Timer::Remote(pair) => self.pairs.contains_key(pair),
             Timer::RemoteAgain(number) => lanes.contains_key(number),
-            Timer::Retry(_) => true,
+            Timer::Retry(_) | Timer::Window => true,
         });
     }
 

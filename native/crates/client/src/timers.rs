@@ -35,6 +35,7 @@ impl State {
                 Timer::Greeting(number) => self.greeting_due(number),
                 Timer::Retry(node) => self.try_again(node, now),
                 Timer::Remote(pair) => self.remote_due(pair),
+                Timer::Window => self.window_due(now),
                 Timer::RemoteAgain(number) => self.retry_remote(number),
             }
             self.settle();

@@ -7,6 +7,7 @@
 mod abandon;
 mod answers;
 mod backoff;
+mod binding;
 mod failure;
 mod offers;
 mod owed;
@@ -24,8 +25,7 @@ use std::time::{Duration, Instant};
 use holdfast_transport::{LowWater, Mapping, Stream};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, REQUESTS_IN_FLIGHT_MAX};
 use holdfast_wire::{
-    BindRequest, Endpoint, Header, Hello, Kind, TICKET_BYTES, TransportKind, VERSION_MAX,
-    VERSION_MIN, Welcome,
+    Endpoint, Header, Hello, Kind, TICKET_BYTES, TransportKind, VERSION_MAX, VERSION_MIN, Welcome,
 };
 
 use backoff::Backoff;
@@ -258,6 +258,7 @@ impl Lane {
             if self.remote_only && front.segments.is_some() && !self.has_remote() {
                 return;
             }
+            self.bind_first(context);
             if (remote && !self.readies_remote(context))
                 || (offered && !remote && !self.offer_regions(context))
             {
@@ -271,27 +272,9 @@ impl Lane {
                 stranded.push(request);
                 continue;
             }
-            if let Some(credential) = (context.spaces)(request.space)
-                && self.bound.get(&request.space) != Some(&credential.generation)
-            {
-                self.bound.insert(request.space, credential.generation);
-                self.bind(request.space, &credential, context);
-            }
             self.granted_bytes += charged_bytes;
             self.start(request, remote, context);
         }
-    }
-
-    fn bind(&mut self, space: u32, credential: &Credential, context: &LaneContext<'_>) {
-        let mut body = Vec::with_capacity(TICKET_BYTES);
-        BindRequest {
-            ticket: credential.ticket,
-        }
-        .encode(&mut body);
-        let deadline = context.now;
-        let mut request = Request::own(RequestKind::Bind, space, deadline);
-        request.sent_at = Some(context.now);
-        self.send(request, Kind::Bind, &body, DEADLINE_MS_MAX, context.epoch);
     }
 
     fn start(&mut self, mut request: Request, remote: bool, context: &LaneContext<'_>) {

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use holdfast_wire::limits::DEADLINE_MS_MAX;
 use holdfast_wire::{
@@ -120,6 +120,23 @@ impl Lane {
         self.remote.as_ref().map_or(0, |it| it.arriving_bytes)
     }
 
+    /// Takes gets out of the window that were sent `patience` ago or earlier; returns their bytes.
+    pub(crate) fn note_overdue(&mut self, now: Instant, patience: Duration) -> u64 {
+        let Some(remote) = &mut self.remote else {
+            return 0;
+        };
+        let mut bytes = 0;
+        for request in &mut self.requests {
+            let counts = request.pair != 0 && request.written_bytes() > 0 && !request.is_overdue;
+            if counts && now - request.asked_at(now) >= patience {
+                request.is_overdue = true;
+                bytes += request.written_bytes();
+            }
+        }
+        remote.arriving_bytes -= bytes;
+        bytes
+    }
+
     /// Whether a get of its waits until others have arrived.
     pub(crate) fn awaits_window(&self) -> bool {
         !self.waiting.is_empty() && self.remote.as_ref().is_some_and(|it| it.awaits_window)
@@ -215,7 +232,10 @@ impl Lane {
         let bytes = self.waiting.front().map_or(0, Request::written_bytes);
         let arriving = context.arriving_elsewhere + remote.arriving_bytes;
         remote.awaits_window = bytes > 0 && arriving > 0 && arriving + bytes > context.window_bytes;
-        is_open && has_room && !remote.awaits_window && self.offer_regions(context)
+        // A node that stands still would take the window again and again.
+        let is_stalled = bytes > 0 && self.requests.iter().any(|it| it.is_overdue);
+        let may_go = is_open && has_room && !remote.awaits_window && !is_stalled;
+        may_go && self.offer_regions(context) && !self.is_binding()
     }
 
     /// Hands a get or a put over as a message.
@@ -291,6 +311,13 @@ impl Lane {
         })
     }
 
+    /// Whether a card may still read for a put that was given up.
+    pub(crate) fn is_read_in_vain(&self) -> bool {
+        self.requests
+            .iter()
+            .any(|it| it.abandoned && it.pair != 0 && it.kind == RequestKind::Put)
+    }
+
     /// Takes a message; it vouches for payload of its own queue pair only.
     pub(crate) fn on_message(
         &mut self,
@@ -314,7 +341,9 @@ impl Lane {
         remote.unanswered -= 1;
         remote.ready |= header.kind == Kind::PingAnswer;
         let mut request = self.requests.swap_remove(at);
-        remote.arriving_bytes -= request.written_bytes();
+        if !request.is_overdue {
+            remote.arriving_bytes -= request.written_bytes();
+        }
         request.answered_epoch = header.epoch;
         if header.status != AnswerStatus::Ok {
             let text = Refusal::decode(body)?.text;

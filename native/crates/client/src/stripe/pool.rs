@@ -24,6 +24,12 @@ pub(crate) struct Pools {
 }
 
 impl Pools {
+    /// Their memory, as far as the kernel gives it.
+    pub(crate) fn regions(&self) -> impl Iterator<Item = Arc<Region>> {
+        let pools = [&self.bounce, &self.parity].into_iter();
+        pools.filter_map(|pool| pool.books.lock().region(pool.bytes))
+    }
+
     pub(crate) fn new(window_bytes: u64) -> Self {
         Self {
             bounce: Pool::new(window_bytes.min(BOUNCE_BYTES_MAX) as usize),
@@ -32,7 +38,7 @@ impl Pools {
     }
 }
 
-/// Mapped at its first lease.
+/// Mapped when it is first needed.
 pub(crate) struct Pool {
     bytes: usize,
     books: Mutex<Books>,
@@ -46,6 +52,15 @@ struct Books {
     /// Leases that wait for this process alone.
     arrived: usize,
     has_freed: bool,
+}
+
+impl Books {
+    fn region(&mut self, bytes: usize) -> Option<Arc<Region>> {
+        if self.region.is_none() {
+            self.region = Some(Arc::new(Pages::map(bytes).ok()?.into_region()));
+        }
+        self.region.clone()
+    }
 }
 
 /// Part of a pool, until it is dropped. No card may be writing there by then.
@@ -85,10 +100,7 @@ impl Pool {
         if at + bytes > self.bytes {
             return None;
         }
-        if books.region.is_none() {
-            books.region = Some(Arc::new(Pages::map(self.bytes).ok()?.into_region()));
-        }
-        let region = books.region.clone()?;
+        let region = books.region(self.bytes)?;
         books.leased.insert(at, at + bytes);
         Some(Lease {
             pool: Arc::clone(self),

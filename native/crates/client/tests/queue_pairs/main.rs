@@ -7,15 +7,16 @@ mod support;
 use std::time::Instant;
 
 use holdfast_client::{
-    Client, ClientConfig, Operation, OperationKind, RemoteCommand, TransportChoice,
+    Client, ClientConfig, Operation, OperationKind, RemoteCommand, SpaceOwners, TransportChoice,
 };
-use holdfast_wire::KeyStatus;
 use holdfast_wire::limits::REGIONS_PER_CONNECTION_MAX;
+use holdfast_wire::{KeyStatus, TicketKind};
 use support::device::{Device, LONG_MS, is_done};
 use support::scripted::{Behaviour, ScriptedNode};
 use support::striped::counter;
 use support::{
-    BLOCK, BLOCKS, Memory, PATIENCE, client, config, eventually, keys_of, map, random_bytes, start,
+    BLOCK, BLOCKS, Memory, PATIENCE, SPACE, TENANT, client, config, eventually, keys_of, map,
+    random_bytes, start, ticket,
 };
 
 fn rdma_client(node: &ScriptedNode, transport: TransportChoice) -> Client {
@@ -88,6 +89,7 @@ fn gets_beyond_the_window_wait_until_others_have_arrived() {
     let node = ScriptedNode::start(1);
     let client = client_of(&node, TransportChoice::Rdma, |config| {
         config.lanes = 2;
+        config.connect_timeout_ms = 60_000;
         config.rdma_window_bytes = (BLOCK * BLOCKS * 3 / 2) as u64;
     });
     let mut device = Device::new(&client, &node);
@@ -125,6 +127,7 @@ fn gets_beyond_the_window_wait_until_others_have_arrived() {
 fn a_get_that_never_left_the_window_blames_no_node() {
     let node = ScriptedNode::start(1);
     let client = client_of(&node, TransportChoice::Rdma, |config| {
+        config.connect_timeout_ms = 60_000;
         config.rdma_window_bytes = 2 * BLOCK as u64;
     });
     let mut device = Device::new(&client, &node);
@@ -335,4 +338,75 @@ fn no_node_is_reached_by_rdma_alone_without_a_device() {
     }
     let statuses = &operation.result().expect("done").statuses;
     assert_eq!(*statuses, [KeyStatus::Unreachable; BLOCKS]);
+}
+
+#[test]
+fn no_message_overtakes_the_ticket_that_it_needs() {
+    let node = ScriptedNode::start(1);
+    let client = rdma_client(&node, TransportChoice::Rdma);
+    let mut device = Device::new(&client, &node);
+    let memory = Memory::new(BLOCK);
+    let (keys, segments) = (keys_of(1, 0), memory.segments(1, BLOCK));
+    let get = |ms| start(&client, OperationKind::Get, &keys, Some(&segments), ms);
+    device.finish(&get(LONG_MS));
+    // Its stream stands still, its card does not.
+    node.behave(Behaviour::Silent);
+    let renewed = ticket(TicketKind::Space, BLOCK as u32);
+    let owners = SpaceOwners {
+        copies: 1,
+        ..SpaceOwners::default()
+    };
+    client
+        .bind_space(TENANT, SPACE, BLOCK as u32, owners, &renewed)
+        .expect("bound");
+    assert_eq!(device.finish(&get(200)), [KeyStatus::TimedOut]);
+    assert_eq!(device.carried, 1);
+}
+
+#[test]
+fn a_get_that_nobody_answers_does_not_keep_the_window() {
+    let node = ScriptedNode::start(1);
+    let client = client_of(&node, TransportChoice::Rdma, |it| it.rdma_window_bytes = 1);
+    let mut device = Device::new(&client, &node);
+    let memory = Memory::new(BLOCK * BLOCKS);
+    device.holds_messages = true;
+    let (keys, segments) = (keys_of(1, 0), memory.segments(1, BLOCK));
+    let stuck = start(&client, OperationKind::Get, &keys, Some(&segments), LONG_MS);
+    device.work_until("a message", |it| is_done(&stuck) || !it.held.is_empty());
+    device.holds_messages = false;
+    assert_eq!(
+        device.call(OperationKind::Get, &memory),
+        [KeyStatus::Miss; BLOCKS]
+    );
+    device.release();
+    assert_eq!(device.finish(&stuck), [KeyStatus::Miss]);
+}
+
+#[test]
+fn a_late_read_of_a_put_that_was_given_up_harms_no_other() {
+    let node = ScriptedNode::start(1);
+    let client = rdma_client(&node, TransportChoice::Rdma);
+    let mut device = Device::new(&client, &node);
+    let memory = Memory::new(BLOCK);
+    let segments = memory.segments(1, BLOCK);
+    device.holds_messages = true;
+    let [unwanted, other] = [0, 1].map(|salt| {
+        start(
+            &client,
+            OperationKind::Put,
+            &keys_of(1, salt),
+            Some(&segments),
+            LONG_MS,
+        )
+    });
+    device.work_until("both messages", |it| is_done(&other) || it.held.len() == 2);
+    unwanted.cancel().expect("cancelled");
+    assert_eq!(device.finish(&unwanted), [KeyStatus::Unknown]);
+    device.holds_messages = false;
+    // As when its memory is deregistered next.
+    client
+        .remote_failed(device.held[0].0, "remote access error")
+        .expect("told");
+    assert_eq!(device.finish(&other), [KeyStatus::Stored]);
+    assert_eq!(counter(&client, "remote_failures"), 0);
 }

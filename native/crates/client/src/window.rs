@@ -1,0 +1,54 @@
+//! How much network cards may be writing into this process: many nodes that answered at once would
+//! overrun the switch before it.
+
+use std::cmp::Reverse;
+use std::time::{Duration, Instant};
+
+use crate::state::{State, Timer};
+
+/// Of the time to connect, the part after which a get is taken for stuck and not for under way: 62 ms
+/// by default, in which 10 Gb/s move the largest request.
+const PATIENCE_PART: u32 = 16;
+
+impl State {
+    /// Lets a lane go on when there is room again.
+    pub(crate) fn await_window(&mut self, lane: u64) {
+        if !self.window_waiters.contains(&lane) {
+            self.window_waiters.push(lane);
+        }
+        if !std::mem::replace(&mut self.is_window_watched, true) {
+            let when = Instant::now() + self.window_patience() / 4;
+            self.timers.push(Reverse((when, Timer::Window)));
+        }
+    }
+
+    /// Gives others the room of nodes that stand still.
+    pub(crate) fn window_due(&mut self, now: Instant) {
+        self.is_window_watched = false;
+        if self.window_waiters.is_empty() {
+            return;
+        }
+        let patience = self.window_patience();
+        for lane in self.lanes.values_mut() {
+            self.arriving_bytes -= lane.note_overdue(now, patience);
+        }
+        self.wake_window_waiters();
+    }
+
+    /// Notes that so many bytes are not being written any more.
+    pub(crate) fn have_arrived(&mut self, bytes: u64) {
+        self.arriving_bytes -= bytes;
+        if bytes > 0 {
+            self.wake_window_waiters();
+        }
+    }
+
+    pub(crate) fn wake_window_waiters(&mut self) {
+        // The last one is pumped first.
+        self.dirty.extend(self.window_waiters.drain(..).rev());
+    }
+
+    fn window_patience(&self) -> Duration {
+        Duration::from_millis(self.config.connect_timeout_ms.into()) / PATIENCE_PART
+    }
+}
