@@ -12,6 +12,7 @@ from pathlib import Path
 import numpy as np
 
 from holdfast._rdma.queue_pair import SEND_ID
+from holdfast.errors import DeadlineExceeded
 from holdfast_native import KeyStatus
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.waiting import wait_for
@@ -23,7 +24,6 @@ from tests.rdma.raw_caller import (
     GOODBYE,
     LIMIT_S,
     PING,
-    PING_ANSWER,
     PUT_DONE,
     QUEUE_PAIR_ENDED,
     RawCaller,
@@ -39,6 +39,7 @@ COUNT = 24
 PAIRS = 40
 """More than the smaller node of the rig has places for."""
 PAIRS_AT_ONCE = 200
+FLOOD = 280
 SHARE = 16
 """Of that node's, those that one tenant may have at a time."""
 MESSAGE_BYTES = 16 << 10
@@ -152,23 +153,45 @@ def scenario_rdma_hostile_callers(cluster: RigCluster) -> None:
 
 
 def scenario_rdma_flood(cluster: RigCluster) -> None:
-    """More messages than a caller may have unanswered take nothing from others."""
-    address = cluster.address_of("data-1")
-    with over_rdma(cluster) as connected:
+    """More messages than the node has slots take nothing from another tenant."""
+    names, node, address = keys("flood", COUNT), cluster.data_nodes[0], cluster.address_of("data-1")
+    hostile = _new_tenant(cluster, "rdma-flood", BLOCK_BYTES)
+    with (
+        over_rdma(cluster) as connected,
+        raw_caller(address, _rights(hostile, "rdma-flood")) as caller,
+    ):
         space = connected.space("rdma-flood", block_bytes=BLOCK_BYTES, create=True)
-        stored = contents(7, COUNT, BLOCK_BYTES)
-        with space.register(stored) as source:
-            assert space.put(keys("flood", COUNT), source.blocks()).stored == COUNT
-            with raw_caller(address, _rights(cluster, "rdma-flood")) as caller:
-                assert caller.connect().status == 0
-                for _ in range(30):
+        with space.register(contents(7, COUNT, BLOCK_BYTES)) as region:
+            assert space.put(names, region.blocks()).stored == COUNT
+            assert caller.connect().status == 0
+            node.pause()
+            try:
+                for _ in range(FLOOD):
                     caller.pair.send(frame(PING))
-                assert space.get(keys("flood", COUNT), source.blocks()).all_hit
-                # It awaits no further answers, so that the node cannot deliver them.
-                while caller.fate().kind != QUEUE_PAIR_ENDED:
-                    pass
-            assert space.get(keys("flood", COUNT), source.blocks()).all_hit
+                wait_for(
+                    "the end of its slots",
+                    lambda: any(it.status for it in caller.device.take()),
+                    LIMIT_S,
+                )
+                pending = space.futures.get(names, region.blocks())
+                # Far longer than a card tries where there is no slot.
+                with contextlib.suppress(DeadlineExceeded):
+                    pending.result(0.5)
+            finally:
+                node.resume()
+            assert pending.result().all_hit
         assert connected.stats()["remote_failures"] == 0
+
+
+def scenario_rdma_answers_not_taken(cluster: RigCluster) -> None:
+    """A caller that awaits no further answers is cut off."""
+    hostile = _new_tenant(cluster, "rdma-deaf", BLOCK_BYTES)
+    with raw_caller(cluster.address_of("data-1"), _rights(hostile, "rdma-deaf")) as caller:
+        assert caller.connect().status == 0
+        for _ in range(30):
+            caller.pair.send(frame(PING))
+        while caller.fate().kind != QUEUE_PAIR_ENDED:
+            pass
 
 
 def scenario_rdma_tenant_budget(cluster: RigCluster) -> None:
@@ -178,15 +201,13 @@ def scenario_rdma_tenant_budget(cluster: RigCluster) -> None:
         cluster.data_nodes[0],
         cluster.address_of("data-1"),
     )
-    neighbour = replace(
-        cluster.access, tenant="other", key=cluster.admin.create_tenant("other").api_key
-    )
+    neighbour = _new_tenant(cluster, "rdma-budget", 256 << 10)
     with contextlib.ExitStack() as stack:
         own, other = (
             stack.enter_context(over_rdma(it)).space(
                 "rdma-budget", block_bytes=256 << 10, create=True
             )
-            for it in (cluster.access, neighbour)
+            for it in (cluster, neighbour)
         )
         blocks = stack.enter_context(own.register(contents(20, COUNT, 256 << 10))).blocks()
         assert own.put(names, blocks).all_kept and other.put(names, blocks).all_kept
@@ -218,9 +239,12 @@ def scenario_rdma_strange_address(cluster: RigCluster) -> None:
         with raw_caller(address, _rights(cluster, "rdma-strange")) as caller:
             own = caller.pair.open(LIMIT_S)
             elsewhere = own.gid[:-1] + bytes([own.gid[-1] ^ 0x40])
-            caller.begin_connect(own._replace(gid=elsewhere))
-            assert caller.ask(PING).kind == PING_ANSWER
-            assert b"does not reach" in caller.fate().body
+            nobody = own._replace(gid=elsewhere)
+            assert b"does not reach" in caller.connect(nobody).body
+            second, first = caller.connect_twice(
+                nobody._replace(gid=own.gid[:-1] + bytes([own.gid[-1] ^ 0x10]))
+            )
+            assert b"too many" in second.body and b"another queue pair" in first.body
 
 
 def scenario_rdma_many_pairs(cluster: RigCluster) -> None:
@@ -243,15 +267,21 @@ def scenario_rdma_many_pairs(cluster: RigCluster) -> None:
 
 
 def scenario_rdma_hundreds_of_pairs(cluster: RigCluster) -> None:
-    """All are open at once, and share one completion queue on each side; none loses a message."""
+    """Two tenants take all there are, half each. They share one completion queue on each side, and
+    none loses a message."""
     with over_rdma(cluster) as connected, contextlib.ExitStack() as stack:
         connected.space("rdma-hundreds", block_bytes=4096, create=True)
         right, address = _rights(cluster, "rdma-hundreds"), cluster.address_of("data-2")
         first = stack.enter_context(raw_caller(address, right))
-        callers = [
-            stack.enter_context(raw_caller(address, right, first)) for _ in range(PAIRS_AT_ONCE)
-        ]
-        assert all(caller.connect().status == 0 for caller in callers)
+        other = _rights(_new_tenant(cluster, "rdma-hundreds", 4096), "rdma-hundreds")
+        callers = []
+        for tenant in (right, other):
+            while (
+                caller := stack.enter_context(raw_caller(address, tenant, first))
+            ).connect().status == 0:
+                callers.append(caller)
+        assert len(callers) >= PAIRS_AT_ONCE
+        assert 2 * sum(it.rights is other for it in callers) >= len(callers) - 4
         for caller in callers:
             caller.pair.send(frame(PING))
         unanswered = {caller.pair.number for caller in callers}
@@ -264,6 +294,14 @@ def scenario_rdma_hundreds_of_pairs(cluster: RigCluster) -> None:
             return not unanswered
 
         wait_for("an answer on every queue pair", all_are_answered, LIMIT_S)
+
+
+def _new_tenant(cluster: RigCluster, name: str, block_bytes: int) -> RigCluster:
+    """The cluster as a new tenant sees it, which has a space of the same name."""
+    access = replace(cluster.access, tenant=name, key=cluster.admin.create_tenant(name).api_key)
+    with access.connect("tcp") as connected:
+        connected.space(name, block_bytes=block_bytes, create=True)
+    return replace(cluster, access=access)
 
 
 def _rights(cluster: RigCluster, space: str) -> Rights:

@@ -29,7 +29,6 @@ from ops.soft_roce.waiting import wait_for
 HELLO, BIND, PUT_OFFERED, DELETE, OFFER, PING = 0x01, 0x02, 0x07, 0x08, 0x0D, 0x0F
 GET_OFFERED, CONNECT = 0x10, 0x12
 GET_ANSWER, PUT_DONE, QUEUE_PAIR_ENDED, GOODBYE = 0x84, 0x86, 0x93, 0xFF
-PING_ANSWER = 0x8F
 BUSY = 7
 """Of a request as a whole."""
 FEATURE_RDMA = 1
@@ -123,20 +122,20 @@ class RawCaller:
             self.memory.ctypes.data, self.memory.nbytes // 2, readonly=False
         )
 
-    def connect(self) -> Reply:
-        """Opens the queue pair."""
-        self.begin_connect(self.pair.open(LIMIT_S))
-        answer = self._read()
+    def connect(self, own: Endpoint | None = None) -> Reply:
+        """Opens the queue pair. `own` stands for this side, if it is to be another than it is."""
+        answer = self.ask(CONNECT, _ENDPOINT.pack(*(own or self.pair.open(LIMIT_S))))
         if answer.status == 0:
             self.pair.connect(Endpoint(*_ENDPOINT.unpack(answer.body)))
         return answer
 
-    def begin_connect(self, own: Endpoint) -> None:
-        """Asks for a queue pair to `own`, which need not be this side."""
-        self._stream.sendall(frame(CONNECT, _ENDPOINT.pack(*own), request=2))
+    def connect_twice(self, own: Endpoint) -> list[Reply]:
+        """Asks for two queue pairs to `own` at once; the answers as they come."""
+        self._stream.sendall(b"".join(frame(CONNECT, _ENDPOINT.pack(*own), it) for it in (1, 2)))
+        return [self._read(), self._read()]
 
     def ask(self, kind: int, body: bytes = b"") -> Reply:
-        """A request over the stream, and the next answer."""
+        """A request over the stream, and its answer."""
         self._stream.sendall(frame(kind, body))
         return self._read()
 

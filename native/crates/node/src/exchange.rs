@@ -1,9 +1,11 @@
 use std::collections::{HashMap, VecDeque};
+use std::sync::Weak;
 
 use holdfast_wire::{
     AnswerStatus, HEADER_BYTES, Header, KeyStatus, Kind, PutDone, Refusal, ViewAnnounce, WireError,
 };
 
+use crate::budget::Charge;
 use crate::connection::Context;
 use crate::grant::GrantedPut;
 use crate::lingering::Lingering;
@@ -61,6 +63,8 @@ pub(crate) struct Exchange {
     pub(crate) remote: Option<RemotePair>,
     /// How many the caller has asked for; only the last one is wanted.
     pub(crate) connects: u64,
+    /// Lives while a thread looks for the port of one.
+    pub(crate) searching: Weak<Charge>,
     /// Puts whose blocks were read out of the caller's memory and are to be summed, in order.
     pub(crate) fetched: VecDeque<FetchedPut>,
 }

@@ -21,9 +21,7 @@ use crate::{Clock, NodeConfig};
 pub(crate) struct TenantBudgets {
     /// Greeted connections.
     pub(crate) seats: Arc<Budget>,
-    /// Queue pairs: half of the node's, because others want some as well.
-    pub(crate) pairs: Arc<Budget>,
-    /// Those of them whose ports are being looked for.
+    /// Queue pairs whose ports are being looked for.
     pub(crate) searches: Arc<Budget>,
     /// Payload granted and not yet delivered.
     pub(crate) grants: Arc<Budget>,
@@ -117,11 +115,9 @@ impl Shared {
         if !tenants.contains_key(&tenant) {
             tenants.retain(|_, budgets| Arc::strong_count(budgets) > 1);
         }
-        let pairs = self.cards.settings.pairs_max * self.config.reactors;
         let budgets = tenants.entry(tenant).or_insert_with(|| {
             Arc::new(TenantBudgets {
                 seats: Seats::share(self.config.connections_max),
-                pairs: Budget::new(pairs.div_ceil(2).max(1).into()),
                 searches: Budget::new(SEARCHES_MAX / 2),
                 grants: Budget::new(self.config.tenant_bytes_in_flight_max),
                 pins: Budget::new(self.config.pin_bytes_max),

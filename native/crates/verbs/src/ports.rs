@@ -3,8 +3,13 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use crate::{PortChoice, VerbsError};
+
+/// How long tables are remembered: they are thousands of files, and connections come in bursts.
+const TABLES_KEPT: Duration = Duration::from_secs(1);
 
 /// One port of an RDMA device, and the address by which others reach it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,10 +49,12 @@ impl Port {
 }
 
 /// The RDMA ports of this machine, as the kernel lists them.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Ports {
     devices: PathBuf,
     interfaces: PathBuf,
+    /// When the tables were read last, for which choice, and what it allowed.
+    read: Mutex<Option<(Instant, PortChoice, Vec<Port>)>>,
 }
 
 impl Default for Ports {
@@ -63,6 +70,7 @@ impl Ports {
         Self {
             devices: class.join("infiniband"),
             interfaces: class.join("net"),
+            read: Mutex::default(),
         }
     }
 
@@ -120,6 +128,14 @@ impl Ports {
 
     /// Every address of an active port that `choice` allows, port by port.
     fn allowed(&self, choice: &PortChoice) -> Vec<Port> {
+        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        read.take_if(|(at, known, _)| at.elapsed() >= TABLES_KEPT || known != choice);
+        let (.., ports) =
+            read.get_or_insert_with(|| (Instant::now(), choice.clone(), self.read_tables(choice)));
+        ports.clone()
+    }
+
+    fn read_tables(&self, choice: &PortChoice) -> Vec<Port> {
         let mut found = Vec::new();
         for device in self.devices() {
             for port in numbers(&self.devices.join(&device).join("ports")) {

@@ -6,13 +6,15 @@ use crate::completions::RECEIVE_ID;
 use crate::ffi::{RecvWr, Sge, Srq, SrqInitAttr};
 use crate::{Access, Domain, MemoryRegion, VerbsError};
 
-/// Slots of one size into which all queue pairs of a thread receive messages.
+/// Slots of one size into which several queue pairs of a thread receive messages.
 ///
 /// A slot belongs to the device once it is posted, and to the reader of its message from the
 /// moment that this has arrived until it is posted again. Slots are added as callers come.
 #[derive(Debug)]
 pub struct SharedReceives {
     queue: Queue,
+    /// The upper half of the numbers of its slots.
+    number: u32,
     slot_bytes: usize,
     /// Slots of one block of memory.
     block_slots: usize,
@@ -38,11 +40,13 @@ unsafe impl Send for SharedReceives {}
 
 impl SharedReceives {
     /// A queue for at most `slots_max` slots, added `block_slots` at a time; there are none yet.
+    /// `number`, below 2^31, tells its slots from those of others with the same completion queue.
     ///
     /// # Errors
     /// [`VerbsError::Call`].
     pub fn new(
         domain: &Arc<Domain>,
+        number: u32,
         slot_bytes: usize,
         block_slots: usize,
         slots_max: u32,
@@ -62,11 +66,18 @@ impl SharedReceives {
                 queue: device.checked("ibv_create_srq", queue)?,
                 domain: Arc::clone(domain),
             },
+            number,
             slot_bytes,
             block_slots,
             blocks: Vec::new(),
             slots_max: slots_max as usize,
         })
+    }
+
+    /// The number of the queue that a slot belongs to.
+    #[must_use]
+    pub fn number_of(slot: u64) -> u32 {
+        (slot >> 32) as u32
     }
 
     /// Slots that there are.
@@ -95,11 +106,12 @@ impl SharedReceives {
         };
         self.blocks.push(Block { region, memory });
         for slot in first..first + self.block_slots {
-            self.post(slot as u64).map_err(|source| VerbsError::Call {
-                call: "ibv_post_srq_recv",
-                device: self.queue.domain.name().to_owned(),
-                source,
-            })?;
+            self.post(u64::from(self.number) << 32 | slot as u64)
+                .map_err(|source| VerbsError::Call {
+                    call: "ibv_post_srq_recv",
+                    device: self.queue.domain.name().to_owned(),
+                    source,
+                })?;
         }
         Ok(true)
     }
@@ -141,7 +153,7 @@ impl SharedReceives {
     /// When there is no such slot.
     #[must_use]
     pub fn place(&mut self, slot: u64) -> (*mut u8, u32) {
-        let slot = slot as usize;
+        let slot = slot as u32 as usize;
         let block = &mut self.blocks[slot / self.block_slots];
         let at = slot % self.block_slots * self.slot_bytes;
         (block.memory[at..].as_mut_ptr(), block.region.local_key())
@@ -153,7 +165,7 @@ impl SharedReceives {
     /// When there is no such slot.
     #[must_use]
     pub fn bytes(&mut self, slot: u64) -> &mut [u8] {
-        let slot = slot as usize;
+        let slot = slot as u32 as usize;
         let at = slot % self.block_slots * self.slot_bytes;
         &mut self.blocks[slot / self.block_slots].memory[at..at + self.slot_bytes]
     }

@@ -10,6 +10,8 @@ use mio::Token;
 
 use super::card::Card;
 use super::pair::{Leftover, RemotePair};
+use super::shares::Shares;
+use crate::session::Caller;
 
 /// Messages that one caller may have unanswered.
 pub(crate) const MESSAGES: u32 = 16;
@@ -27,13 +29,15 @@ const PIECES_MAX: u32 = 16;
 /// How long a device may take to tell the end of what a failed queue pair had under way. Closing the
 /// queue pair ends it in any case.
 const LEFTOVER_MS_MAX: u64 = 5_000;
+/// How long it has in any case, to give back the slot of a message that had half arrived.
+const LEFTOVER_MS_MIN: u64 = 10;
 
 /// What one reactor has on one card: where its queue pairs receive, and where their ends are told.
 ///
 /// Fields are dropped in order: queue pairs before what they use.
 pub(crate) struct Desk {
     leftovers: HashMap<u32, Leftover>,
-    receives: SharedReceives,
+    shares: Shares,
     completions: CompletionQueue,
     card: Arc<Card>,
     owners: HashMap<u32, Token>,
@@ -51,15 +55,9 @@ impl Desk {
             .min(limits.receives_max / SLOTS)
             .max(1);
         let entries = pairs_max * (work_max + SLOTS);
-        let slots = pairs_max * SLOTS;
         Ok(Self {
             leftovers: HashMap::new(),
-            receives: SharedReceives::new(
-                &card.domain,
-                MESSAGE_BYTES as usize,
-                SLOTS as usize,
-                slots,
-            )?,
+            shares: Shares::default(),
             completions: CompletionQueue::new(&card.domain, entries)?,
             card: Arc::clone(card),
             owners: HashMap::new(),
@@ -80,9 +78,17 @@ impl Desk {
         PIECES_MAX.min(self.card.domain.limits().pieces_max)
     }
 
-    /// Whether one more queue pair fits. Those that are ending have their places still.
-    pub(super) fn has_room(&self) -> bool {
-        self.owners.len() + self.leftovers.len() < self.pairs_max
+    /// Why one more queue pair does not fit, if so. Those that are ending have their places still.
+    pub(super) fn refusal(&self, caller: Caller) -> Option<&'static str> {
+        if self.shares.pairs_of(caller) >= self.share_max() {
+            return Some("a tenant has half of the node's queue pairs at most (rdma.pairs_max)");
+        }
+        let is_full = self.owners.len() + self.leftovers.len() >= self.pairs_max;
+        is_full.then_some("as many queue pairs are open as the node takes (rdma.pairs_max)")
+    }
+
+    fn share_max(&self) -> usize {
+        self.pairs_max.div_ceil(2)
     }
 
     /// A queue pair for a connection, with slots for as many messages as its caller may send.
@@ -90,19 +96,19 @@ impl Desk {
     pub(super) fn open(
         &mut self,
         port: &Port,
-        token: Token,
+        (caller, token): (Caller, Token),
         timeout: u8,
     ) -> Result<QueuePair, VerbsError> {
-        let pairs = self.owners.len() + self.leftovers.len() + 1;
-        while self.receives.slots() < pairs * SLOTS as usize && self.receives.grow()? {}
         let settings = QueuePairSettings {
             work_max: WORK_MAX.min(self.card.domain.limits().work_max),
             pieces_max: self.pieces_max(),
             inline_bytes: INLINE_BYTES,
             timeout,
         };
-        let (domain, receives) = (&self.card.domain, &self.receives);
-        let pair = QueuePair::new(domain, &self.completions, receives, port, settings)?;
+        let (domain, share_max) = (&self.card.domain, self.share_max() as u32);
+        let share = self.shares.grown(caller, domain, share_max)?;
+        let pair = QueuePair::new(domain, &self.completions, &share.receives, port, settings)?;
+        share.pairs.insert(pair.number());
         self.owners.insert(pair.number(), token);
         Ok(pair)
     }
@@ -112,7 +118,7 @@ impl Desk {
     pub(super) fn take_back(&mut self, pair: RemotePair, now_ms: u64) {
         let number = pair.number();
         self.owners.remove(&number);
-        let leftover = pair.end(now_ms + LEFTOVER_MS_MAX);
+        let leftover = pair.end(now_ms + LEFTOVER_MS_MIN..now_ms + LEFTOVER_MS_MAX);
         self.leftovers.insert(number, leftover);
     }
 
@@ -124,10 +130,13 @@ impl Desk {
     /// Closes queue pairs that have ended, after a look at what has been done.
     pub(super) fn close_ended(&mut self, now_ms: u64) {
         let ended = |_: &u32, leftover: &mut Leftover| leftover.has_ended(now_ms);
-        let ended: Vec<Leftover> = self.leftovers.extract_if(ended).map(|(_, it)| it).collect();
-        for slot in ended.into_iter().flat_map(Leftover::into_slots) {
-            // A device that takes no slots has failed, and tells no messages either.
-            let _ = self.give_back(slot);
+        let ended: Vec<(u32, Leftover)> = self.leftovers.extract_if(ended).collect();
+        for (number, leftover) in ended {
+            for slot in leftover.into_slots() {
+                // A device that takes no slots has failed, and tells no messages either.
+                let _ = self.give_back(slot);
+            }
+            self.shares.forget(number);
         }
     }
 
@@ -153,17 +162,25 @@ impl Desk {
 
     /// The bytes of a slot.
     pub(super) fn slot(&mut self, slot: u64) -> &mut [u8] {
-        self.receives.bytes(slot)
+        self.receives_of(slot).bytes(slot)
     }
 
     /// Where a slot lies, for the card.
     pub(super) fn place(&mut self, slot: u64) -> (*const u8, u32) {
-        let (address, key) = self.receives.place(slot);
+        let (address, key) = self.receives_of(slot).place(slot);
         (address.cast_const(), key)
     }
 
     /// Gives a slot back for the next message.
     pub(super) fn give_back(&mut self, slot: u64) -> io::Result<()> {
-        self.receives.post(slot)
+        self.shares
+            .receives_of(slot)
+            .map_or(Ok(()), |it| it.post(slot))
+    }
+
+    fn receives_of(&mut self, slot: u64) -> &mut SharedReceives {
+        self.shares
+            .receives_of(slot)
+            .expect("a queue pair keeps its tenant's slots")
     }
 }

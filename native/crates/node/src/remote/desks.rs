@@ -12,7 +12,7 @@ use super::RdmaSettings;
 use super::card::{Card, Way};
 use super::desk::{Desk, MESSAGE_BYTES, MESSAGES};
 use super::pair::{Ended, RemotePair};
-use crate::session::Denied;
+use crate::session::{Caller, Denied};
 
 /// Cards that one reactor serves at most.
 pub(crate) const DESKS_MAX: usize = 8;
@@ -53,18 +53,19 @@ impl Desks {
         &mut self,
         settings: &RdmaSettings,
         way: &Way,
-        token: Token,
+        (caller, token): (Caller, Token),
         peer: &Endpoint,
         now_ms: u64,
     ) -> Result<(RemotePair, Endpoint), Denied> {
         let place = self.place_of(&way.card, settings.pairs_max)?;
         let desk = &mut self.desks[place];
-        if !desk.has_room() {
-            let text = "as many queue pairs are open as the node takes (rdma.pairs_max)";
+        if let Some(text) = desk.refusal(caller) {
             return Err(Denied::new(AnswerStatus::Busy, text));
         }
         let ack_timeout = peer.ack_timeout.clamp(ACK_TIMEOUT_MIN, ACK_TIMEOUT_MAX);
-        let mut pair = desk.open(&way.port, token, ack_timeout).map_err(refused)?;
+        let mut pair = desk
+            .open(&way.port, (caller, token), ack_timeout)
+            .map_err(refused)?;
         // A number that is hard to guess, so that packets of an earlier connection do not fit.
         let first_packet = RandomState::new().hash_one(peer.queue_pair) as u32 & 0xFF_FFFF;
         let peer = Peer {

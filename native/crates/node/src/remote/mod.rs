@@ -16,6 +16,7 @@ mod job;
 mod pair;
 mod pieces;
 mod settings;
+mod shares;
 
 pub(crate) use card::{Cards, SEARCHES_MAX, Way};
 pub(crate) use desks::{DESKS_MAX, Desks};

@@ -1,5 +1,6 @@
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 
 use holdfast_engine::PinnedBlock;
 use holdfast_verbs::{Chain, Completion, Done, QueuePair, status_text};
@@ -33,8 +34,6 @@ pub(crate) struct RemotePair {
     begun: u64,
     ended: u64,
     failure: Option<String>,
-    /// Its place among those of its caller's tenant.
-    pub(crate) place: Option<Charge>,
 }
 
 /// What has ended since it was asked last.
@@ -62,7 +61,6 @@ impl RemotePair {
             begun: 0,
             ended: 0,
             failure: None,
-            place: None,
         }
     }
 
@@ -80,7 +78,7 @@ impl RemotePair {
             Done::Received(bytes) => {
                 self.arrived.push_back((completion.id, bytes));
                 self.held.push(completion.id);
-                // It has taken slots that others' messages need.
+                // It has taken slots that other messages of its tenant need.
                 if self.held.len() > SLOTS as usize {
                     self.fail(format!("more than {MESSAGES} messages without answer"));
                 }
@@ -260,11 +258,11 @@ impl RemotePair {
     }
 
     /// Ends it: the caller's memory is not touched once what this returns has ended, or is dropped.
-    pub(super) fn end(mut self, until_ms: u64) -> Leftover {
+    pub(super) fn end(mut self, within_ms: Range<u64>) -> Leftover {
         self.pair.fail();
         Leftover {
             pair: self,
-            until_ms,
+            within_ms,
         }
     }
 }
@@ -275,8 +273,8 @@ pub(crate) struct PlacedRun(Step);
 /// A queue pair without connection: it holds what its card may still be using.
 pub(super) struct Leftover {
     pair: RemotePair,
-    /// When the device has had time enough to tell of its end, monotonic milliseconds.
-    until_ms: u64,
+    /// When it is closed at the earliest and the latest, monotonic milliseconds.
+    within_ms: Range<u64>,
 }
 
 impl Leftover {
@@ -288,7 +286,8 @@ impl Leftover {
     /// Whether the card is done with it, as the end of the last work is always told, or has had time
     /// enough.
     pub(super) fn has_ended(&self, now_ms: u64) -> bool {
-        self.pair.ended == self.pair.begun || now_ms >= self.until_ms
+        let is_done = self.pair.ended == self.pair.begun && now_ms >= self.within_ms.start;
+        is_done || now_ms >= self.within_ms.end
     }
 
     /// Closes the queue pair; the slots of its messages.

@@ -5,7 +5,7 @@ use std::thread;
 use holdfast_wire::limits::REMOTE_BYTES_MIN;
 use holdfast_wire::{AnswerStatus, Endpoint};
 
-use crate::budget::{Budget, Charge};
+use crate::budget::Charge;
 use crate::connection::Context;
 use crate::exchange::{Exchange, Failure, Request};
 use crate::outgoing::Ends;
@@ -36,11 +36,12 @@ pub(crate) fn connect(
         let text = format!("messages of {REMOTE_BYTES_MIN} bytes must find room");
         return Err(Denied::new(AnswerStatus::PermissionDenied, text).into());
     }
+    let search = search(exchange, session, local, peer, context)?;
     exchange.parked.push(Box::new(Connecting {
         ends: request.ends,
         serial: exchange.connects,
         peer,
-        search: search(session, local, peer, context)?,
+        search,
     }));
     Ok(())
 }
@@ -48,6 +49,7 @@ pub(crate) fn connect(
 /// The kernel waits a second for a port that does not answer, and callers may name any: no reactor
 /// can look for it.
 fn search(
+    exchange: &mut Exchange,
     session: &Session,
     local: IpAddr,
     peer: Endpoint,
@@ -56,17 +58,20 @@ fn search(
     let busy = || Denied::new(AnswerStatus::Busy, "too many queue pairs are being opened");
     let cards = Arc::clone(&context.shared.cards);
     let mut place = Charge::none(&cards.searches, &session.tenant.searches);
-    if place.take(1, 1) == 0 {
+    if exchange.searching.strong_count() > 0 || place.take(1, 1) == 0 {
         return Err(busy());
     }
+    let place = Arc::new(place);
+    exchange.searching = Arc::downgrade(&place);
     let search = Search::default();
     let (found, wakeup) = (
         Arc::clone(&search),
         Wakeup::new(context.inbox, context.token),
     );
     let work = move || {
-        found.get_or_init(|| cards.way_to(local, &peer));
+        let way = cards.way_to(local, &peer);
         drop(place);
+        found.get_or_init(|| way);
         wakeup.wake();
     };
     let thread = thread::Builder::new().name("holdfast-search".to_owned());
@@ -107,17 +112,11 @@ impl Connecting {
                 format!("at the data node: {why}"),
             )
         })?;
-        let mut place = Charge::none(&Budget::new(1), &session.tenant.pairs);
-        if place.take(1, 1) == 0 {
-            let text = "a tenant has half of the node's queue pairs at most (rdma.pairs_max)";
-            return Err(Denied::new(AnswerStatus::Busy, text));
-        }
+        let owner = (session.caller, context.token);
         let (settings, now_ms) = (&context.shared.cards.settings, context.now_ms());
-        let (mut remote, own) =
-            context
-                .desks
-                .open(settings, way, context.token, &self.peer, now_ms)?;
-        remote.place = Some(place);
+        let (remote, own) = context
+            .desks
+            .open(settings, way, owner, &self.peer, now_ms)?;
         exchange.remote = Some(remote);
         context.counters.remote_opened.add(1);
         Ok(own)
