@@ -73,3 +73,8 @@ groups:
         for: 1h
         annotations:
           summary: "{{ $labels.instance }} still lacks {{ $value }} chunks, and they do not become fewer"
+      - alert: HoldfastRdmaFails
+        expr: increase(holdfast_datanode_remote_failures_total[10m]) > 10
+        for: 10m
+        annotations:
+          summary: "Queue pairs of {{ $labels.instance }} fail or are refused again and again: callers' logs say why"

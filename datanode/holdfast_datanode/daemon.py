@@ -22,6 +22,7 @@ from holdfast_datanode.metadata_client import MetadataClient
 from holdfast_datanode.metrics import DataNodeCollector
 from holdfast_datanode.native_factory import native_node
 from holdfast_datanode.peer_tickets import PeerTickets
+from holdfast_datanode.rdma_report import log_rdma_ports
 from holdfast_datanode.readiness import announce, announce_stop, taking_long
 from holdfast_datanode.reservation import reserve_address
 from holdfast_datanode.view import View
@@ -124,9 +125,7 @@ class DataNode:
         membership.start(view, lambda: load_of(node.stats()), catch_up, restored=restored)
         self._await_view(view)
         metrics = self._start_metrics(parts, node, view, membership)
-        for device, why in node.rdma_devices:
-            if why is not None:
-                _log.warning("payload does not move by RDMA", device=device, why=why)
+        log_rdma_ports(node.rdma_devices, self._config.rdma.device)
         facts: dict[str, object] = {
             "node": identity.node,
             "incarnation": node.incarnation,

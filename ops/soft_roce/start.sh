@@ -10,6 +10,7 @@ python3 -X faulthandler -m ops.soft_roce.guest_side /exchange 2>&1
 if [ -n "$RIG_KEEP" ]; then
     cd /tmp || exit
     echo "rig: a shell in the guest. python3 -m ops.soft_roce --here runs scenarios, exit ends it"
+    echo "rig: python3 -m holdfast is the command line"
     setsid cttyhack sh
 fi
 poweroff -f

@@ -65,3 +65,12 @@ def test_what_this_user_may_not_open_is_named(
     assert not [one for one in check_rdma(tmp_path) if "uverbs0" in one.found]
     monkeypatch.setattr("os.access", lambda *_: False)  # root may open everything
     assert [one for one in check_rdma(tmp_path) if "uverbs0 may not be opened" in one.found]
+
+
+def test_a_device_that_is_listed_and_cannot_be_opened_is_not_fine(tmp_path: Path) -> None:
+    device = make_device(tmp_path).parents[1]
+    device.rename(device.with_name("absent0"))
+    assert "--device /dev/infiniband" in check_rdma(tmp_path)[1].advice
+    (tmp_path / "dev/infiniband").mkdir(parents=True)
+    (tmp_path / "dev/infiniband/uverbs0").touch()
+    assert "absent0 cannot be opened" in check_rdma(tmp_path)[1].found

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Iterator
 from queue import SimpleQueue
 from types import SimpleNamespace
@@ -195,3 +196,13 @@ def test_a_channels_descriptor_is_not_taken_for_that_of_another_library(
     assert [each.is_open for each in channels] == [False, True]
     assert (channel, descriptor) == (channels[1], channels[1].number)
     assert not os.get_blocking(descriptor)
+
+
+def test_a_device_without_pyverbs_is_warned_of(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(verbs, "rdma_devices", lambda: ["card0"])
+    monkeypatch.setitem(sys.modules, "pyverbs.addr", None)
+    with caplog.at_level("WARNING", "holdfast"):
+        assert verbs.find_verbs(required=False) is None
+    assert "python3-pyverbs" in caplog.text

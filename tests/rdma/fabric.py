@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import os
+import re
 import socket
+import subprocess
+import sys
+import tempfile
 
 import pytest
 
 from holdfast._rdma.queue_pair import Endpoint
 from holdfast._rdma.searches import Searches
+from holdfast.cli.checks import Level, check_rdma
+from holdfast.cli.exit_codes import ExitCode
 from holdfast_native import rdma_ports
 from ops.soft_roce.cluster import ClusterAccess, serving_cluster
 from ops.soft_roce.device import TRAFFIC_CLASS, RdmaDevice
@@ -34,6 +41,38 @@ def scenario_rdma_named_ports(device: RdmaDevice) -> None:
                 pytest.raises(AssertionError, match=words),
             ):
                 store_and_read(connected, "misnamed", BLOCK_BYTES, COUNT)
+
+        def has_used_rdma() -> bool:
+            said = bench(cluster.access, "--rdma-device", port).stderr
+            return bool(re.search(r"[1-9]\d* requests went by RDMA", said))
+
+        # It gives a connection one second, which a guest may not manage every time.
+        wait_for("a measurement by RDMA", has_used_rdma, LIMIT_S)
+        unnamed = bench(cluster.access)
+        assert unnamed.returncode == ExitCode.UNAVAILABLE and "data node" in unnamed.stderr, unnamed
+
+
+def bench(access: ClusterAccess, *options: str) -> subprocess.CompletedProcess[str]:
+    """`holdfast bench kv` by RDMA, as docs/rdma.md has operators run it."""
+    with tempfile.NamedTemporaryFile("w") as authority:
+        authority.write(access.authority)
+        authority.flush()
+        command = (
+            *(sys.executable, "-m", "holdfast", "--address", access.address, "--deadline", "60"),
+            *("--tenant", access.tenant, "--key", "env:KEY", "--authority", authority.name),
+            *("bench", "kv", "--transport", "rdma", "--mib", "1", "--block-kib", "4"),
+            *("--seconds", "0.1", *options),
+        )
+        environment = {**os.environ, "KEY": access.key}
+        return subprocess.run(
+            command, env=environment, capture_output=True, text=True, timeout=LIMIT_S
+        )
+
+
+def scenario_rdma_doctor(device: RdmaDevice) -> None:
+    said = " ".join(it.found for it in check_rdma() if it.level is Level.FINE)
+    assert f"{device.name}:{device.port}:{device.gid_index} is {device.address}" in said
+    assert "pyverbs is there" in said
 
 
 def scenario_rdma_port_that_leads_nowhere(device: RdmaDevice) -> None:

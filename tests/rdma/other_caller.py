@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import logging
 import select
 import signal
 import subprocess
@@ -35,6 +36,7 @@ def main() -> None:
     access = ClusterAccess(**json.loads(sys.stdin.readline()))
     with over_rdma(access) as connected:
         space = connected.space(name, block_bytes=BLOCK_BYTES, create=True)
+        assert not logging.root.handlers, "pyverbs has set up the application's logging"
         stored = contents(11, LAYERS * PAGES, RUN_BYTES)
         memory = stored.copy() if what == "store" else np.zeros_like(stored)
         with space.register(memory) as region:

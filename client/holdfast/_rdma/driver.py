@@ -160,7 +160,11 @@ class RdmaDriver:
             self._numbers[device.number, queue_pair.number] = pair
             own = queue_pair.open(self._deadline_s)
         except Exception as error:
-            self._link.failed(pair, f"a queue pair could not be made on {port[0]}: {error}")
+            why = (
+                f"a queue pair could not be made on {port[0]} ({error}): it takes rights to "
+                "/dev/infiniband/uverbs* and locked memory (`ulimit -l`); see `holdfast doctor`"
+            )
+            self._link.failed(pair, why)
             return
         self._link.opened(pair, device.number, own)
 

@@ -66,7 +66,7 @@ def find_verbs(*, required: bool) -> Verbs | None:
     """
     try:
         if rdma_devices():
-            return _load_verbs()
+            return load_verbs()
         raise Unsupported(
             "this machine has no RDMA device (`rdma link` lists none): use another transport, or "
             "set up soft-RoCE as docs/rdma.md says"
@@ -74,12 +74,16 @@ def find_verbs(*, required: bool) -> Verbs | None:
     except Unsupported as error:
         if required:
             raise
-        _LOG.debug("payload moves over TCP: %s", error)
+        level = logging.WARNING if rdma_devices() else logging.DEBUG
+        _LOG.log(level, "payload does not move by RDMA: %s", error)
         return None
 
 
-def _load_verbs() -> Verbs:
+def load_verbs() -> Verbs:
     """pyverbs. Raises Unsupported when it cannot be used, with what to install."""
+    # It calls logging.basicConfig when it is imported, which does nothing where there is a handler.
+    shield = logging.NullHandler()
+    logging.root.addHandler(shield)
     try:
         modules = {
             name: importlib.import_module(f"pyverbs.{name}") for name in Verbs.__dataclass_fields__
@@ -88,8 +92,10 @@ def _load_verbs() -> Verbs:
         raise Unsupported(
             f"RDMA needs pyverbs, which cannot be imported ({error}): install Debian's "
             "python3-pyverbs for the system's Python, or PyPI's pyverbs of this machine's "
-            "version of rdma-core"
+            "version of rdma-core (docs/rdma.md)"
         ) from error
+    finally:
+        logging.root.removeHandler(shield)
     return Verbs(**modules)
 
 

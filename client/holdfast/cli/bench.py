@@ -13,9 +13,10 @@ import typer
 
 from holdfast._session import Transport
 from holdfast._space import Space
+from holdfast._status import Status
 from holdfast.cli.output import err, progress_bars, table
 from holdfast.cli.reach import reach_of
-from holdfast.errors import InvalidArgument
+from holdfast.errors import InvalidArgument, Unavailable
 
 app = typer.Typer(help="Quick measurements against a running cluster.", no_args_is_help=True)
 KEY_BYTES = 32
@@ -35,6 +36,8 @@ def kv(
     mib: Annotated[int, typer.Option(help="Set to write and read, MiB.", min=1)] = 256,
     seconds: Annotated[float, typer.Option(help="Time for each figure.", min=0.1)] = 3.0,
     transport: Annotated[str, typer.Option(help="auto, tcp, shm or rdma.")] = "auto",
+    lanes: Annotated[int, typer.Option(help="Connections to each data node.", min=1, max=16)] = 2,
+    rdma_device: Annotated[str, typer.Option(help="RDMA ports to use, such as mlx5_0:1:3.")] = "",
 ) -> None:
     """Measure put, get and exists: throughput and times of one call at a time.
 
@@ -46,11 +49,14 @@ def kv(
         raise InvalidArgument(f"transport is {transport!r}, it must be auto, tcp, shm or rdma")
     blocks = max(batch, (mib << 10) // block_kib)
     name = f"holdfast-bench-{os.getpid()}"
-    with reach_of(context).cluster(cast(Transport, transport)) as cluster:
+    with reach_of(context).cluster(cast(Transport, transport), lanes, rdma_device) as cluster:
         space = cluster.space(name, block_bytes=block_kib << 10, create=True)
         try:
             rows = _Measurement(space, blocks, batch, seconds).rows()
+            err.print(f"{cluster.stats()['remote_requests']:.0f} requests went by RDMA")
         finally:
+            for node, why in cluster.node_errors().items():
+                err.print(f"data node {node}: {why}", markup=False)
             cluster.delete_space(name)
     table(("call", "GB/s", "keys/s", "p50", "p99", "served"), rows)
 
@@ -100,6 +106,8 @@ class _Measurement:
                 start = time.perf_counter()
                 result = self._space.put(keys, segments, first)
                 calls.append((time.perf_counter() - start, len(keys), result.kept))
+        if not any(kept for _, _, kept in calls) and result.mask_of(Status.UNREACHABLE).any():
+            raise Unavailable("no block reached a data node: see above, and `holdfast doctor`")
         return calls
 
     def _repeat(

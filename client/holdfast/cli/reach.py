@@ -58,7 +58,9 @@ class Reach:
             yield admin
 
     @contextmanager
-    def cluster(self, transport: Transport = "auto") -> Iterator[Cluster]:
+    def cluster(
+        self, transport: Transport = "auto", lanes: int = 2, rdma_device: str = ""
+    ) -> Iterator[Cluster]:
         """A tenant's cluster object. Raises ConfigInvalid when something is not known."""
         self.check_context()
         self._need("address", self.address)
@@ -69,6 +71,8 @@ class Reach:
             tenant=self.tenant,
             key=load_api_key(self.key),  # by reference only: command lines are seen by others
             transport=transport,
+            lanes=lanes,
+            rdma_device=rdma_device,
             tls=self._tls,
             timeouts=Timeouts(metadata_s=self.deadline_s),
         )

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
-from importlib.util import find_spec
 from ipaddress import IPv6Address
 from pathlib import Path
 
+from holdfast._rdma.verbs import load_verbs
 from holdfast.cli.checks.finding import Finding, fine, note
+from holdfast.errors import Unsupported
+from holdfast_native import RdmaResolver
 
 _SUBJECT = "RDMA"
 
@@ -17,10 +19,10 @@ def check_rdma(root: Path = Path("/")) -> list[Finding]:
     folder = root / "sys/class/infiniband"
     devices = sorted(folder.iterdir()) if folder.is_dir() else []
     if not devices:
-        advice = "TCP and shared memory work without one; nothing to do"
+        advice = "TCP and shared memory work without one; nothing to do (with a card: docs/rdma.md)"
         return [note(_SUBJECT, "no device", advice)]
     found = [_device(device) for device in devices]
-    return [*found, *_rights(root / "dev/infiniband"), _verbs()]
+    return [*found, *(_rights(root / "dev/infiniband") or _opening(devices)), _verbs()]
 
 
 def _device(device: Path) -> Finding:
@@ -55,6 +57,9 @@ def _addresses(port: Path) -> list[str]:
 
 
 def _rights(folder: Path) -> list[Finding]:
+    if not any(folder.glob("uverbs*")):
+        advice = "load the module ib_uverbs; give a container `--device /dev/infiniband`"
+        return [note(_SUBJECT, "no /dev/infiniband/uverbs*", advice)]
     shut = [
         path.name
         for path in sorted(folder.glob("uverbs*"))
@@ -66,12 +71,24 @@ def _rights(folder: Path) -> list[Finding]:
     return [note(_SUBJECT, text, "let it read and write them (a udev rule, or their group)")]
 
 
+def _opening(devices: list[Path]) -> list[Finding]:
+    found = []
+    for device in devices:
+        try:
+            RdmaResolver(device.name)
+        except OSError as error:
+            advice = "install libibverbs1 and ibverbs-providers, or the driver of the card's maker"
+            found.append(note(_SUBJECT, f"{device.name} cannot be opened: {error}", advice))
+    return found
+
+
 def _verbs() -> Finding:
-    if find_spec("pyverbs") is not None:
-        return fine(_SUBJECT, "pyverbs is there for callers")
-    return note(
-        _SUBJECT,
-        "no pyverbs: callers of this Python use TCP",
-        "Debian's python3-pyverbs for the system's Python, or PyPI's pyverbs of this machine's "
-        "version of rdma-core; data nodes do without",
-    )
+    try:
+        load_verbs()
+    except Unsupported as error:
+        return note(
+            _SUBJECT,
+            "no pyverbs: callers of this Python use TCP",
+            f"{error}; data nodes do without",
+        )
+    return fine(_SUBJECT, "pyverbs is there for callers")

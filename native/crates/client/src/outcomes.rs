@@ -20,7 +20,7 @@ impl State {
                     let is_offered = welcome.features & FEATURE_RDMA != 0;
                     if self.config.transport == TransportChoice::Rdma && !is_offered {
                         // It has not recovered, so that it is tried less and less often.
-                        let why = "the node offers none".to_owned();
+                        let why = "the node offers none (see its log, and rdma.enabled)".to_owned();
                         self.broken.push((number, LaneFailure::Remote(why)));
                         continue;
                     }

@@ -34,10 +34,10 @@ impl State {
         }
     }
 
-    /// Says at the nodes of these lanes why payload does not move by RDMA.
-    fn note_refusal(&mut self, lanes: &[u64], why: &str) {
-        for lane in lanes.iter().filter_map(|number| self.lanes.get(number)) {
-            if let Some(peer) = self.peers.get_mut(&lane.node) {
+    /// Says why payload does not move by RDMA, at all nodes to which it could.
+    fn note_refusal(&mut self, why: &str) {
+        for peer in self.peers.values_mut() {
+            if peer.transport(&self.config) == Some(TransportKind::Tcp) {
                 peer.last_error = why.to_owned();
             }
         }
@@ -108,7 +108,7 @@ impl Client {
             Err(why) => {
                 registered.set_refused(domain, Instant::now() + RETRY_AFTER);
                 state.counters.remote_failures += 1;
-                state.note_refusal(&lanes, &why);
+                state.note_refusal(&why);
             }
         }
         state.dirty.extend(lanes);

@@ -82,6 +82,7 @@ impl Domain {
             return Err(VerbsError::Unreachable {
                 source: io::Error::last_os_error(),
                 device: port.device.clone(),
+                own: port.address(),
                 address: Ipv6Addr::from(gid).to_canonical(),
             });
         }
@@ -97,7 +98,7 @@ impl Domain {
     /// [`Access::Remote`], other machines may write.
     ///
     /// # Errors
-    /// [`VerbsError::Call`], most often because too little memory may be locked (`ulimit -l`).
+    /// [`VerbsError::LockedMemory`], [`VerbsError::Call`].
     pub unsafe fn register(
         self: &Arc<Self>,
         address: *mut u8,
@@ -107,6 +108,9 @@ impl Domain {
         let register = self.device.library.ibv_reg_mr;
         // SAFETY: the caller vouches for the memory.
         let region = unsafe { register(self.pd.as_ptr(), address.cast(), bytes, access.flags()) };
+        if region.is_null() && io::Error::last_os_error().raw_os_error() == Some(libc::ENOMEM) {
+            return Err(VerbsError::LockedMemory(self.name().to_owned()));
+        }
         Ok(MemoryRegion {
             region: self.device.checked("ibv_reg_mr", region)?,
             domain: Arc::clone(self),

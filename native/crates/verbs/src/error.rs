@@ -8,11 +8,13 @@ pub enum VerbsError {
     #[error("libibverbs cannot be used: {0}; install Debian's libibverbs1 and ibverbs-providers")]
     Library(String),
     /// No device has this name.
-    #[error("there is no RDMA device called {0:?}; `rdma link` lists them")]
+    #[error(
+        "there is no RDMA device called {0:?}; `rdma link` lists them, and a container needs /dev/infiniband"
+    )]
     NoDevice(String),
     /// A text that should name ports does not.
     #[error(
-        "{0:?} is not DEVICE[:PORT[:GID_INDEX]], several joined by commas, such as \"mlx5_0:1:3\""
+        "{0:?} is not DEVICE[:PORT[:GID_INDEX]], several joined by commas, such as \"mlx5_0:1:3\" (ports 1 to 255, indices 0 to 255)"
     )]
     Choice(String),
     /// A route leaves through an interface without RDMA.
@@ -24,15 +26,22 @@ pub enum VerbsError {
     #[error("no active RDMA port with a GID fits {0:?}; `holdfast doctor` lists them")]
     NoPort(String),
     /// The way to another machine's port was not found.
-    #[error("RDMA device {device} does not reach {address}: {source}")]
+    #[error("RDMA device {device} with the address {own} does not reach {address}: {source}")]
     Unreachable {
         /// The device.
         device: String,
+        /// Its GID.
+        own: IpAddr,
         /// The other port's GID.
         address: IpAddr,
         /// The system's words.
         source: io::Error,
     },
+    /// Memory could not be pinned.
+    #[error(
+        "memory cannot be registered with RDMA device {0}: let the process lock the whole arena (`LimitMEMLOCK=infinity` in its unit, `ulimit -l` in a shell)"
+    )]
+    LockedMemory(String),
     /// The library refused a call.
     #[error("{call} failed on RDMA device {device}: {source}")]
     Call {

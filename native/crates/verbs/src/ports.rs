@@ -25,7 +25,7 @@ pub struct Port {
 }
 
 impl Port {
-    fn address(&self) -> IpAddr {
+    pub(crate) fn address(&self) -> IpAddr {
         Ipv6Addr::from(self.gid).to_canonical()
     }
 

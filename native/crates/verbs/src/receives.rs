@@ -89,7 +89,7 @@ impl SharedReceives {
     /// Adds one block of slots; false when there are as many as there may be.
     ///
     /// # Errors
-    /// [`VerbsError::Call`], most often because too little memory may be locked.
+    /// [`VerbsError::LockedMemory`], [`VerbsError::Call`].
     pub fn grow(&mut self) -> Result<bool, VerbsError> {
         let first = self.slots();
         if first + self.block_slots > self.slots_max {

@@ -144,7 +144,10 @@ impl Parked for Connecting {
                 own.encode(&mut body);
                 exchange.answer(self.ends, &body, context);
             }
-            Err(denied) => exchange.refuse(self.ends, &denied, context),
+            Err(denied) => {
+                context.counters.remote_failures.add(1);
+                exchange.refuse(self.ends, &denied, context);
+            }
         }
     }
 }

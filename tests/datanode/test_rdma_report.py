@@ -1,0 +1,15 @@
+"""A device that opens is not taken for one that works."""
+
+from __future__ import annotations
+
+from structlog.testing import capture_logs
+
+from holdfast_datanode.rdma_report import log_rdma_ports
+
+
+def test_a_named_port_that_is_not_there_is_warned_of() -> None:
+    with capture_logs() as said:
+        log_rdma_ports([("card0", None), ("card1", "no rights")], "card0:2,card1")
+    reasons = {it["device"]: it["why"] for it in said if "device" in it}
+    assert "no active port" in reasons["card0"]
+    assert reasons["card1"] == "no rights"
