@@ -11,7 +11,7 @@ from threading import Condition, Lock, Thread
 from typing import Any
 
 from holdfast._rdma.device import Device
-from holdfast._rdma.queue_pair import COMPLETIONS, SEND_ID, Endpoint, QueuePair
+from holdfast._rdma.queue_pair import COMPLETIONS, SEND_ID, Endpoint, Port, QueuePair
 from holdfast._rdma.searches import Searches
 from holdfast._rdma.verbs import STATUS_FLUSHED, Verbs
 from holdfast.errors import Busy
@@ -42,7 +42,7 @@ class RdmaDriver:
         self._deadline_s = deadline_s
         self._choice = choice
         self._turns = itertools.count()
-        self._ports: dict[str, tuple[float, list[tuple[str, int, int, bytes]]]] = {}
+        self._ports: dict[str, tuple[float, list[Port]]] = {}
         """By local address: until when they count, and the ports."""
         self._searches = Searches()
         self._poller = select.epoll()
@@ -168,14 +168,14 @@ class RdmaDriver:
             return
         self._link.opened(pair, device.number, own)
 
-    def _ports_of(self, address: str) -> list[tuple[str, int, int, bytes]]:
+    def _ports_of(self, address: str) -> list[Port]:
         until_s, ports = self._ports.get(address, (0.0, []))
         if time.monotonic() >= until_s:
             ports = rdma_ports(self._choice, address)
             self._ports[address] = time.monotonic() + _PORTS_S, ports
         return ports
 
-    def _make(self, device: Device, port: tuple[str, int, int, bytes]) -> QueuePair:
+    def _make(self, device: Device, port: Port) -> QueuePair:
         if not device.reserve(COMPLETIONS):
             raise Busy(f"{device.name} has as many queue pairs as one process may have there")
         try:

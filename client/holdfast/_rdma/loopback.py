@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from holdfast._rdma import verbs as v
 from holdfast._rdma.device import Device
-from holdfast._rdma.queue_pair import QueuePair
+from holdfast._rdma.queue_pair import Port, QueuePair
 from holdfast.errors import DeadlineExceeded, Unavailable
 
 _DEADLINE_S = 20.0
@@ -53,8 +53,8 @@ class Loopback(QueuePair):
 
 
 @contextlib.contextmanager
-def loopback(verbs: v.Verbs, port: tuple[str, int, int, bytes]) -> Iterator[Loopback]:
-    """One on a port as `holdfast_native.rdma_ports` names it. Raises what pyverbs raises."""
+def loopback(verbs: v.Verbs, port: Port) -> Iterator[Loopback]:
+    """One on `port`. Raises what pyverbs raises."""
     with (
         contextlib.closing(Device(verbs, port[0], 0)) as device,
         contextlib.closing(Loopback(verbs, device, port)) as pair,

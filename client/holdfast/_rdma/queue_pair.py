@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 from holdfast._rdma import verbs as v
 from holdfast._rdma.device import Device
 
+Port = tuple[str, int, int, bytes]
+"""Device, port, index of a GID, and that GID, as `holdfast_native.rdma_ports` names them."""
 MESSAGES = 16
 """Messages that the node may have under way to this side."""
 MESSAGE_BYTES = 16 << 10
@@ -57,8 +59,8 @@ class QueuePair:
     """A reliable connection. Data nodes read and write memory of this process through it, as far as
     it is registered; messages say which."""
 
-    def __init__(self, verbs: v.Verbs, device: Device, port: tuple[str, int, int, bytes]) -> None:
-        """`port`: as `holdfast_native.rdma_ports` names it. Raises what pyverbs raises."""
+    def __init__(self, verbs: v.Verbs, device: Device, port: Port) -> None:
+        """Raises what pyverbs raises."""
         self.device = device
         self.port = port
         self._verbs = verbs

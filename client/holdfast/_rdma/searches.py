@@ -6,7 +6,7 @@ import contextlib
 import os
 from threading import Lock, Thread
 
-from holdfast._rdma.queue_pair import Endpoint
+from holdfast._rdma.queue_pair import Endpoint, Port
 from holdfast_native import RdmaResolver
 
 
@@ -22,7 +22,7 @@ class Searches:
         self._ended: list[tuple[int, Endpoint, str]] = []
         self._closed = False
 
-    def begin(self, pair: int, port: tuple[str, int, int, bytes], peer: Endpoint) -> None:
+    def begin(self, pair: int, port: Port, peer: Endpoint) -> None:
         """Raises OSError for a device that cannot be opened, RuntimeError without a thread."""
         resolver = self._resolvers.get(port[0]) or RdmaResolver(port[0])
         self._resolvers[port[0]] = resolver

@@ -43,14 +43,16 @@ class DirectPages:
         """allocations: as the pages number them. pages: by KV group, its layers in order."""
         self._allocations = allocations
         self._pages = pages
-        self.regions: dict[int, Region] = {}
         self._again_at = 0.0
-        self.unregister()
+        self._make_regions()
 
     def unregister(self) -> None:
         """Cards let go of the memory, and the next move registers what lies at its addresses then.
         Nothing is under way."""
         self.close()
+        self._make_regions()
+
+    def _make_regions(self) -> None:
         self.regions = {
             number: Region(
                 NativeRegion.on_device(it.address, it.nbytes, it.owner), None, 1, CLOSE_S

@@ -141,7 +141,7 @@ impl Shared {
     pub(crate) fn look(&self, operation: &Arc<OperationShared>) {
         let mut state = self.state.lock();
         if !state.driving {
-            self.take_news(&mut state);
+            state.take_news();
         }
         for _ in 0..LOOK_SLICES {
             if let Some(batch) = state.take_copies(operation.token) {
@@ -166,7 +166,7 @@ impl Shared {
         if state.driving || state.operations.is_empty() {
             return;
         }
-        self.take_news(&mut state);
+        state.take_news();
         for _ in 0..LOOK_SLICES {
             if !state.work() {
                 break;
@@ -174,13 +174,6 @@ impl Shared {
         }
         self.tell_background(&mut state);
         self.hand_over(&state);
-    }
-
-    /// Notes what the kernel has to say, without waiting for more.
-    fn take_news(&self, state: &mut State) {
-        let mut ready = Vec::new();
-        self.poller.poll(0, &mut ready);
-        state.apply(&ready);
     }
 
     /// Ends an operation now. Once this returns nothing touches its memory.
@@ -296,7 +289,7 @@ impl Shared {
         if !state.has_work_left(Instant::now()) {
             return;
         }
-        self.take_news(state);
+        state.take_news();
         while state.work() {
             MutexGuard::bump(state);
         }

@@ -15,7 +15,7 @@ use crate::{Client, ClientError, Region, RemoteCommand};
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 impl State {
-    /// Sees to it that memory which a lane's requests need is registered with its device.
+    /// Sees to it that each region is registered with its device.
     pub(crate) fn register(&mut self, regions: Vec<(u64, Arc<Region>)>) {
         for (domain, region) in regions {
             let known = (domain, region.number());

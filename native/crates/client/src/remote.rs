@@ -148,10 +148,7 @@ impl State {
         if self.driving || self.pairs.is_empty() {
             return;
         }
-        let mut ready = Vec::new();
-        self.poller.poll(0, &mut ready);
-        self.apply(&ready);
-        for closed in ready.iter().filter(|it| it.hung_up) {
+        for closed in self.take_news().iter().filter(|it| it.hung_up) {
             self.take_in(closed.token);
         }
     }

@@ -92,7 +92,7 @@ pub(crate) struct Request {
     pub segments: Option<Arc<Segments>>,
     /// Of striped blocks: the slot whose chunks it moves.
     pub slot: Option<u8>,
-    /// Get of chunks by RDMA: where they arrive. Kept until the answer or the queue pair's end.
+    /// Get of chunks by RDMA: where they arrive. Kept until they are copied or the pair is closed.
     pub bounce: Option<Bounce>,
     /// Get of chunks: CRC-32C of each, as its node says.
     pub sums: Vec<u32>,

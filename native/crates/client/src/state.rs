@@ -328,10 +328,16 @@ impl State {
         if self.driving || self.ungreeted == 0 {
             return;
         }
-        let mut ready = Vec::new();
-        self.poller.clone().poll(0, &mut ready);
-        self.apply(&ready);
+        self.take_news();
         while self.work() {}
+    }
+
+    /// Notes and returns what the kernel has to say, without waiting for more.
+    pub(crate) fn take_news(&mut self) -> Vec<Readiness> {
+        let mut ready = Vec::new();
+        self.poller.poll(0, &mut ready);
+        self.apply(&ready);
+        ready
     }
 
     /// Notes what the kernel said.

@@ -6,7 +6,7 @@ use crate::budget::Charge;
 use crate::grant::AdmittedPut;
 use crate::outgoing::Ends;
 
-/// Runs are joined up to so many bytes: larger work is no faster.
+/// Runs are joined up to so many bytes: beyond that the cost of a request is lost in its payload.
 const JOINED_BYTES_MAX: u32 = 1 << 20;
 
 /// One run between the arena and a caller's memory.
