@@ -49,6 +49,13 @@ class Region:
             raise translated(error) from error
 
     @classmethod
+    def transient(cls, buffer: Any, block_bytes: int, close_s: float) -> Region:
+        """The same for one call. It is not worth pinning, so its payload does not move by RDMA."""
+        region = cls.of_buffer(buffer, block_bytes, close_s)
+        region._native.mark_transient()
+        return region
+
+    @classmethod
     def allocated(cls, nbytes: int, block_bytes: int, close_s: float) -> Region:
         """Makes memory that data nodes of this host can map; see `Space.allocate`."""
         check_integer("nbytes", nbytes, 1, _INT64_MAX)
@@ -136,8 +143,8 @@ class Region:
                     f"{self._process}, this is its child {os.getpid()}: leave it alone here"
                 )
             raise DeadlineExceeded(
-                f"a region of {self.nbytes} bytes is still used by calls after {seconds} s: "
-                "cancel them or wait for them, then close it again"
+                f"a region of {self.nbytes} bytes is still used by calls after {seconds} s, or an "
+                "RDMA device is pinning it: cancel them or wait, then close it again"
             )
         self._memory = None
         if self._sealed is not None:

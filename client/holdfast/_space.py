@@ -194,8 +194,8 @@ class Space:
         return f"<Space {self.name!r}: number {self.number}, blocks of {self.block_bytes} bytes>"
 
 
-def register_ahead(space: Space, region: Region) -> Region:
+def register_ahead(space: Space, region: Region, *, wait: bool = True) -> Region:
     """Registers `region` with the RDMA devices that calls on `space` will use; answers it."""
     if space._session.rdma is not None:
-        space._session.rdma.register(region._native)
+        space._session.rdma.register(region._native, wait=wait)
     return region

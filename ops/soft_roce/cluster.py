@@ -14,7 +14,7 @@ import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import holdfast
 from holdfast import DaemonProcess
@@ -67,6 +67,24 @@ class ClusterAccess:
                 timeouts=PATIENT,
             ) as cluster:
                 yield cluster
+
+    @contextlib.contextmanager
+    def engine_settings(self) -> Iterator[dict[str, Any]]:
+        """The same for an engine's plugin, by RDMA."""
+        with tempfile.TemporaryDirectory() as folder:
+            key, authority = Path(folder, "key"), Path(folder, "authority.pem")
+            key.write_text(self.key)
+            authority.write_text(self.authority)
+            yield {
+                "address": self.address,
+                "tenant": self.tenant,
+                "key": f"file:{key}",
+                "authority": authority,
+                "transport": "rdma",
+                "lanes": 1,
+                "load_deadline_ms": int(PATIENT.get_s * 1000),
+                "save_deadline_ms": int(PATIENT.put_s * 1000),
+            }
 
 
 @dataclass(frozen=True, slots=True)

@@ -69,6 +69,10 @@ class Card(Event):
         super().__init__()
         self.name = name
         self.number = number
+        self.pinned: SimpleQueue[object] = SimpleQueue()
+
+    def register(self, _address: int, _nbytes: int, *, readonly: bool) -> object:
+        return self.pinned.get(timeout=PATIENCE_S)
 
     def reserve(self, _completions: int) -> bool:
         return True
@@ -149,6 +153,32 @@ def test_a_queue_pair_whose_receives_are_flushed_has_failed(
     assert link.next_word()[:2] == ("failed", 1)
     link.give(("close", 1, None))
     assert link.next_word() == ("closed", 1)
+
+
+def test_commands_are_followed_while_memory_is_being_registered(
+    drivers: Callable[[], tuple[Link, RdmaDriver]],
+) -> None:
+    link, each = drivers()
+    link.give(("open", 1, "10.0.0.1"))
+    number = link.next_word()[2]
+    link.give(("register", number, 4096, 4096, False))
+    link.give(("close", 2, None))
+    assert link.next_word() == ("closed", 2)
+    card: Any = each._devices["card0"]
+    card.pinned.put("registration")
+    assert link.next_word() == ("registered", number, "registration")
+
+
+def test_a_domain_that_is_laid_out_differently_is_not_taken_for_one() -> None:
+    class Domain:
+        __slots__ = ("first",)
+        first: object
+        handle = 0
+
+    domain, context = Domain(), SimpleNamespace(cmd_fd=3)
+    assert verbs.domain_address(context, domain) is None  # a null pointer
+    domain.first = "something else"
+    assert verbs.domain_address(context, domain) is None
 
 
 def test_falling_back_is_said_once(

@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 import holdfast
+from holdfast._region import Region
+from holdfast.engines.door import CLOSE_S, Door
 
 PATIENT = {"lookup_deadline_ms": 20_000, "load_deadline_ms": 20_000, "save_deadline_ms": 20_000}
 """Deadlines of a machine that is busy with much else: what is stored there counts as found."""
@@ -44,3 +46,8 @@ def reach_of(cluster: holdfast.LocalCluster) -> dict[str, Any]:
         "tenant": cluster.tenant,
         "key": f"file:{cluster.directory / 'tenant.key'}",
     }
+
+
+def region_for(door: Door, buffer: Any) -> Region:
+    """Memory whose blocks have the size of the door's."""
+    return Region.of_buffer(buffer, door.block_bytes, CLOSE_S)

@@ -15,6 +15,7 @@ import numpy as np
 import holdfast
 from holdfast.engines.lmcache import HoldfastPlugin
 from holdfast.engines.lmcache.notices import Notice
+from holdfast.engines.lmcache.pool import Pool
 from tests.engines.conftest import reach_of
 
 SIZE = 64 << 10
@@ -69,8 +70,8 @@ Start = Callable[..., Caller]
 def starter(cluster: holdfast.LocalCluster) -> Iterator[Start]:
     running: list[HoldfastPlugin] = []
 
-    def started(**params: Any) -> Caller:
-        plugin = HoldfastPlugin(**{**reach(cluster), **params})
+    def started(pool: Pool | None = None, **params: Any) -> Caller:
+        plugin = HoldfastPlugin(pool, **{**reach(cluster), **params})
         running.append(plugin)
         return Caller(plugin)
 
@@ -102,6 +103,10 @@ def overlays(pool: bytearray, offsets: Sequence[int], nbytes: int) -> list[memor
     """Views as LMCache makes them: they do not own the memory, nor know the pool."""
     first = ctypes.addressof(ctypes.c_ubyte.from_buffer(pool))
     return [memoryview((ctypes.c_ubyte * nbytes).from_address(first + at)) for at in offsets]
+
+
+def pool_of(memory: bytearray, first: int, nbytes: int) -> Pool:
+    return Pool(ctypes.addressof(ctypes.c_ubyte.from_buffer(memory)) + first, nbytes)
 
 
 def slices(pool: bytearray, count: int, nbytes: int) -> list[memoryview]:

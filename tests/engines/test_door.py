@@ -20,6 +20,7 @@ from holdfast.engines.link import Link
 from holdfast.engines.settings import EngineSettings
 from holdfast.errors import Closed
 from holdfast.local_cluster.waiting import wait_for
+from tests.engines.conftest import region_for
 
 pytestmark = pytest.mark.process
 
@@ -60,7 +61,7 @@ def keys(count: int, first: int = 0) -> list[bytes]:
 
 def test_what_is_put_is_found_and_read(door: Door, link: Link) -> None:
     data, place = rows(4, 1), np.zeros((4, BLOCK_BYTES), np.uint8)
-    source, target = door.register(data), door.register(place)
+    source, target = region_for(door, data), region_for(door, place)
     assert not door.exists(keys(4)).outcome().good.any()
     assert door.put(keys(3), source.blocks(indices=range(3)), 5).outcome().good.all()
     found = door.exists(keys(4)).outcome()
@@ -81,7 +82,7 @@ def test_what_is_put_is_found_and_read(door: Door, link: Link) -> None:
 
 
 def test_what_is_deleted_is_gone(door: Door) -> None:
-    with door.register(rows(2, 2)) as source:
+    with region_for(door, rows(2, 2)) as source:
         door.put(keys(2), source.blocks()).outcome()
     assert door.delete(keys(3)).outcome().good.all(), "what was not there is gone, too"
     assert not door.exists(keys(2)).outcome().good.any()
@@ -91,7 +92,7 @@ def test_a_door_is_usable_before_its_space_is_open(reach: dict[str, Any]) -> Non
     nowhere = {**reach, "address": "127.0.0.1:9"}
     link = Link(EngineSettings.of(nowhere), Counters())
     door = link.open("door", Fingerprint({"test": "shut"}), BLOCK_BYTES)
-    with door.register(rows(2, 3)) as region:
+    with region_for(door, rows(2, 3)) as region:
         for started in (
             door.exists(keys(2)),
             door.get(keys(2), region.blocks()),
@@ -104,7 +105,7 @@ def test_a_door_is_usable_before_its_space_is_open(reach: dict[str, Any]) -> Non
 
 
 def test_a_region_that_was_closed_is_a_call_that_failed(door: Door, link: Link) -> None:
-    region = door.register(rows(2, 4))
+    region = region_for(door, rows(2, 4))
     segments = region.blocks()
     region.close()
     outcome = door.put(keys(2), segments).outcome()
@@ -118,7 +119,7 @@ def test_a_region_that_was_closed_is_a_call_that_failed(door: Door, link: Link) 
 
 def test_memory_is_free_once_a_cancelled_call_has_returned(door: Door) -> None:
     data = rows(64, 5)
-    region = door.register(data)
+    region = region_for(door, data)
     started = door.put(keys(64), region.blocks())
     started.cancel()
     assert started.done()
@@ -127,7 +128,7 @@ def test_memory_is_free_once_a_cancelled_call_has_returned(door: Door) -> None:
 
 
 def test_segments_of_another_size_are_refused_without_an_error(door: Door) -> None:
-    with door.register(rows(2, 6)) as region:
+    with region_for(door, rows(2, 6)) as region:
         outcome = door.put(keys(4), region.blocks(BLOCK_BYTES // 2)).outcome()
     assert outcome.reasons == {"invalid_argument": 4}
 
@@ -153,7 +154,7 @@ def test_word_that_the_space_is_open(link: Link) -> None:
 def test_a_deleted_space_is_made_anew(
     door: Door, link: Link, engine_cluster: holdfast.LocalCluster
 ) -> None:
-    with door.register(rows(3, 7)) as source:
+    with region_for(door, rows(3, 7)) as source:
         assert door.put(keys(3), source.blocks()).outcome().good.all()
     with engine_cluster.connect() as other:
         number = other.space(door.name).number
@@ -184,6 +185,6 @@ def found(door: Door, names: list[bytes]) -> np.ndarray[Any, Any]:
 
 def usable(door: Door) -> bool:
     """Whether a block can be stored and is found then."""
-    with door.register(rows(1, 8)) as source:
+    with region_for(door, rows(1, 8)) as source:
         kept = door.put([b"probe"], source.blocks()).outcome().good.all()
     return bool(kept and found(door, [b"probe"]).all())

@@ -19,7 +19,7 @@ from holdfast.engines.link import Link
 from holdfast.engines.settings import EngineSettings
 from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.conftest import reach_of
+from tests.engines.conftest import reach_of, region_for
 
 BLOCK_BYTES = 512
 FACTS = Fingerprint({"test": "link"})
@@ -46,7 +46,7 @@ def wait_for_door(door: Door) -> None:
 
 def usable(door: Door) -> bool:
     """Whether a block can be stored and is found then."""
-    with door.register(np.zeros(BLOCK_BYTES, np.uint8)) as source:
+    with region_for(door, np.zeros(BLOCK_BYTES, np.uint8)) as source:
         kept = door.put([b"probe"], source.blocks()).outcome().good.all()
     return bool(kept and door.exists([b"probe"]).outcome().good.all())
 

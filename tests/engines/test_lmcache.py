@@ -17,6 +17,7 @@ from tests.engines.lmcache_caller import (
     contents,
     keys,
     overlays,
+    pool_of,
     save_known,
     slices,
     starter,
@@ -301,3 +302,20 @@ def test_an_empty_batch_is_answered(start: Start) -> None:
     assert caller.save([], []) == (True, "")
     assert caller.load([], []) == []
     assert caller.found([]) == []
+
+
+@pytest.mark.parametrize("places", [(4, 1), (2, 3), (0, 2), (2, 5)])
+def test_objects_move_whether_or_not_they_lie_in_the_pool(
+    start: Start, model: str, places: tuple[int, int]
+) -> None:
+    memory = bytearray(stored := contents(3, 6 * SIZE))
+    pool = pool_of(memory, SIZE, 4 * SIZE)
+    caller = start(pool)
+    names, views = keys(model, 2), overlays(memory, [at * SIZE for at in places], SIZE)
+    assert caller.save(names, views) == (True, "")
+    for at in places:
+        memory[at * SIZE : (at + 1) * SIZE] = bytes(SIZE)
+    assert caller.load(names, views) == [True, True]
+    assert memory == stored
+    caller.plugin.close()
+    assert pool.region.closed

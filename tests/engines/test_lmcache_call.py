@@ -1,4 +1,4 @@
-"""How a batch of LMCache's becomes calls: what one call registers stays in proportion."""
+"""How a batch of LMCache's becomes calls."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from holdfast.engines.lmcache.batch import Batch, Kind
-from holdfast.engines.lmcache.call import SPAN_BYTES_FREE, Call
+from holdfast.engines.lmcache.call import Call
 from holdfast.engines.lmcache.object_name import ObjectName
 from holdfast.engines.lmcache.object_size import ObjectSize
 from holdfast.engines.lmcache.spaces import Shelf
@@ -26,39 +26,19 @@ def pool() -> memoryview:
     return memoryview(mmap.mmap(-1, POOL_BYTES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))
 
 
-def cut(views: Sequence[memoryview], kind: Kind = Kind.LOAD) -> list[Call]:
+def cut(views: Sequence[memoryview]) -> list[Call]:
     """The calls of a batch with these views, all of one size."""
     names = [ObjectName.parse(key) for key in keys("model", len(views))]
-    batch = Batch(1, kind, names, views, 0.0, lambda *_: None)
+    batch = Batch(1, Kind.LOAD, names, views, 0.0, lambda *_: None)
     shelf = Shelf(cast(Any, None), ObjectSize.of(views[0].nbytes))
     calls = list(Call.cut(batch, shelf, range(len(views))))
     assert sorted(index for call in calls for index in call.indices) == list(range(len(views)))
     return calls
 
 
-def span_of(call: Call) -> int:
-    """Bytes that the call registers."""
-    views = [call.batch.views[index] for index in call.indices]
-    first = [int(np.frombuffer(view, np.uint8).ctypes.data) for view in views]
-    return max(first) + views[0].nbytes - min(first)
-
-
-@pytest.mark.parametrize("kind", [Kind.LOAD, Kind.SAVE])
-@pytest.mark.parametrize("size", [64 << 10, 4 * MIB, 32 * MIB])
-def test_views_scattered_over_a_pool_are_registered_without_the_pool(
-    pool: memoryview, size: int, kind: Kind
-) -> None:
-    places = np.random.default_rng(1).permutation(POOL_BYTES // size)[:64] * size
-    calls = cut([pool[at : at + size] for at in places.tolist()], kind)
-    for call in calls:
-        assert span_of(call) <= max(SPAN_BYTES_FREE, 2 * call.nbytes)
-
-
-def test_views_that_lie_together_stay_in_one_call(pool: memoryview) -> None:
-    order = np.random.default_rng(2).permutation(100).tolist()
-    assert len(cut([pool[at * 65536 : (at + 1) * 65536] for at in order])) == 1
-    # Every other place of the pool is somebody else's.
-    assert len(cut([pool[at * 2 * MIB : at * 2 * MIB + MIB] for at in range(64)])) == 1
+def test_views_scattered_over_a_pool_stay_in_one_call(pool: memoryview) -> None:
+    places = np.random.default_rng(1).permutation(POOL_BYTES // MIB)[:64] * MIB
+    assert len(cut([pool[at : at + MIB] for at in places.tolist()])) == 1
 
 
 def test_the_head_of_a_prefix_is_in_the_first_calls(pool: memoryview) -> None:

@@ -18,6 +18,7 @@ from holdfast.engines.settings import EngineSettings
 from holdfast.engines.started import Started
 from holdfast.engines.vllm.pieces import Pieces
 from holdfast_kvstore.segments import Plane
+from tests.engines.conftest import region_for
 
 pytestmark = pytest.mark.process
 BLOCK = 4096
@@ -50,21 +51,21 @@ def starts(
 
 def test_all_pieces_come_and_go_without_anybody_looking(door: Door) -> None:
     written = np.random.default_rng(7).integers(0, 256, 24 * BLOCK).astype(np.uint8)
-    region = door.register(written)
+    region = region_for(door, written)
     saved = Pieces(starts(door.put, Plane(region, 0, BLOCK, BLOCK), 6))
     until = time.monotonic() + 30.0
     while not saved.done():
         assert time.monotonic() < until
     assert saved.outcome().good.all() and len(saved.outcome().good) == 24
     read = np.zeros(24 * BLOCK, np.uint8)
-    loaded = Pieces(starts(door.get, Plane(door.register(read), 0, BLOCK, BLOCK), 6)).outcome()
+    loaded = Pieces(starts(door.get, Plane(region_for(door, read), 0, BLOCK, BLOCK), 6)).outcome()
     assert loaded.good.all() and loaded.prefix == 24
     assert np.array_equal(read, written)
 
 
 def test_the_first_piece_that_fails_ends_it(door: Door) -> None:
     memory = np.zeros(24 * BLOCK, np.uint8)
-    plane = Plane(door.register(memory), 0, BLOCK, BLOCK)
+    plane = Plane(region_for(door, memory), 0, BLOCK, BLOCK)
     assert Pieces(starts(door.put, plane, 2)).outcome().good.all()
     outcome = Pieces(starts(door.get, plane, 6)).outcome()
     assert outcome.prefix == 8
@@ -74,7 +75,7 @@ def test_the_first_piece_that_fails_ends_it(door: Door) -> None:
 
 def test_cancelled_pieces_begin_no_more(door: Door) -> None:
     memory = np.zeros(24 * BLOCK, np.uint8)
-    moving = Pieces(starts(door.put, Plane(door.register(memory), 0, BLOCK, BLOCK), 6))
+    moving = Pieces(starts(door.put, Plane(region_for(door, memory), 0, BLOCK, BLOCK), 6))
     moving.cancel()
     outcome = moving.outcome()
     assert moving.done() and outcome.reasons.get("not_tried", 0) + len(outcome.good) >= 24

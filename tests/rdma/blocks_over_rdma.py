@@ -12,7 +12,6 @@ import numpy.typing as npt
 
 import holdfast
 from holdfast import Status
-from holdfast._session import Transport
 from ops.soft_roce.cluster import ClusterAccess, RigCluster
 from ops.soft_roce.waiting import wait_for
 
@@ -61,27 +60,6 @@ def scenario_rdma_blocks(cluster: RigCluster) -> None:
     assert [end - begin for begin, end in zip(before, after, strict=True)] == [
         COUNT * BLOCK_BYTES
     ] * 2
-
-
-def pinned_bytes() -> int:
-    """What devices hold of this process."""
-    return int(Path("/proc/self/status").read_text().partition("VmPin:")[2].split()[0]) << 10
-
-
-def scenario_rdma_registration(cluster: RigCluster) -> None:
-    """A memory file is pinned before its first call, once, until it is closed; not at all where all
-    nodes share this host's memory."""
-    nbytes = COUNT * BLOCK_BYTES
-    expected: dict[Transport, int] = {"rdma": 1, "auto": 0}
-    for transport, times in expected.items():
-        with cluster.connect(transport, lanes=1) as connected:
-            space = connected.space("rdma-registration", block_bytes=BLOCK_BYTES, create=True)
-            before = pinned_bytes()
-            with space.allocate(nbytes) as region:
-                assert (pinned_bytes() - before) // nbytes == times
-                assert space.put(keys(transport, COUNT), region.blocks()).stored == COUNT
-                assert (pinned_bytes() - before) // nbytes == times
-            assert pinned_bytes() - before < nbytes
 
 
 def scenario_rdma_large_blocks(cluster: RigCluster) -> None:
@@ -182,10 +160,15 @@ def scenario_rdma_region_of_two_clusters(cluster: RigCluster) -> None:
         memory = stored.copy()
         with spaces[0].register(memory) as region:
             assert spaces[0].put(names, region.blocks()).stored == COUNT
-            for space in spaces:
-                memory[:] = 0
-                assert space.get(names, region.blocks()).all_hit
-                assert np.array_equal(stored, memory)
+
+            def both_read_by_rdma() -> bool:
+                for space in spaces:
+                    memory[:] = 0
+                    assert space.get(names, region.blocks()).all_hit
+                    assert np.array_equal(stored, memory)
+                return other.stats()["remote_requests"] > 0
+
+            wait_for("the other's registration", both_read_by_rdma, LIMIT_S)
         assert other.stats()["remote_failures"] == 0
 
 

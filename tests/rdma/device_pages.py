@@ -6,9 +6,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import mmap
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -18,7 +16,7 @@ from holdfast.errors import Unsupported
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.waiting import wait_for
 from tests.engines.device_rig import Rig
-from tests.rdma.blocks_over_rdma import pinned_bytes
+from tests.rdma.registration import pinned_bytes
 
 COUNT = 8
 LIMIT_S = 120
@@ -26,20 +24,9 @@ LIMIT_S = 120
 
 @contextlib.contextmanager
 def worker(cluster: RigCluster, load_s: int = LIMIT_S) -> Iterator[Rig]:
-    access = cluster.access
-    with tempfile.TemporaryDirectory() as folder:
-        key, authority = Path(folder, "key"), Path(folder, "authority.pem")
-        key.write_text(access.key)
-        authority.write_text(access.authority)
-        reach = {
-            "address": access.address,
-            "tenant": access.tenant,
-            "key": f"file:{key}",
-            "authority": authority,
-            "load_deadline_ms": load_s * 1000,
-            "save_deadline_ms": LIMIT_S * 1000,
-        }
-        with contextlib.closing(Rig(reach, gpu_direct=True, lanes=1, transport="rdma")) as rig:
+    with cluster.access.engine_settings() as settings:
+        settings["load_deadline_ms"] = load_s * 1000
+        with contextlib.closing(Rig(settings, gpu_direct=True)) as rig:
             yield rig
 
 
@@ -81,17 +68,17 @@ def scenario_rdma_device_pages(cluster: RigCluster) -> None:
 
 
 def scenario_rdma_device_registered_ahead(cluster: RigCluster) -> None:
-    """An engine's memory is registered before its space opens."""
+    """An engine's memory is registered when its space opens, without a move."""
     with worker(cluster) as rig:
         before = pinned_bytes()
         WorkerSide(rig.link, rig.memory, [])
-        door = rig.link.open("ahead", rig.door.fingerprint, rig.block_bytes)
-        wait_for("the space", lambda: door.ready, LIMIT_S)
-        assert pinned_bytes() > before + rig.kv.nbytes
+        rig.link.open("ahead", rig.door.fingerprint, rig.block_bytes)
+        wait_for("pinned pages", lambda: pinned_bytes() > before + rig.kv.nbytes, LIMIT_S)
 
 
 def scenario_rdma_device_sleep(cluster: RigCluster) -> None:
-    """Cards let go of the pages, and afterwards reach the new ones at the same addresses."""
+    """Cards let go of the pages, and later reach the new ones at the same addresses; no load
+    fails in between."""
     with worker(cluster) as rig:
         await_queue_pairs(rig)
         blocks = rig.stored(range(COUNT))
@@ -101,6 +88,10 @@ def scenario_rdma_device_sleep(cluster: RigCluster) -> None:
         first = ctypes.c_void_p((rig.kv.ctypes.data // mmap.PAGESIZE + 1) * mmap.PAGESIZE)
         inner = ctypes.c_size_t(rig.kv.nbytes - 2 * mmap.PAGESIZE)
         assert ctypes.CDLL(None).madvise(first, inner, mmap.MADV_DONTNEED) == 0
+        assert rig.memory.load(rig.door, blocks).outcome().good.all()
+        assert all(rig.right(blocks))
+        await_queue_pairs(rig)
+        rig.kv[:] = 0
         assert rig.memory.load(rig.door, blocks).outcome().good.all()
         assert all(rig.right(blocks))
         assert not rig.device.copied, rig.counters.totals()

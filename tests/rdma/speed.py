@@ -19,7 +19,7 @@ from tests.rdma.blocks_over_rdma import contents, keys, over_rdma
 
 BLOCK_BYTES = 1 << 20
 COUNT = 32
-PAIRS = 7
+PAIRS = 5
 TOOL_ROUNDS = 32
 TOOL_LIMIT_S = 60.0
 MIB = 1 << 20

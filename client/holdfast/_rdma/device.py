@@ -6,13 +6,8 @@ import contextlib
 from threading import Lock
 from typing import Any
 
-from holdfast._rdma.verbs import (
-    ACCESS_LOCAL_WRITE,
-    ACCESS_REMOTE_READ,
-    ACCESS_REMOTE_WRITE,
-    Verbs,
-    open_channel,
-)
+from holdfast._rdma.verbs import Verbs, borrow_domain, open_channel
+from holdfast_native import RdmaRegistration
 
 COMPLETIONS_MAX = 32_767
 """Entries of its completion queue, which all queue pairs share: 682 of them."""
@@ -22,23 +17,23 @@ _opening = Lock()
 
 
 class Device:
-    """An opened device. Only the driver's thread calls it; others may drop `register`'s results."""
+    """An opened device. Only the driver's thread calls it, but for `register`."""
 
     def __init__(self, verbs: Verbs, name: str, number: int) -> None:
-        """Raises what pyverbs raises when it cannot be opened."""
+        """Raises Unsupported, or what pyverbs raises, when it cannot be opened."""
         self.name = name
         self.number = number
         self.context = verbs.device.Context(name=name)
         attributes = self.context.query_device()
         self.reads_max = max(1, min(attributes.max_qp_rd_atom, attributes.max_qp_init_rd_atom, 16))
         self.domain = verbs.pd.PD(self.context)
+        self._borrowed = borrow_domain(verbs, self.context, self.domain)
         with _opening:
             self._channel, self.descriptor = open_channel(verbs, self.context)
         self._completions_max = min(COMPLETIONS_MAX, attributes.max_cqe)
         self.completions = verbs.cq.CQ(self.context, self._completions_max, None, self._channel, 0)
         self._taken = 0
         self._reserved = 0
-        self._verbs = verbs
         self.completions.req_notify()
 
     def reserve(self, completions: int) -> bool:
@@ -53,12 +48,9 @@ class Device:
         """Ends what `reserve` began."""
         self._reserved -= completions
 
-    def register(self, address: int, nbytes: int, *, readonly: bool) -> Any:
-        """Registers memory for data nodes until the result, which has an `rkey`, is dropped."""
-        access = ACCESS_REMOTE_READ
-        if not readonly:
-            access |= ACCESS_LOCAL_WRITE | ACCESS_REMOTE_WRITE
-        return self._verbs.mr.MR(self.domain, nbytes, access, address=address)
+    def register(self, address: int, nbytes: int, *, readonly: bool) -> RdmaRegistration:
+        """Opens memory to data nodes; other threads run meanwhile. Raises OSError."""
+        return self._borrowed.register(address, nbytes, readonly)
 
     def take(self) -> list[Any]:
         """What has ended since the last call, after the descriptor became readable."""
@@ -80,5 +72,5 @@ class Device:
 
     def close(self) -> None:
         """Closes it; registrations that somebody holds go with it."""
-        for part in (self.completions, self._channel, self.domain, self.context):
+        for part in (self._borrowed, self.completions, self._channel, self.domain, self.context):
             part.close()

@@ -62,15 +62,18 @@ class RdmaDriver:
         self._thread = Thread(target=self._run, name="holdfast-rdma", daemon=True)
         self._thread.start()
 
-    def register(self, region: Region) -> None:
-        """Registers memory with the devices that lead to data nodes, and waits: that may take
-        longer than any call has. What goes wrong is left for calls to find."""
+    def register(self, region: Region, *, wait: bool) -> None:
+        """Registers memory with the devices that lead to data nodes. Until that is done, or if it
+        fails, its payload takes streams."""
         with contextlib.suppress(NativeError):
-            numbers = self._open_routed()
+            numbers = list(self._open_routed())
+
+            def is_done() -> bool:
+                numbers[:] = [it for it in numbers if self._link.register(it, region)]
+                return not numbers
+
             with self._registered:
-                self._registered.wait_for(
-                    lambda: not any(self._link.register(it, region) for it in numbers), _REGISTER_S
-                )
+                self._registered.wait_for(is_done, _REGISTER_S if wait else 0)
 
     def _open_routed(self) -> set[int]:
         numbers = set()
@@ -133,9 +136,7 @@ class RdmaDriver:
             case "connect":
                 self._connect(arguments[0], Endpoint(*arguments[1]), is_found=not self._choice)
             case "register":
-                self._register(*arguments)
-                with self._registered:
-                    self._registered.notify_all()
+                self._begin_to_register(*arguments)
             case "close":
                 self._close(*arguments)
 
@@ -216,25 +217,32 @@ class RdmaDriver:
             else:
                 self._connect(pair, peer, is_found=True)
 
-    def _register(
-        self, domain: int, region: int, address: int, nbytes: int, readonly: bool
-    ) -> None:
+    def _begin_to_register(self, domain: int, *memory: Any) -> None:
+        """On a thread of its own, because answers arrive meanwhile."""
+        try:
+            Thread(
+                target=self._register, args=(domain, *memory), name="holdfast-rdma-pin", daemon=True
+            ).start()
+        except RuntimeError:  # The process may have no more threads.
+            self._register(domain, *memory)
+
+    def _register(self, domain: int, address: int, nbytes: int, readonly: bool) -> None:
         with self._devices_lock:
             device = next((it for it in self._devices.values() if it.number == domain), None)
         if device is None:
-            self._link.not_registered(domain, region, "the RDMA device has failed")
-            return
-        try:
-            registered = device.register(address, nbytes, readonly=readonly)
-        except Exception as error:
-            why = (
-                f"{nbytes} bytes could not be registered with {device.name} ({error}): let the "
-                "process lock more memory (`ulimit -l`)"
-            )
-            self._warn(why)
-            self._link.not_registered(domain, region, why)
-            return
-        self._link.registered(domain, region, registered.rkey, registered)
+            self._link.not_registered(domain, "the RDMA device has failed")
+        else:
+            try:
+                self._link.registered(domain, device.register(address, nbytes, readonly=readonly))
+            except OSError as error:
+                why = (
+                    f"{nbytes} bytes could not be registered with {device.name} ({error}): let the "
+                    "process lock more memory (`ulimit -l`)"
+                )
+                self._warn(why)
+                self._link.not_registered(domain, why)
+        with self._registered:
+            self._registered.notify_all()
 
     def _close(self, pair: int, failure: str | None) -> None:
         if failure:

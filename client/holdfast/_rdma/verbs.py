@@ -1,20 +1,23 @@
 """pyverbs, in the two versions that are met: 44 of Debian 12, and 59 of PyPI.
 
 Their enumerations have other names, so numbers of libibverbs' stable interface stand here. The
-descriptor of a completion channel is hidden in version 44.
+descriptor of a completion channel is hidden in version 44, the address of a protection domain in
+both.
 """
 
 from __future__ import annotations
 
+import ctypes
 import importlib
 import logging
 import os
+import struct
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from holdfast.errors import Busy, Unsupported
-from holdfast_native import rdma_devices
+from holdfast_native import RdmaDomain, rdma_devices
 
 _LOG = logging.getLogger("holdfast")
 ACCESS_LOCAL_WRITE = 1
@@ -97,6 +100,46 @@ def load_verbs() -> Verbs:
     finally:
         logging.root.removeHandler(shield)
     return Verbs(**modules)
+
+
+def borrow_domain(verbs: Verbs, context: Any, domain: Any) -> RdmaDomain:
+    """`domain` for native code, which registers memory without the interpreter's lock
+    (docs/decisions/0023). Raises Unsupported for a pyverbs that is built differently."""
+    theirs, ours = (
+        ctypes.cast(ctypes.CDLL(name).ibv_reg_mr, ctypes.c_void_p).value
+        for name in (verbs.mr.__file__, "libibverbs.so.1")
+    )
+    address = domain_address(context, domain)
+    if address is None or theirs != ours:
+        raise Unsupported(
+            "this build of pyverbs does not share its protection domains with libibverbs.so.1: "
+            "install one that docs/rdma.md names"
+        )
+    return RdmaDomain(address, domain)
+
+
+def domain_address(context: Any, domain: Any) -> int | None:
+    """Of the `ibv_pd`, the first field of `PD` in pyverbs' `pd.pxd`. None unless what lies there
+    has the domain's handle and leads to the context's descriptor (`infiniband/verbs.h`)."""
+    try:
+        (address,) = _peek(id(domain) + type(domain).__mro__[1].__basicsize__, "P")
+        context_address, handle = _peek(address, "PI")
+        *_device_and_operations, descriptor = _peek(context_address, "33Pi")
+    except OSError:
+        return None
+    return address if (handle, descriptor) == (domain.handle, context.cmd_fd) else None
+
+
+def _peek(address: int, layout: str) -> tuple[int, ...]:
+    """Reads through the kernel, so that a wrong address is an OSError and no crash."""
+    nbytes = struct.calcsize(layout)
+    reader, writer = os.pipe()
+    try:
+        os.write(writer, (ctypes.c_char * nbytes).from_address(address))
+        return struct.unpack(layout, os.read(reader, nbytes))
+    finally:
+        os.close(reader)
+        os.close(writer)
 
 
 def open_channel(verbs: Verbs, context: Any) -> tuple[Any, int]:

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 from holdfast._keys import Keys
 from holdfast._pending import Pending
-from holdfast._region import Region
 from holdfast._segments import Segments
 from holdfast._space import Space
 from holdfast._status import Status
@@ -81,10 +80,6 @@ class Door:
         waiting, self._opened = self._opened, []
         for callback in (*waiting, *self._listeners):
             callback()
-
-    def register(self, buffer: Any) -> Region:
-        """Registers host memory, see `Space.register`; needs no cluster."""
-        return Region.of_buffer(buffer, self.block_bytes, CLOSE_S)
 
     def exists(self, keys: Keys) -> Started:
         """Starts to ask which keys are stored."""

@@ -79,7 +79,7 @@ class Link:
         return door
 
     def will_use(self, regions: Iterable[Region]) -> None:
-        """Names memory that lasts: RDMA devices get it before doors open, not in a call's time."""
+        """Names memory that lasts: RDMA devices begin to register it when a door opens."""
         self._regions = [*self._regions, *regions]
 
     def space_names(self) -> list[str]:
@@ -148,7 +148,7 @@ class Link:
             return self._closing.is_set() or self._not_opened(door, error)
         self._note_members(None)
         for region in self._regions:
-            register_ahead(space, region)
+            register_ahead(space, region, wait=False)
         door.enter(space)
         self.log.info("space %s is open", door.name)
         self._tell_kin(door)

@@ -13,6 +13,7 @@ mod operation;
 mod owners;
 mod raft;
 mod rdma;
+mod rdma_memory;
 mod rdma_ports;
 mod region;
 mod segments;
@@ -59,6 +60,8 @@ mod _native {
     use crate::raft::values::{RaftConfig, RaftConfiguration, RaftRecovered};
     #[pymodule_export]
     use crate::rdma::RdmaLink;
+    #[pymodule_export]
+    use crate::rdma_memory::{RdmaDomain, RdmaRegistration};
     #[pymodule_export]
     use crate::rdma_ports::{RdmaResolver, rdma_devices, rdma_ports};
     #[pymodule_export]

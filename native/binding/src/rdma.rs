@@ -10,7 +10,8 @@ use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use crate::client::Client;
 use crate::client_errors::raised;
-use crate::owners::{Owner, release_left_behind};
+use crate::owners::release_left_behind;
+use crate::rdma_memory::RdmaRegistration;
 use crate::region::Region;
 
 /// The fields of [`Endpoint`], in order.
@@ -103,25 +104,18 @@ impl RdmaLink {
         &self,
         py: Python<'_>,
         domain: u64,
-        region: u64,
-        key: u32,
-        handle: Py<PyAny>,
+        registration: Py<RdmaRegistration>,
     ) -> PyResult<()> {
         let client = self.client.get().native();
-        let handle: Box<dyn Send> = Box::new(Owner::new(handle));
-        py.detach(|| client.remote_registered(domain, region, Ok((key, handle))))
+        let key = registration.get().rkey();
+        let deregister = RdmaRegistration::into_deregister(registration);
+        py.detach(|| client.remote_registered(domain, Ok((key, deregister))))
             .map_err(raised)
     }
 
-    fn not_registered(
-        &self,
-        py: Python<'_>,
-        domain: u64,
-        region: u64,
-        why: String,
-    ) -> PyResult<()> {
+    fn not_registered(&self, py: Python<'_>, domain: u64, why: String) -> PyResult<()> {
         let client = self.client.get().native();
-        py.detach(|| client.remote_registered(domain, region, Err(why)))
+        py.detach(|| client.remote_registered(domain, Err(why)))
             .map_err(raised)
     }
 
@@ -174,11 +168,10 @@ fn as_tuple<'py>(py: Python<'py>, command: RemoteCommand) -> PyResult<Bound<'py,
         }
         RemoteCommand::Register {
             domain,
-            region,
             address,
             nbytes,
             readonly,
-        } => ("register", domain, region, address, nbytes, readonly).into_pyobject(py),
+        } => ("register", domain, address, nbytes, readonly).into_pyobject(py),
         RemoteCommand::Send { pair, message } => {
             ("send", pair, PyBytes::new(py, &message)).into_pyobject(py)
         }

@@ -81,6 +81,10 @@ impl Region {
         Self::of(unsafe { NativeRegion::on_device(address, nbytes, Box::new(Owner::new(owner))) })
     }
 
+    fn mark_transient(&self) {
+        self.native().mark_transient();
+    }
+
     #[getter]
     fn address(&self) -> usize {
         self.native().address()

@@ -709,6 +709,8 @@ class Region:
     @staticmethod
     def on_device(address: int, nbytes: int, owner: object) -> Region:
         """Memory of a GPU that `owner` keeps alive. Its blocks move by RDMA or are unreachable."""
+    def mark_transient(self) -> None:
+        """It serves one call: RDMA devices never register it, and its payload takes streams."""
     @property
     def address(self) -> int: ...
     @property
@@ -919,7 +921,7 @@ class RdmaLink:
         """Readable when there are commands."""
     def commands(self) -> list[tuple[Any, ...]]:
         """Commands since the last call, in order: ('open', pair, local address), ('connect', pair,
-        endpoint of the node), ('register', domain, region, address, nbytes, readonly), ('send', pair,
+        endpoint of the node), ('register', domain, address, nbytes, readonly), ('send', pair,
         message), ('close', pair, what went wrong with RDMA or None)."""
     @property
     def over(self) -> bool:
@@ -932,9 +934,9 @@ class RdmaLink:
     def register(self, domain: int, region: Region) -> bool:
         """Gives the command to register it, unless that was done or tried; True until the command
         is answered. Raises ClosedError."""
-    def registered(self, domain: int, region: int, key: int, handle: object) -> None:
-        """Memory was registered; it is not any more when `handle` is dropped."""
-    def not_registered(self, domain: int, region: int, why: str) -> None: ...
+    def registered(self, domain: int, registration: RdmaRegistration) -> None:
+        """Memory was registered; the region closes `registration`."""
+    def not_registered(self, domain: int, why: str) -> None: ...
     def woken(self, ends: int) -> None:
         """A device had news: so many sends and receives have ended."""
     def message(self, pair: int, message: Buffer) -> None:
@@ -946,6 +948,25 @@ class RdmaLink:
 
 _Port: TypeAlias = tuple[str, int, int, bytes]
 """Device, port, index of a GID in the port's table, and that GID (16 bytes)."""
+
+@final
+class RdmaDomain:
+    """A protection domain of pyverbs'. Nothing here holds the interpreter's lock."""
+
+    def __new__(cls, address: int, owner: object) -> RdmaDomain:
+        """address: of an `ibv_pd` of `libibverbs.so.1` that `owner` keeps open until `close`."""
+    def register(self, address: int, nbytes: int, readonly: bool) -> RdmaRegistration:
+        """Opens memory to data nodes; it must stay mapped meanwhile. Raises OSError."""
+    def close(self) -> None:
+        """Ends every registration."""
+
+@final
+class RdmaRegistration:
+    """Memory that data nodes can reach, until this is closed or dropped."""
+
+    @property
+    def rkey(self) -> int: ...
+    def close(self) -> None: ...
 
 @final
 class RdmaResolver:

@@ -1,9 +1,9 @@
 """LMCache's multi-process server keeps its second level in the cluster.
 
-A class for LMCache's `native_plugin` adapter; one flag of `lmcache server`, no code:
+One flag of `lmcache server`, no code:
 
-    --l2-adapter '{"type": "native_plugin", "module_path": "holdfast.engines.lmcache",
-                   "class_name": "HoldfastPlugin",
+    --l2-adapter '{"type": "plugin", "module_path": "holdfast.engines.lmcache",
+                   "class_name": "HoldfastAdapter",
                    "adapter_params": {"address": "10.0.0.1:7300", "tenant": "team-a",
                                       "key": "file:/etc/holdfast/team-a.key",
                                       "kv_dtype": "bfloat16", "model_revision": "2026-01"}}'
@@ -20,10 +20,21 @@ needs PYTHONHASHSEED=0 in its environment, and an error says so.
 
 LMCache's names do not cover LoRA adapters: give each a model name or a cache salt of its own.
 
-Nothing of LMCache is imported here.
+`HoldfastPlugin` also serves as a `native_plugin`. LMCache does not tell those where its memory
+lies, so their payload does not move by RDMA.
 """
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
 
 from holdfast.engines.lmcache.plugin import HoldfastPlugin
 from holdfast.engines.lmcache.settings import LmcacheSettings
+from holdfast.engines.on_request import on_request
 
-__all__ = ["HoldfastPlugin", "LmcacheSettings"]
+if TYPE_CHECKING:
+    from holdfast.engines.lmcache.adapter import HoldfastAdapter
+
+__all__ = ["HoldfastAdapter", "HoldfastPlugin", "LmcacheSettings"]
+
+__getattr__ = on_request(__name__, "HoldfastAdapter", "holdfast.engines.lmcache.adapter")

@@ -1,4 +1,4 @@
-"""The class that LMCache's `native_plugin` adapter is given."""
+"""A backend for LMCache's adapter of native connectors."""
 
 from __future__ import annotations
 
@@ -18,8 +18,11 @@ from holdfast.engines.lmcache.batch import Batch, Kind
 from holdfast.engines.lmcache.hash_start import starts_at_random
 from holdfast.engines.lmcache.notices import Notice, Notices
 from holdfast.engines.lmcache.object_name import ObjectName, UnfitNameError
+from holdfast.engines.lmcache.pool import Pool
 from holdfast.engines.lmcache.settings import LmcacheSettings
 from holdfast.engines.lmcache.traffic import Traffic
+from holdfast.errors import DeadlineExceeded
+from holdfast_native import rdma_devices
 
 _LOG = logging.getLogger("holdfast.engines.lmcache")
 _UNFIT_TOLD = {
@@ -40,9 +43,12 @@ class HoldfastPlugin:
     thread may call anything.
     """
 
-    def __init__(self, **params: Any) -> None:
+    def __init__(self, pool: Pool | None = None, /, **params: Any) -> None:
         """params: fields of `LmcacheSettings`. Raises ConfigInvalid and InvalidArgument for those
-        that cannot work; a cluster that is not there costs misses."""
+        that cannot work; a cluster that is not there costs misses.
+
+        pool: where the objects lie; only those move by RDMA. It is closed with this.
+        """
         settings = LmcacheSettings.of(params)
         self.counters = Counters()
         """Sums since the start: blocks, outages, objects refused, by reason."""
@@ -55,7 +61,15 @@ class HoldfastPlugin:
         self._told: set[str] = set()
         facts = _facts(settings)
         self._link = Link(settings, self.counters, _LOG)
-        self._traffic = Traffic(self._link, facts, settings.bytes_in_flight_max)
+        self._pool = pool
+        if pool is not None:
+            self._link.will_use([pool.region])
+        elif settings.transport in ("auto", "rdma") and rdma_devices():
+            _LOG.warning(
+                "payload does not move by RDMA: LMCache has not said where its memory lies. It "
+                'tells `"type": "plugin"` with `"class_name": "HoldfastAdapter"`'
+            )
+        self._traffic = Traffic(self._link, facts, settings.bytes_in_flight_max, pool)
 
     def event_fd(self) -> int:
         """Readable while something has ended that was not drained."""
@@ -98,6 +112,11 @@ class HoldfastPlugin:
         self._traffic.close()
         self._link.close()
         self._notices.close()
+        if self._pool is not None:
+            try:
+                self._pool.region.close()
+            except DeadlineExceeded as error:
+                _LOG.warning("LMCache's pool stays registered: %s", error)
         _LOG.info("closed; counted: %s", dict(self.counters.totals()))
 
     def _submit(

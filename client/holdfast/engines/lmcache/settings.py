@@ -34,3 +34,6 @@ class LmcacheSettings(EngineSettings):
     """Payload under way at once; what is submitted beyond it waits its turn."""
     objects_waiting_max: Annotated[int, Field(ge=1, le=1 << 20)] = 65_536
     """Objects submitted and not answered yet; a batch beyond it is answered as failed at once."""
+    max_capacity_gb: Annotated[float, Field(ge=0, le=1 << 30)] = 0
+    """GiB by which LMCache's own eviction goes, 0 for none. Of `HoldfastAdapter`: a `native_plugin`
+    has it beside `adapter_params`."""

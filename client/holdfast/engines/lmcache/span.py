@@ -10,8 +10,9 @@ import numpy.typing as npt
 
 from holdfast._region import Region
 from holdfast._segments import Segments
-from holdfast.engines.door import Door
+from holdfast.engines.door import CLOSE_S
 from holdfast.engines.lmcache.object_size import ObjectSize
+from holdfast.engines.lmcache.pool import Pool
 from holdfast_kvstore.segments import Plane
 
 
@@ -19,20 +20,12 @@ class UnfitMemoryError(Exception):
     """Memory that a transfer cannot use."""
 
 
-def address_of(view: memoryview) -> int:
-    """Where its first byte lies; 0 for a view with gaps, which no transfer can use."""
-    return int(np.frombuffer(view, dtype=np.uint8).ctypes.data) if view.c_contiguous else 0
-
-
 class Span:
     """The range of addresses from the first byte of any view to the last.
 
-    LMCache's views are slices of its pinned pool, but each is an overlay that neither owns the
-    memory nor tells the pool's bounds, and other callers hand over buffers of their own. So a span
-    is registered for one call and let go at its end: it holds the views (and through them whatever
-    they keep alive) exactly as long as the call may touch them, and bytes between them are never
-    touched. Registering costs microseconds, and with RDMA a fraction of a millisecond for each MiB:
-    that is why nothing is kept from call to call, and why a call's views lie close together.
+    Where it does not lie in a pool that is known, it is a region for one call: that holds the views
+    (and through them whatever they keep alive) as long as the call may touch them. Bytes between
+    them are never touched, and need not be mapped.
     """
 
     def __init__(self, views: Sequence[memoryview], writable: bool) -> None:
@@ -60,11 +53,15 @@ class Span:
             "version": 3,
         }
 
-    def register(self, door: Door, size: ObjectSize) -> tuple[Region, Segments]:
-        """The region, to be closed when the call has ended, and each object's blocks in it, object
-        by object. Raises HoldfastError."""
-        region = door.register(self)
+    def locate(self, pool: Pool | None, size: ObjectSize) -> tuple[Region | None, Segments]:
+        """A region of its own if it needs one, and where each object's blocks lie, object by
+        object. Raises HoldfastError."""
+        if pool is not None and pool.holds(self._first, self._nbytes):
+            own, region, base = None, pool.region, self._first - pool.address
+        else:
+            own = Region.transient(self, size.part_bytes, CLOSE_S)
+            region, base = own, 0
         parts = np.arange(size.parts, dtype=np.int64) * size.part_bytes
         offsets = (self._offsets[:, None] + parts).reshape(-1)
-        plane = Plane(region, base=0, block_stride=1, run_bytes=size.part_bytes)
-        return region, Segments.paged([plane], offsets)
+        plane = Plane(region, base=base, block_stride=1, run_bytes=size.part_bytes)
+        return own, Segments.paged([plane], offsets)

@@ -15,6 +15,7 @@ from holdfast.engines.fingerprint import Fact
 from holdfast.engines.link import Link
 from holdfast.engines.lmcache.batch import Batch, Kind
 from holdfast.engines.lmcache.call import Call
+from holdfast.engines.lmcache.pool import Pool
 from holdfast.engines.lmcache.spaces import Shelf, Spaces
 from holdfast.engines.lmcache.span import UnfitMemoryError
 from holdfast.engines.started import Outcome, Started, reason_of
@@ -31,9 +32,12 @@ class Traffic:
     is under way. What has not been started by the batch's deadline has failed.
     """
 
-    def __init__(self, link: Link, facts: Mapping[str, Fact], bytes_in_flight_max: int) -> None:
+    def __init__(
+        self, link: Link, facts: Mapping[str, Fact], bytes_in_flight_max: int, pool: Pool | None
+    ) -> None:
         """facts: what bytes depend on, but model and size."""
         self._link = link
+        self._pool = pool
         self._spaces = Spaces(link, facts, self.look_again)
         self._bytes_max = {
             Kind.LOAD: bytes_in_flight_max,
@@ -180,7 +184,7 @@ class Traffic:
         with self._lock:
             self._bytes += call.nbytes
         try:
-            region, started = call.start()
+            region, started = call.start(self._pool)
         except (HoldfastError, UnfitMemoryError) as error:
             self._let_go(call)
             self._give_up(call, _why(error))

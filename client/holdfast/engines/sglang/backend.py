@@ -199,7 +199,7 @@ class Backend:
         store = self._stores.get(_KV)
         if store is None:
             return False
-        page = HostPages(layout_of_flat_page(tensor, store.page_bytes), CLOSE_S)
+        page = HostPages(layout_of_flat_page(tensor, store.page_bytes), CLOSE_S, transient=True)
         try:
             return move(store, key, page)
         finally:

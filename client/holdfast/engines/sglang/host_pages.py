@@ -18,13 +18,14 @@ _TEXT = b"text:"
 class HostPages:
     """The memory of a layout."""
 
-    def __init__(self, layout: PageLayout, close_s: float) -> None:
+    def __init__(self, layout: PageLayout, close_s: float, *, transient: bool = False) -> None:
         """Raises InvalidArgument for memory that cannot be registered, Unsupported for pages that
-        cannot be cut into blocks. close_s: how long `close` waits."""
+        cannot be cut into blocks. close_s: how long `close` waits. transient: for one call."""
         self.layout = layout
         self.parts = layout.parts
         self.part_bytes = layout.page_bytes // self.parts
-        self.regions = [Region.of_buffer(span, self.part_bytes, close_s) for span in layout.spans]
+        region_of = Region.transient if transient else Region.of_buffer
+        self.regions = [region_of(span, self.part_bytes, close_s) for span in layout.spans]
         self._planes = [
             [
                 Plane(

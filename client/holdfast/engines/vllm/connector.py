@@ -283,7 +283,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             self._shards = HoldfastShards((), str(error))
 
     def unregister_kv_caches(self) -> None:
-        """Before sleep, from vLLM 0.33 on. The first move after it registers the memory again."""
+        """Before sleep, from vLLM 0.33 on. Moves after it are staged until cards have pinned
+        the new memory, so that waking waits for nothing."""
         if self._worker is not None:
             self._worker.unregister()
 

@@ -54,7 +54,7 @@ pub use error::{ClientError, SegmentsError};
 pub use keys::Keys;
 pub use map::{ClusterMap, NodeEntry};
 pub use operation::{OperationKind, OperationResult};
-pub use region::Region;
+pub use region::{Deregister, Region};
 pub use remote::RemoteCommand;
 pub use segments::{Plane, Segments};
 pub use stats::NodeStats;

@@ -1,8 +1,8 @@
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex, MutexGuard, Once};
 
 use crate::ClientError;
 use crate::fork::ForkGuard;
@@ -17,11 +17,13 @@ pub struct Region {
     nbytes: usize,
     readonly: bool,
     on_device: bool,
-    is_for_one_call: bool,
+    is_transient: AtomicBool,
     descriptor: Option<OwnedFd>,
     descriptor_offset: u64,
     /// As it is registered with devices of this machine.
     remote: Mutex<Vec<Registration>>,
+    /// A second closer waits for the first.
+    deregistered: Once,
     /// Devices that would not register it, and until when they are not asked again.
     refused: Mutex<Vec<(u64, Instant)>>,
     uses: Mutex<Uses>,
@@ -31,19 +33,16 @@ pub struct Region {
     fork: ForkGuard,
 }
 
+/// Ends a registration: when it is called, before it returns; when it is dropped, soon and without
+/// waiting.
+pub type Deregister = Box<dyn FnOnce() + Send>;
 /// Device, key, and what ends it.
-type Registration = (u64, u32, Box<dyn Send>);
+type Registration = (u64, u32, Deregister);
 
 struct Uses {
     operations: usize,
     closing: bool,
     owner: Option<Box<dyn Send>>,
-}
-
-impl Uses {
-    fn is_over(&self) -> bool {
-        self.closing && self.operations == 0
-    }
 }
 
 impl Region {
@@ -70,10 +69,11 @@ impl Region {
             nbytes,
             readonly,
             on_device: false,
-            is_for_one_call: false,
+            is_transient: AtomicBool::new(false),
             descriptor,
             descriptor_offset,
             remote: Mutex::default(),
+            deregistered: Once::new(),
             refused: Mutex::default(),
             uses: Mutex::new(Uses {
                 operations: 0,
@@ -99,10 +99,9 @@ impl Region {
         region
     }
 
-    /// The same, not worth registering with a device.
-    pub(crate) fn for_one_call(mut self) -> Self {
-        self.is_for_one_call = true;
-        self
+    /// It serves one call: no device registers it, and its payload takes streams.
+    pub fn mark_transient(&self) {
+        self.is_transient.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn is_on_device(&self) -> bool {
@@ -159,14 +158,21 @@ impl Region {
                 return false;
             }
         }
-        let owner = uses.owner.take();
-        drop(uses);
         // Devices let go of the memory before it is anybody else's. A child has none of its own.
         if !self.fork.forked() {
-            drop(std::mem::take(&mut *self.remote.lock()));
+            MutexGuard::unlocked(&mut uses, || {
+                self.deregistered.call_once(|| self.deregister())
+            });
         }
+        let owner = uses.owner.take();
+        drop(uses);
         drop(owner);
         true
+    }
+
+    fn deregister(&self) {
+        let registrations = std::mem::take(&mut *self.remote.lock());
+        registrations.into_iter().for_each(|(.., end)| end());
     }
 
     /// Counts one operation that uses the memory.
@@ -180,17 +186,7 @@ impl Region {
         Ok(())
     }
 
-    /// Counts one more use on behalf of an operation that uses it already: also while it is being
-    /// closed, which waits for that operation. False when it is over.
-    pub(crate) fn hold(&self) -> bool {
-        let mut uses = self.uses.lock();
-        let is_over = uses.is_over();
-        uses.operations += usize::from(!is_over);
-        !is_over
-    }
-
-    /// Ends what [`Region::acquire`] or [`Region::hold`] began: nothing of that operation touches the
-    /// memory now.
+    /// Ends what [`Region::acquire`] began: nothing of that operation touches the memory now.
     pub(crate) fn release(&self) {
         let mut uses = self.uses.lock();
         assert!(uses.operations > 0, "a region was released twice");
@@ -207,9 +203,9 @@ impl Region {
         found.map(|(_, key, _)| *key)
     }
 
-    /// Notes that it is registered with a device, until `handle` is dropped.
-    pub(crate) fn set_remote_key(&self, domain: u64, key: u32, handle: Box<dyn Send>) {
-        self.remote.lock().push((domain, key, handle));
+    /// Notes that it is registered with a device.
+    pub(crate) fn set_remote_key(&self, domain: u64, key: u32, deregister: Deregister) {
+        self.remote.lock().push((domain, key, deregister));
     }
 
     /// Notes that a device does not register it for now.
@@ -223,12 +219,19 @@ impl Region {
     pub(crate) fn is_refused(&self, domain: u64) -> bool {
         let refused = self.refused.lock();
         let found = refused.iter().find(|(known, _)| *known == domain);
-        self.is_for_one_call || found.is_some_and(|(_, until)| Instant::now() < *until)
+        self.is_transient.load(Ordering::Relaxed)
+            || found.is_some_and(|(_, until)| Instant::now() < *until)
+    }
+
+    /// Whether that device has yet to register it.
+    pub(crate) fn is_new_to(&self, domain: u64) -> bool {
+        self.nbytes > 0 && self.remote_key(domain).is_none() && !self.is_refused(domain)
     }
 
     /// Whether no operation uses it, nor will.
     pub(crate) fn is_over(&self) -> bool {
-        self.uses.lock().is_over()
+        let uses = self.uses.lock();
+        uses.closing && uses.operations == 0
     }
 
     /// Unique in this process, never reused.
@@ -255,7 +258,6 @@ impl Drop for Region {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::sync::atomic::AtomicBool;
     use std::time::Duration;
 
     use super::*;
@@ -333,7 +335,8 @@ mod tests {
     fn a_forked_child_ends_no_registration() {
         let has_ended = Arc::new(AtomicBool::new(false));
         let region = region(vec![0; 16]);
-        region.set_remote_key(1, 7, Box::new(Registered(Arc::clone(&has_ended))));
+        let registered = Registered(Arc::clone(&has_ended));
+        region.set_remote_key(1, 7, Box::new(|| drop(registered)));
         let seen = Arc::clone(&has_ended);
         // The parent drops the region as well, with the closure that it does not run.
         assert!(in_a_child(move || {

@@ -1,37 +1,58 @@
-//! Memory is registered with RDMA devices ahead of its calls, and by the first call that goes through
-//! a device which nobody foresaw.
+//! Memory is registered with RDMA devices ahead of its calls, or beside them: no call waits for it
+//! (docs/decisions/0023).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use holdfast_wire::TransportKind;
 
 use crate::state::State;
-use crate::{Client, ClientError, Region, RemoteCommand};
+use crate::{Client, ClientError, Deregister, Region, RemoteCommand};
 
 /// How long memory goes without a device that would not register it.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
+/// What one device is to register, one region at a time.
+pub(crate) struct Registering {
+    /// Counts as a use, so that its memory stays what it is until the device has taken note of it.
+    under_way: Arc<Region>,
+    waiting: Waiting,
+}
+
+/// By their numbers. They may be closed or dropped meanwhile.
+type Waiting = BTreeMap<u64, Weak<Region>>;
+
 impl State {
-    /// Sees to it that each region is registered with its device.
-    pub(crate) fn register(&mut self, regions: Vec<(u64, Arc<Region>)>) {
-        for (domain, region) in regions {
-            let known = (domain, region.number());
-            // Held, so that its memory stays what it is until the device has taken note of it.
-            if self.registering.contains_key(&known) || !region.hold() {
-                continue;
-            }
-            self.command(RemoteCommand::Register {
-                domain,
-                region: region.number(),
-                address: region.address(),
-                nbytes: region.nbytes(),
-                readonly: region.readonly(),
-            });
-            self.registering.insert(known, region);
+    /// Sees to it that a region is registered with a device; true while that is to come.
+    pub(crate) fn register(&mut self, domain: u64, region: &Arc<Region>) -> bool {
+        if !region.is_new_to(domain) || region.is_over() {
+            return false;
         }
+        let entry = [(region.number(), Arc::downgrade(region))];
+        match self.registering.get_mut(&domain) {
+            Some(registering) => registering.waiting.extend(entry),
+            None => self.register_next(domain, entry.into()),
+        }
+        self.registering.contains_key(&domain)
+    }
+
+    fn register_next(&mut self, domain: u64, mut waiting: Waiting) {
+        let next = std::iter::from_fn(|| waiting.pop_first())
+            .filter_map(|(_, region)| region.upgrade())
+            .find(|it| !self.closed && it.is_new_to(domain) && it.acquire().is_ok());
+        let Some(under_way) = next else {
+            return;
+        };
+        self.command(RemoteCommand::Register {
+            domain,
+            address: under_way.address(),
+            nbytes: under_way.nbytes(),
+            readonly: under_way.readonly(),
+        });
+        self.registering
+            .insert(domain, Registering { under_way, waiting });
     }
 
     /// Says why payload does not move by RDMA, at all nodes to which it could.
@@ -73,49 +94,36 @@ impl Client {
         if state.spaces.values().any(|space| space.scheme.is_some()) {
             regions.extend(state.pools.regions());
         }
-        regions.retain(|it| {
-            it.nbytes() > 0 && it.remote_key(domain).is_none() && !it.is_refused(domain)
-        });
-        state.register(regions.iter().map(|it| (domain, Arc::clone(it))).collect());
-        Ok(regions
-            .iter()
-            .any(|it| state.registering.contains_key(&(domain, it.number()))))
+        regions.retain(|it| state.register(domain, it));
+        Ok(!regions.is_empty())
     }
 
-    /// Memory was registered: `key` opens it to nodes until `handle` is dropped. Without a key it
-    /// could not be, and its payload goes over streams for a while.
+    /// A device has registered what it was asked to, and `key` opens that to nodes. Without a key it
+    /// could not, and that payload goes over streams for a while.
     ///
     /// # Errors
     /// Forked.
     pub fn remote_registered(
         &self,
         domain: u64,
-        region: u64,
-        key: Result<(u32, Box<dyn Send>), String>,
+        key: Result<(u32, Deregister), String>,
     ) -> Result<(), ClientError> {
         let mut state = self.lock_even_closed()?;
-        let Some(registered) = state.registering.remove(&(domain, region)) else {
+        let Some(Registering { under_way, waiting }) = state.registering.remove(&domain) else {
             return Ok(());
         };
-        let lanes: Vec<u64> = state
-            .lanes
-            .iter()
-            .filter(|(_, lane)| lane.remote_domain() == Some(domain))
-            .map(|(number, _)| *number)
-            .collect();
         match key {
-            Ok((key, handle)) => registered.set_remote_key(domain, key, handle),
+            Ok((key, deregister)) => under_way.set_remote_key(domain, key, deregister),
             Err(why) => {
-                registered.set_refused(domain, Instant::now() + RETRY_AFTER);
+                under_way.set_refused(domain, Instant::now() + RETRY_AFTER);
                 state.counters.remote_failures += 1;
                 state.note_refusal(&why);
             }
         }
-        state.dirty.extend(lanes);
-        state.settle();
-        self.nudge(&state);
-        drop(state);
-        registered.release();
+        under_way.release();
+        state.register_next(domain, waiting);
+        // The driver of a closed client may have waited for this alone.
+        state.remote_event.set();
         Ok(())
     }
 }

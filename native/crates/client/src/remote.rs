@@ -37,12 +37,11 @@ pub enum RemoteCommand {
         /// The node's side.
         peer: Endpoint,
     },
-    /// Register memory with a device; answered by [`Client::remote_registered`].
+    /// Register memory with a device; answered by [`Client::remote_registered`]. That may take
+    /// minutes, for which other commands must not wait. A device has one at a time.
     Register {
         /// The device, as [`Client::remote_opened`] numbered it.
         domain: u64,
-        /// The region's number.
-        region: u64,
         /// Its first byte.
         address: usize,
         /// Its size, bytes.
@@ -248,7 +247,9 @@ impl State {
         for message in work.messages {
             self.command(RemoteCommand::Send { pair, message });
         }
-        self.register(work.unregistered);
+        for (domain, region) in work.unregistered {
+            self.register(domain, &region);
+        }
     }
 
     fn lane_of(&mut self, pair: u64) -> Option<u64> {

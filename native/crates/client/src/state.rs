@@ -13,9 +13,10 @@ use crate::operation::{KeyState, OperationKind, OperationShared, Running};
 use crate::peer::Peer;
 use crate::poller::{EventDescriptor, Poller, Readiness};
 use crate::random::Random;
+use crate::registration::Registering;
 use crate::remote::Closing;
 use crate::stripe::{Pools, Stripes, Touches, stripe_bytes};
-use crate::{ClientConfig, ClientError, Region, RemoteCommand, Segments};
+use crate::{ClientConfig, ClientError, RemoteCommand, Segments};
 
 /// Timers below this number are not looked through for stale ones.
 const TIMERS_MIN: usize = 1024;
@@ -150,8 +151,8 @@ pub(crate) struct State {
     /// Whether [`Timer::Window`] is set.
     pub is_window_watched: bool,
     pub pools: Pools,
-    /// Memory that is being registered, by device and region.
-    pub registering: Numbered<(u64, u64), Arc<Region>>,
+    /// Memory that is being registered, by device.
+    pub registering: Numbered<u64, Registering>,
     pub counters: Counters,
     pub closed: bool,
     /// A thread waits for the kernel.

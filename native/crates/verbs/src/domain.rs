@@ -15,6 +15,8 @@ pub enum Access {
     Local,
     /// Whoever is told its key, through a queue pair that allows it.
     Remote,
+    /// The same, and nobody writes.
+    RemoteRead,
 }
 
 const ACCESS_LOCAL_WRITE: i32 = 1;
@@ -26,6 +28,7 @@ impl Access {
         match self {
             Self::Local => ACCESS_LOCAL_WRITE,
             Self::Remote => ACCESS_LOCAL_WRITE | ACCESS_REMOTE_WRITE | ACCESS_REMOTE_READ,
+            Self::RemoteRead => ACCESS_REMOTE_READ,
         }
     }
 }

@@ -4,9 +4,11 @@
 //! A [`Domain`] is one opened device and what is registered with it. A [`CompletionQueue`] tells what
 //! has been done, through a descriptor that a poller can wait for. [`SharedReceives`] is the memory
 //! into which all its queue pairs receive messages, and a [`QueuePair`] moves bytes: what is to be
-//! done is lined up in a [`Chain`] and posted at once. Only [`Domain::resolve`] waits.
+//! done is lined up in a [`Chain`] and posted at once. Only [`Domain::resolve`] waits for the
+//! network. Callers, whose devices pyverbs opens, register memory through a [`BorrowedDomain`].
 #![warn(missing_docs)]
 
+mod borrowed;
 mod chain;
 mod choice;
 mod completions;
@@ -19,6 +21,7 @@ mod ports;
 mod queue_pair;
 mod receives;
 
+pub use borrowed::{BorrowedDomain, Registration};
 pub use chain::Chain;
 pub use choice::PortChoice;
 pub use completions::{Completion, CompletionQueue, Done};

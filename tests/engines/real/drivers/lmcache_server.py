@@ -36,17 +36,18 @@ LAYERS = 4
 SHAPE = f"(2,{BLOCKS},{BLOCK_TOKENS},8,64):float16:{LAYERS}"
 PROMPT_TOKENS = 8 * CHUNK_TOKENS
 QUIET = {**os.environ, "LMCACHE_TRACK_USAGE": "false", "LMCACHE_DISABLE_BANNER": "1"}
+CLASSES = {"plugin": "HoldfastAdapter", "native_plugin": "HoldfastPlugin"}
 START_S = 120.0
 SETTLE_S = 30.0
 
 
-def adapter(params: dict[str, Any]) -> str:
+def adapter(params: dict[str, Any], kind: str = "plugin") -> str:
     """The flag of `lmcache server` and `lmcache bench l2`."""
     return json.dumps(
         {
-            "type": "native_plugin",
+            "type": kind,
             "module_path": "holdfast.engines.lmcache",
-            "class_name": "HoldfastPlugin",
+            "class_name": CLASSES[kind],
             "adapter_params": params,
         }
     )
@@ -144,7 +145,8 @@ def answers(url: str) -> bool:
 def bench_l2(request: dict[str, Any]) -> dict[str, Any]:
     """`lmcache bench l2` over the adapter, with its check of every byte."""
     command = [
-        *(str(LMCACHE), "bench", "l2", "--l2-adapter", adapter(request["params"])),
+        *(str(LMCACHE), "bench", "l2"),
+        *("--l2-adapter", adapter(request["params"], "native_plugin")),
         *("--num-keys", "16", "--in-flight", "4", "--data-size-kb", str(request["object_kib"])),
         *("--rounds", "3", "--no-skip-verify", "--lookup-max-hit-rate", "0.5"),
         *("--format", "json"),

@@ -267,6 +267,9 @@ impl Lane {
             let Some(request) = self.waiting.pop_front() else {
                 return;
             };
+            if !remote {
+                self.register_for(&request);
+            }
             if request.is_on_device() && !(remote && self.is_offered(&request)) {
                 self.outstanding_bytes -= request.payload_bytes();
                 stranded.push(request);

@@ -12,9 +12,9 @@ use holdfast_wire::{
 };
 
 use super::{CopyBlock, Lane, LaneContext, LaneEvent, LaneFailure};
-use crate::Region;
 use crate::request::{Outcome, Request, RequestKind};
 use crate::stripe::Bounce;
+use crate::{Plane, Region};
 
 /// Bytes of a `PutOffered` for each block, besides its pieces; a get has fewer.
 const ENTRY_BYTES: usize = 28;
@@ -190,43 +190,49 @@ impl Lane {
         remote.awaits_window
     }
 
-    /// Whether a request's payload is moved through the queue pair. Chunks need a bounce buffer: a
-    /// read that is done without a late one would have to close the pair.
+    /// The device and the memory of a request that the queue pair can carry once they know each
+    /// other. Chunks need a bounce buffer: a read that is done without a late one would have to close
+    /// the pair.
+    fn remote_memory<'a>(&self, request: &'a Request) -> Option<(u64, &'a [Plane])> {
+        let remote = self.remote.as_ref().filter(|remote| remote.ready)?;
+        let segments = request.offered()?;
+        let is_prepared = match request.kind {
+            RequestKind::Get => !request.reads_chunks() || request.bounce.is_some(),
+            RequestKind::Put => request.checksums.len() == request.ids.len(),
+            _ => false,
+        };
+        let fits = request.ids.len() <= self.remote_keys_max(segments.pieces());
+        (is_prepared && fits && !self.offers.are_refused())
+            .then(|| (remote.domain, segments.planes()))
+    }
+
+    /// Whether a request's payload is moved through the queue pair.
     pub(super) fn moves_remotely(&self, request: &Request) -> bool {
-        let may = self.has_remote() && (!request.reads_chunks() || request.bounce.is_some());
-        let Some(segments) = request.offered().filter(|_| may) else {
-            return false;
-        };
-        let refuses = |domain| {
-            segments
-                .planes()
+        self.remote_memory(request).is_some_and(|(domain, planes)| {
+            planes
                 .iter()
-                .any(|it| it.region.is_refused(domain))
-        };
-        if self.offers.are_refused() || self.remote_domain().is_some_and(refuses) {
-            return false;
+                .all(|it| it.region.remote_key(domain).is_some())
+        })
+    }
+
+    /// Has the memory of a request that does without the queue pair registered for later ones.
+    pub(super) fn register_for(&mut self, request: &Request) {
+        if let (Some((domain, planes)), Some(remote)) =
+            (self.remote_memory(request), &mut self.remote)
+        {
+            let new = planes.iter().filter(|it| it.region.is_new_to(domain));
+            remote
+                .unregistered
+                .extend(new.map(|it| Arc::clone(&it.region)));
         }
-        let is_summed = request.checksums.len() == request.ids.len();
-        (request.kind == RequestKind::Get || (request.kind == RequestKind::Put && is_summed))
-            && request.ids.len() <= self.remote_keys_max(segments.pieces())
     }
 
     /// Whether one more message may be sent, there is room for what it asks for, and all memory that
-    /// the first waiting request names is open to the node. What is missing for that is begun.
+    /// the first waiting request names is offered to the node. What is missing for that is begun.
     pub(super) fn readies_remote(&mut self, context: &LaneContext<'_>) -> bool {
-        let Some(segments) = self.waiting.front().and_then(|it| it.offered().cloned()) else {
-            return true;
-        };
         let Some(remote) = &mut self.remote else {
             return true;
         };
-        let mut is_open = true;
-        for plane in segments.planes() {
-            if plane.region.remote_key(remote.domain).is_none() {
-                remote.unregistered.push(Arc::clone(&plane.region));
-                is_open = false;
-            }
-        }
         let messages_max = remote.peer.map_or(0, |peer| peer.messages);
         let has_room = remote.unanswered < messages_max;
         let bytes = self.waiting.front().map_or(0, Request::written_bytes);
@@ -234,7 +240,7 @@ impl Lane {
         remote.awaits_window = bytes > 0 && arriving > 0 && arriving + bytes > context.window_bytes;
         // A node that stands still would take the window again and again.
         let is_stalled = bytes > 0 && self.requests.iter().any(|it| it.is_overdue);
-        let may_go = is_open && has_room && !remote.awaits_window && !is_stalled;
+        let may_go = has_room && !remote.awaits_window && !is_stalled;
         may_go && self.offer_regions(context) && !self.is_binding()
     }
 

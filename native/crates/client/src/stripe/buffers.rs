@@ -47,7 +47,8 @@ impl Buffers {
         };
         // SAFETY: the loan keeps the pages mapped and writable until it is dropped.
         let region = unsafe { Region::new(address, bytes, false, Box::new(loan), None) };
-        Ok(Arc::new(region.for_one_call()))
+        region.mark_transient();
+        Ok(Arc::new(region))
     }
 
     fn take(&self, bytes: usize) -> Option<Pages> {

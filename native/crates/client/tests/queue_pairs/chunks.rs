@@ -29,7 +29,7 @@ fn contents() -> Vec<u8> {
 /// A device whose client has stored all chunks, the last time through a queue pair to each node.
 fn filled<'a>(client: &'a Client, nodes: &'a [ScriptedNode]) -> Device<'a> {
     let mut device = Device::of_several(client, nodes);
-    let source = Memory::of(contents());
+    let source = device.register(Memory::of(contents()));
     eventually("a put by messages", || {
         device.carried = 0;
         device.call(OperationKind::Put, &source);
@@ -126,9 +126,11 @@ fn those_of_broken_queue_pairs_come_over_the_streams() {
 #[test]
 fn they_come_over_the_streams_where_bounce_buffers_cannot_be_registered() {
     let nodes = nodes(6);
-    let client = client_of(&nodes, TransportChoice::Tcp, AMPLE);
-    let mut device = filled(&client, &nodes);
-    (device.refuses_memory, device.carried) = (true, 0);
+    let client = client_of(&nodes, TransportChoice::Rdma, AMPLE);
+    let mut device = Device::of_several(&client, &nodes);
+    device.refuses_memory = true;
+    let source = device.register(Memory::of(contents()));
+    device.call(OperationKind::Put, &source);
     read(&mut device);
     assert_eq!(device.carried, 0);
 }

@@ -1,6 +1,7 @@
 //! Payload that network cards move, with cards that are a few lines of the test.
 
 mod chunks;
+mod registration;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -41,8 +42,8 @@ fn payload_goes_through_the_queue_pair_alone() {
     let node = ScriptedNode::start(1);
     let client = rdma_client(&node, TransportChoice::Rdma);
     let mut device = Device::new(&client, &node);
-    let source = Memory::of(random_bytes(BLOCK * BLOCKS, 5));
-    let target = Memory::new(BLOCK * BLOCKS);
+    let source = device.register(Memory::of(random_bytes(BLOCK * BLOCKS, 5)));
+    let target = device.register(Memory::new(BLOCK * BLOCKS));
     let stored = device.call(OperationKind::Put, &source);
     assert_eq!(stored, [KeyStatus::Stored; BLOCKS]);
     let found = device.call(OperationKind::Get, &target);
@@ -58,7 +59,7 @@ fn a_get_that_is_over_ends_once_nothing_can_write_any_more() {
     let node = ScriptedNode::start(1);
     let client = rdma_client(&node, TransportChoice::Rdma);
     let mut device = Device::new(&client, &node);
-    let memory = Memory::of(random_bytes(BLOCK * BLOCKS, 5));
+    let memory = device.register(Memory::of(random_bytes(BLOCK * BLOCKS, 5)));
     device.call(OperationKind::Put, &memory);
     device.loses_messages = true;
     device.is_slow_to_close = true;
@@ -93,9 +94,9 @@ fn gets_beyond_the_window_wait_until_others_have_arrived() {
         config.rdma_window_bytes = (BLOCK * BLOCKS * 3 / 2) as u64;
     });
     let mut device = Device::new(&client, &node);
-    let source = Memory::of(random_bytes(BLOCK * BLOCKS, 5));
+    let source = device.register(Memory::of(random_bytes(BLOCK * BLOCKS, 5)));
     device.call(OperationKind::Put, &source);
-    let targets = [(); 2].map(|()| Memory::new(BLOCK * BLOCKS));
+    let targets = [(); 2].map(|()| device.register(Memory::new(BLOCK * BLOCKS)));
     let get = |blocks: usize| {
         targets.each_ref().map(|target| {
             let segments = target.segments(blocks, BLOCK);
@@ -131,7 +132,7 @@ fn a_get_that_never_left_the_window_blames_no_node() {
         config.rdma_window_bytes = 2 * BLOCK as u64;
     });
     let mut device = Device::new(&client, &node);
-    let memory = Memory::of(random_bytes(BLOCK * BLOCKS, 5));
+    let memory = device.register(Memory::of(random_bytes(BLOCK * BLOCKS, 5)));
     device.call(OperationKind::Put, &memory);
     let get = |blocks: usize, deadline_ms: u64| {
         let (keys, place) = (keys_of(blocks, 0), memory.segments(blocks, BLOCK));
@@ -181,9 +182,9 @@ fn what_a_broken_queue_pair_carried_is_asked_for_over_the_stream() {
     let node = ScriptedNode::start(1);
     let client = rdma_client(&node, TransportChoice::Tcp);
     let mut device = Device::new(&client, &node);
-    let source = Memory::of(random_bytes(BLOCK * BLOCKS, 5));
+    let source = device.register(Memory::of(random_bytes(BLOCK * BLOCKS, 5)));
     device.call(OperationKind::Put, &source);
-    let target = Memory::new(BLOCK * BLOCKS);
+    let target = device.register(Memory::new(BLOCK * BLOCKS));
     eventually("a get by message", || {
         device.call(OperationKind::Get, &target);
         (device.carried > 0).then_some(())
@@ -206,7 +207,7 @@ fn a_put_is_not_sent_beside_a_stream_that_was_closed_as_idle() {
     let node = ScriptedNode::start(1);
     let client = rdma_client(&node, TransportChoice::Rdma);
     let mut device = Device::new(&client, &node);
-    let source = Memory::of(random_bytes(BLOCK * BLOCKS, 5));
+    let source = device.register(Memory::of(random_bytes(BLOCK * BLOCKS, 5)));
     device.call(OperationKind::Get, &source);
     node.disconnect();
     assert_eq!(
@@ -221,7 +222,7 @@ fn a_put_that_a_broken_queue_pair_carried_is_sent_again() {
     let node = ScriptedNode::start(1);
     let client = rdma_client(&node, TransportChoice::Tcp);
     let mut device = Device::new(&client, &node);
-    let source = Memory::of(random_bytes(BLOCK * BLOCKS, 5));
+    let source = device.register(Memory::of(random_bytes(BLOCK * BLOCKS, 5)));
     eventually("a put by message", || {
         device.call(OperationKind::Put, &source);
         (device.carried > 0).then_some(())
@@ -238,7 +239,7 @@ fn memory_that_finds_no_room_at_the_node_goes_over_the_stream() {
     let bytes = random_bytes(BLOCK, 5);
     let keys = keys_of(1, 0);
     let regions: Vec<Memory> = (0..=REGIONS_PER_CONNECTION_MAX)
-        .map(|_| Memory::of(bytes.clone()))
+        .map(|_| device.register(Memory::of(bytes.clone())))
         .collect();
     for memory in &regions {
         assert_eq!(node.requests(), 0, "payload went over the stream too early");
@@ -261,49 +262,21 @@ fn a_region_that_is_being_closed_serves_the_gets_that_wait() {
     let node = ScriptedNode::start(1);
     let client = rdma_client(&node, TransportChoice::Rdma);
     let mut device = Device::new(&client, &node);
-    let source = Memory::of(random_bytes(BLOCK * BLOCKS, 5));
+    let source = device.register(Memory::of(random_bytes(BLOCK * BLOCKS, 5)));
     device.call(OperationKind::Put, &source);
-    let targets = [(); 2].map(|()| Memory::new(BLOCK * BLOCKS));
+    let targets = [(); 2].map(|()| device.register(Memory::new(BLOCK * BLOCKS)));
     let gets = targets.each_ref().map(|target| {
         let segments = target.segments(BLOCKS, BLOCK);
         let keys = keys_of(BLOCKS, 0);
         start(&client, OperationKind::Get, &keys, Some(&segments), LONG_MS)
     });
-    // The second waits behind the first, whose memory is not registered yet.
+    // The second waits behind the first, whose memory is not offered yet.
     let region = &targets[1].region;
     assert!(!region.close(Instant::now()), "a get uses it");
     for get in &gets {
         assert_eq!(device.finish(get), [KeyStatus::Hit; BLOCKS]);
     }
     assert!(region.close(Instant::now() + PATIENCE));
-}
-
-#[test]
-fn memory_that_cannot_be_registered_goes_over_the_stream() {
-    let node = ScriptedNode::start(1);
-    let client = rdma_client(&node, TransportChoice::Tcp);
-    let mut device = Device::new(&client, &node);
-    device.refuses_memory = true;
-    let memory = Memory::of(random_bytes(BLOCK * BLOCKS, 5));
-    let stored = device.call(OperationKind::Put, &memory);
-    assert_eq!(stored, [KeyStatus::Stored; BLOCKS]);
-    eventually("a refusal", || {
-        let found = device.call(OperationKind::Get, &memory);
-        assert_eq!(found, [KeyStatus::Hit; BLOCKS]);
-        (counter(&client, "remote_failures") == 1).then_some(())
-    });
-    assert_eq!(device.carried, 0);
-    // Other memory is none the worse for it.
-    device.refuses_memory = false;
-    let target = Memory::new(BLOCK * BLOCKS);
-    let found = device.call(OperationKind::Get, &target);
-    assert_eq!(found, [KeyStatus::Hit; BLOCKS]);
-    assert_eq!(device.carried, 1);
-    device.call(OperationKind::Get, &memory);
-    assert_eq!(
-        (device.carried, counter(&client, "remote_failures")),
-        (1, 1)
-    );
 }
 
 #[test]
@@ -345,7 +318,7 @@ fn no_message_overtakes_the_ticket_that_it_needs() {
     let node = ScriptedNode::start(1);
     let client = rdma_client(&node, TransportChoice::Rdma);
     let mut device = Device::new(&client, &node);
-    let memory = Memory::new(BLOCK);
+    let memory = device.register(Memory::new(BLOCK));
     let (keys, segments) = (keys_of(1, 0), memory.segments(1, BLOCK));
     let get = |ms| start(&client, OperationKind::Get, &keys, Some(&segments), ms);
     device.finish(&get(LONG_MS));
@@ -368,7 +341,7 @@ fn a_get_that_nobody_answers_does_not_keep_the_window() {
     let node = ScriptedNode::start(1);
     let client = client_of(&node, TransportChoice::Rdma, |it| it.rdma_window_bytes = 1);
     let mut device = Device::new(&client, &node);
-    let memory = Memory::new(BLOCK * BLOCKS);
+    let memory = device.register(Memory::new(BLOCK * BLOCKS));
     device.holds_messages = true;
     let (keys, segments) = (keys_of(1, 0), memory.segments(1, BLOCK));
     let stuck = start(&client, OperationKind::Get, &keys, Some(&segments), LONG_MS);
@@ -387,7 +360,7 @@ fn a_late_read_of_a_put_that_was_given_up_harms_no_other() {
     let node = ScriptedNode::start(1);
     let client = rdma_client(&node, TransportChoice::Rdma);
     let mut device = Device::new(&client, &node);
-    let memory = Memory::new(BLOCK);
+    let memory = device.register(Memory::new(BLOCK));
     let segments = memory.segments(1, BLOCK);
     device.holds_messages = true;
     let [unwanted, other] = [0, 1].map(|salt| {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use holdfast_client::{Client, ClientError, Operation, OperationKind, RemoteCommand};
+use holdfast_client::{Client, ClientError, Deregister, Operation, OperationKind, RemoteCommand};
 use holdfast_wire::{Endpoint, KeyStatus};
 
 use super::scripted::ScriptedNode;
@@ -26,6 +26,10 @@ pub struct Device<'a> {
     /// Queue pairs are not closed when they should be.
     pub is_slow_to_close: bool,
     pub refuses_memory: bool,
+    /// Memory waits for `end_registration`.
+    pub is_slow_to_register: bool,
+    /// Those that were asked for.
+    pub registrations: u32,
     /// Messages other than the first of a queue pair wait for `release`.
     pub holds_messages: bool,
     /// The same for those to these nodes.
@@ -53,6 +57,8 @@ impl<'a> Device<'a> {
             loses_messages: false,
             is_slow_to_close: false,
             refuses_memory: false,
+            is_slow_to_register: false,
+            registrations: 0,
             holds_messages: false,
             held: Vec::new(),
             stalled: Vec::new(),
@@ -80,13 +86,12 @@ impl<'a> Device<'a> {
                 self.peers.insert(pair, peer);
                 self.client.remote_connected(pair)
             }
-            RemoteCommand::Register { domain, region, .. } => {
-                let key: (u32, Box<dyn Send>) = (region as u32, Box::new(()));
-                let key = match self.refuses_memory {
-                    true => Err("no memory may be locked".to_owned()),
-                    false => Ok(key),
-                };
-                self.client.remote_registered(domain, region, key)
+            RemoteCommand::Register { .. } => {
+                self.registrations += 1;
+                match self.is_slow_to_register {
+                    true => Ok(()),
+                    false => self.end_registration(),
+                }
             }
             RemoteCommand::Send { message, .. } if self.loses_messages && message.len() > 40 => {
                 Ok(())
@@ -108,6 +113,24 @@ impl<'a> Device<'a> {
                 self.client.remote_closed(pair)
             }
         }
+    }
+
+    pub fn end_registration(&self) -> Result<(), ClientError> {
+        let key = match self.refuses_memory {
+            true => Err("no memory may be locked".to_owned()),
+            false => Ok((self.registrations, Box::new(|| ()) as Deregister)),
+        };
+        self.client.remote_registered(DOMAIN, key)
+    }
+
+    /// Registers memory ahead of its calls.
+    pub fn register(&mut self, memory: Memory) -> Memory {
+        self.work_until("a registration", |it| {
+            !it.client
+                .remote_register(DOMAIN, &memory.region)
+                .expect("open")
+        });
+        memory
     }
 
     fn holds(&self, pair: u64) -> bool {

@@ -1,0 +1,27 @@
+"""The class that LMCache's `plugin` adapter is given. Imports LMCache."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from lmcache.v1.distributed.internal_api import L1MemoryDesc
+from lmcache.v1.distributed.l2_adapters.native_connector_l2_adapter import NativeConnectorL2Adapter
+
+from holdfast.engines.lmcache.plugin import HoldfastPlugin
+from holdfast.engines.lmcache.pool import Pool
+from holdfast.engines.lmcache.settings import LmcacheSettings
+
+
+class HoldfastAdapter(NativeConnectorL2Adapter):
+    """What `native_plugin` makes of a `HoldfastPlugin`, which here is told of LMCache's pool."""
+
+    def __init__(
+        self, params: Mapping[str, Any], l1_memory_desc: L1MemoryDesc | None = None
+    ) -> None:
+        """params: fields of `LmcacheSettings`. Raises as `HoldfastPlugin` does."""
+        pool = None
+        if l1_memory_desc is not None and l1_memory_desc.ptr:
+            pool = Pool(l1_memory_desc.ptr, l1_memory_desc.size)
+        capacity_gb = LmcacheSettings.of(params).max_capacity_gb
+        super().__init__(HoldfastPlugin(pool, **params), max_capacity_gb=capacity_gb)

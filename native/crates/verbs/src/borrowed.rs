@@ -1,0 +1,113 @@
+//! Registers memory in a protection domain that another library has made (docs/decisions/0023).
+
+use std::collections::HashSet;
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
+
+use crate::Access;
+use crate::ffi::{Mr, Pd};
+use crate::library::Library;
+
+/// Somebody else's protection domain, until it is given back. Any thread may call anything.
+pub struct BorrowedDomain {
+    library: &'static Library,
+    /// Address of the domain; read-locked while the library works in it.
+    pd: RwLock<Option<usize>>,
+    /// Addresses of its memory regions.
+    regions: Mutex<HashSet<usize>>,
+    _owner: Box<dyn Send + Sync>,
+}
+
+impl BorrowedDomain {
+    /// Borrows the `ibv_pd` at `address`.
+    ///
+    /// # Safety
+    /// `libibverbs.so.1` has made it, and it lasts until [`Self::give_back`] or the end of `owner`.
+    ///
+    /// # Errors
+    /// The library is not there.
+    pub unsafe fn new(address: usize, owner: Box<dyn Send + Sync>) -> io::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            library: Library::get().map_err(io::Error::other)?,
+            pd: RwLock::new(Some(address)),
+            regions: Mutex::default(),
+            _owner: owner,
+        }))
+    }
+
+    /// Waits until `bytes` bytes at `address` are pinned and known to the device.
+    ///
+    /// # Safety
+    /// As [`crate::Domain::register`].
+    ///
+    /// # Errors
+    /// The system's words, or that the domain was given back.
+    pub unsafe fn register(
+        self: &Arc<Self>,
+        address: usize,
+        bytes: usize,
+        access: Access,
+    ) -> io::Result<Registration> {
+        let lent = self.pd.read();
+        let pd = lent.ok_or_else(|| io::Error::other("the device is closed"))? as *mut Pd;
+        // SAFETY: the lock keeps the domain, and the caller vouches for the memory.
+        let region = unsafe { (self.library.ibv_reg_mr)(pd, address as _, bytes, access.flags()) };
+        // SAFETY: null, or made just now.
+        let made = unsafe { region.as_ref() }.ok_or_else(io::Error::last_os_error)?;
+        self.regions.lock().insert(region as usize);
+        Ok(Registration {
+            domain: Arc::clone(self),
+            region: Mutex::new(Some(region as usize)),
+            remote_key: made.rkey,
+        })
+    }
+
+    /// Waits for what is under way and ends every registration, so that its maker may close it.
+    pub fn give_back(&self) {
+        let mut lent = self.pd.write();
+        *lent = None;
+        let regions = self.regions.lock().clone();
+        regions.into_iter().for_each(|it| self.deregister(it));
+    }
+
+    /// Its caller has locked `pd`.
+    fn deregister(&self, region: usize) {
+        let is_registered = self.regions.lock().remove(&region);
+        if is_registered {
+            // SAFETY: made by `register`, and ended by the one thread that took it off the list.
+            unsafe { (self.library.ibv_dereg_mr)(region as *mut Mr) };
+        }
+    }
+}
+
+/// Memory that a device reaches, until this is ended or dropped, or its domain is given back.
+pub struct Registration {
+    domain: Arc<BorrowedDomain>,
+    region: Mutex<Option<usize>>,
+    remote_key: u32,
+}
+
+impl Registration {
+    /// What opens it to other machines.
+    #[must_use]
+    pub fn remote_key(&self) -> u32 {
+        self.remote_key
+    }
+
+    /// Returns when the device has let go of the memory, whoever has ended it.
+    pub fn end(&self) {
+        let mut region = self.region.lock();
+        if let Some(region) = region.take() {
+            let _lent = self.domain.pd.read();
+            self.domain.deregister(region);
+        }
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.end();
+    }
+}

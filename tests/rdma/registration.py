@@ -1,0 +1,112 @@
+"""Callers' memory is pinned once, and nobody else waits for that."""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import os
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from holdfast._session import Transport
+from holdfast.engines.lmcache import HoldfastPlugin
+from ops.soft_roce.cluster import RigCluster
+from ops.soft_roce.waiting import wait_for
+from tests.engines import lmcache_caller as lmcache
+from tests.rdma.blocks_over_rdma import BLOCK_BYTES, COUNT, LIMIT_S, keys, over_rdma
+
+LARGE_BYTES = 256 << 20
+WRITTEN = "holdfast_datanode_remote_bytes_written_total"
+
+
+def status_bytes(field: str) -> int:
+    return int(Path("/proc/self/status").read_text().partition(f"{field}:")[2].split()[0]) << 10
+
+
+def pinned_bytes() -> int:
+    """What devices hold of this process, or are taking hold of."""
+    return status_bytes("VmPin")
+
+
+def scenario_rdma_registration(cluster: RigCluster) -> None:
+    """A memory file is pinned before its first call, once, until it is closed; not at all where all
+    nodes share this host's memory."""
+    nbytes = COUNT * BLOCK_BYTES
+    expected: dict[Transport, int] = {"rdma": 1, "auto": 0}
+    for transport, times in expected.items():
+        with cluster.connect(transport, lanes=1) as connected:
+            space = connected.space("rdma-registration", block_bytes=BLOCK_BYTES, create=True)
+            before = pinned_bytes()
+            with space.allocate(nbytes) as region:
+                assert (pinned_bytes() - before) // nbytes == times
+                assert space.put(keys(transport, COUNT), region.blocks()).stored == COUNT
+                assert (pinned_bytes() - before) // nbytes == times
+            assert pinned_bytes() - before < nbytes
+
+
+def scenario_rdma_calls_beside_a_registration(cluster: RigCluster) -> None:
+    """A whole get by RDMA fits between the first page that the kernel pins and the last."""
+    with over_rdma(cluster) as connected, ThreadPoolExecutor(1) as thread:
+        space = connected.space("rdma-beside", block_bytes=4096, create=True)
+        small, names = space.register(bytearray(4096)), keys("beside", 1)
+        assert space.put(names, small.blocks()).all_kept
+
+        def has_read_meanwhile() -> bool:
+            pinned, present = pinned_bytes(), status_bytes("RssShmem")
+            large = thread.submit(space.register, mmap.mmap(-1, LARGE_BYTES))
+            has_begun = False
+            while not has_begun and not large.done():
+                has_begun = pinned_bytes() - pinned >= LARGE_BYTES
+                assert space.get(names, small.blocks()).all_hit
+            is_under_way = status_bytes("RssShmem") - present < 0.9 * LARGE_BYTES
+            large.result().close()
+            return has_begun and is_under_way
+
+        wait_for("a get during a registration", has_read_meanwhile, LIMIT_S)
+
+
+def scenario_rdma_regions_left_open(cluster: RigCluster) -> None:
+    """They are unpinned when dropped or their cluster object is closed, never by a child."""
+    nbytes, before = COUNT * BLOCK_BYTES, pinned_bytes()
+    with over_rdma(cluster) as connected:
+        space = connected.space("rdma-left-open", block_bytes=BLOCK_BYTES, create=True)
+        regions = [space.allocate(nbytes), space.register(bytes(nbytes))]
+        if (child := os.fork()) == 0:
+            regions.clear()
+            os._exit(0)
+        assert os.waitpid(child, 0)[1] == 0
+        assert (pinned_bytes() - before) // nbytes == 2
+        del regions[0]
+        wait_for("the end of one", lambda: (pinned_bytes() - before) // nbytes == 1, LIMIT_S)
+        assert space.put(keys("left-open", COUNT), regions[0].blocks()).all_kept
+        assert connected.stats()["remote_requests"] > 0
+    assert pinned_bytes() - before < nbytes
+    regions[0].close()
+
+
+def scenario_rdma_lmcache(cluster: RigCluster) -> None:
+    """Cards write objects wherever they lie in LMCache's pool; other memory takes the stream."""
+    size, names = lmcache.SIZE, lmcache.keys("rdma", COUNT)
+    memory, before = bytearray(COUNT * BLOCK_BYTES), pinned_bytes()
+    views = lmcache.overlays(memory, range(len(memory) - size, 0, -BLOCK_BYTES), size)
+    outside = lmcache.slices(bytearray(COUNT * size), COUNT, size)
+    with cluster.access.engine_settings() as settings:
+        pool = lmcache.pool_of(memory, 0, len(memory))
+        with contextlib.closing(HoldfastPlugin(pool, **settings, kv_dtype="bfloat16")) as plugin:
+            caller = lmcache.Caller(plugin)
+            memory[:] = lmcache.contents(1, len(memory))
+            stored = b"".join(views)
+            wait_for("a save", lambda: caller.save(names, views)[0], LIMIT_S)
+
+            def written_into(places: list[memoryview]) -> float | None:
+                memory[:] = bytes(len(memory))
+                written = cluster.figure(WRITTEN)
+                if not all(caller.load(names, places)):
+                    return None
+                assert b"".join(places) == stored
+                return cluster.figure(WRITTEN) - written
+
+            wait_for("a load by RDMA", lambda: written_into(views) == len(stored), LIMIT_S)
+            assert written_into(outside) == 0
+            assert (pinned_bytes() - before) // len(memory) == 1
+    assert pinned_bytes() - before < len(memory)
