@@ -20,8 +20,12 @@ END_LIMIT_S = 30.0
 HARDWARE_ADDRESSES = {"cluster": "52:54:00:00:{:02x}:01", "client": "52:54:00:00:{:02x}:02"}
 """Of each part, by the number of the wire."""
 KERNEL_OPTIONS = (
-    "console=ttyS0 quiet panic=-1 mitigations=off nokaslr tsc=reliable random.trust_cpu=on"
+    "console=ttyS0 quiet panic=-1 mitigations=off nokaslr tsc=reliable random.trust_cpu=on "
+    # At the same addresses, a new process finds the code that was translated for the last.
+    "norandmaps init_on_alloc=0"
 )
+PROCESSOR = "max,-erms,-fsrm,-la57"
+"""Without what is slow to emulate: copies byte by byte, and a fifth level of page tables."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +91,7 @@ class Guest:
         return [
             *("setpriv", "--pdeathsig", "KILL"),  # a guest never outlives its rig
             *("qemu-system-x86_64", "-nodefaults", "-no-user-config", "-no-reboot"),
-            *("-machine", "q35", "-cpu", "max", "-smp", str(CORES), "-m", str(MEMORY_MIB)),
+            *("-machine", "q35", "-cpu", PROCESSOR, "-smp", str(CORES), "-m", str(MEMORY_MIB)),
             *("-accel", f"tcg,thread=multi,tb-size={TRANSLATED_MIB}", "-display", "none"),
             *("-chardev", console, "-serial", "chardev:console"),
             *("-kernel", str(self._images.kernel.image)),
