@@ -317,5 +317,6 @@ def test_objects_move_whether_or_not_they_lie_in_the_pool(
         memory[at * SIZE : (at + 1) * SIZE] = bytes(SIZE)
     assert caller.load(names, views) == [True, True]
     assert memory == stored
+    assert bool(caller.plugin.counters.total("calls_outside_pool")) == bool({0, 5} & {*places})
     caller.plugin.close()
     assert pool.region.closed

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from lmcache.logging import init_logger
 from lmcache.v1.distributed.internal_api import L1MemoryDesc
 from lmcache.v1.distributed.l2_adapters.native_connector_l2_adapter import NativeConnectorL2Adapter
 
@@ -20,6 +21,7 @@ class HoldfastAdapter(NativeConnectorL2Adapter):
         self, params: Mapping[str, Any], l1_memory_desc: L1MemoryDesc | None = None
     ) -> None:
         """params: fields of `LmcacheSettings`. Raises as `HoldfastPlugin` does."""
+        init_logger("holdfast")  # LMCache sets up no logger but its own.
         pool = None
         if l1_memory_desc is not None and l1_memory_desc.ptr:
             pool = Pool(l1_memory_desc.ptr, l1_memory_desc.size)

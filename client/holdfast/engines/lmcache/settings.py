@@ -25,7 +25,8 @@ class LmcacheSettings(EngineSettings):
     model_revision: _Text = ""
     """The same as text, where the folder is not at hand; also fits a server of several models."""
     layout: _Text = ""
-    """Whatever else the bytes depend on: attention backend, or instruction set on CPU."""
+    """Whatever else the bytes depend on: LMCache's `serde`, attention backend, or instruction set
+    on CPU."""
     object_format: _Text | None = None
     """Version of how LMCache lays out an object; None: the installed LMCache's minor version. Give
     one text before and after an upgrade that is known to keep the layout, and the cache stays
@@ -35,5 +36,5 @@ class LmcacheSettings(EngineSettings):
     objects_waiting_max: Annotated[int, Field(ge=1, le=1 << 20)] = 65_536
     """Objects submitted and not answered yet; a batch beyond it is answered as failed at once."""
     max_capacity_gb: Annotated[float, Field(ge=0, le=1 << 30)] = 0
-    """GiB by which LMCache's own eviction goes, 0 for none. Of `HoldfastAdapter`: a `native_plugin`
-    has it beside `adapter_params`."""
+    """GiB that the adapter's `eviction`, if LMCache is given one, keeps to. Of `HoldfastAdapter`: a
+    `native_plugin` has it beside `adapter_params`."""

@@ -189,6 +189,8 @@ class Traffic:
             self._let_go(call)
             self._give_up(call, _why(error))
             return
+        if region is not None and self._pool is not None:
+            self._link.counters.add("calls_outside_pool")
         with self._lock:
             self._under_way[call] = (region, started)
         started.when_done(lambda: self._ended(call))
