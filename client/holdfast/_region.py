@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import time
+from collections.abc import Collection
 from types import TracebackType
 from typing import Any
 
@@ -17,6 +19,9 @@ from holdfast_native import NativeError
 from holdfast_native import Region as NativeRegion
 
 _INT64_MAX = 2**63 - 1
+PIN_S = 600.0
+"""How long memory is waited for that an RDMA device is pinning: a terabyte takes minutes."""
+_LOOK_MS = 100
 
 
 class Region:
@@ -127,16 +132,21 @@ class Region:
     def close(self, deadline: float | None = None) -> None:
         """Waits until no call uses the memory, then lets it go. Closing twice does nothing.
 
-        deadline: seconds, `Timeouts.close_s` by default. Raises DeadlineExceeded when calls
-        still use it then: the memory stays theirs until they end, no new call may use it (they
-        raise Closed), and it can be closed again. Raises ForkedError at once in a forked child
-        when calls of the parent used it at the fork.
+        deadline: seconds, `Timeouts.close_s` by default, and then up to ten minutes more while an
+        RDMA device is pinning it.
+
+        Raises DeadlineExceeded when calls still use it then: the memory stays theirs until they
+        end, no new call may use it (they raise Closed), and it can be closed again. Raises
+        ForkedError at once in a forked child when calls of the parent used it at the fork.
         """
         seconds = self._close_s if deadline is None else deadline
         check_deadline("deadline", seconds)
         forked = os.getpid() != self._process
         # In a child nobody ends the parent's calls: waiting for them is of no use.
-        if not self._native.close(0 if forked else int(seconds * 1000)):
+        closed = self._native.close(0 if forked else int(seconds * 1000))
+        if not closed and not forked and deadline is None:
+            closed = self._close_once_pinned()
+        if not closed:
             if forked:
                 raise ForkedError(
                     f"a region of {self.nbytes} bytes is used by calls of process "
@@ -149,6 +159,12 @@ class Region:
         self._memory = None
         if self._sealed is not None:
             self._sealed.close()
+
+    def _close_once_pinned(self) -> bool:
+        until = time.monotonic() + PIN_S
+        while self._native.pinning and time.monotonic() < until:
+            self._native.close(_LOOK_MS)
+        return self._native.close(0)
 
     def __enter__(self) -> Region:
         return self
@@ -164,3 +180,12 @@ class Region:
     def __repr__(self) -> str:
         state = "closed" if self.closed else f"{self.nbytes} bytes"
         return f"<Region: {state}{', shareable' if self.shareable else ''}>"
+
+
+def close_regions(regions: Collection[Region]) -> None:
+    """`Region.close` of each. None begins to be pinned while another is waited for."""
+    # Devices take the oldest first.
+    for region in reversed(list(regions)):
+        region._native.close(0)
+    for region in regions:
+        region.close()

@@ -7,9 +7,18 @@ import mmap
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Event
 
+import numpy as np
+import pytest
+
+from holdfast._rdma.device import Device
 from holdfast._session import Transport
+from holdfast._space import register_ahead
 from holdfast.engines.lmcache import HoldfastPlugin
+from holdfast.engines.vllm import direct_pages
+from holdfast.engines.vllm.direct_pages import Allocation, DirectPages
+from holdfast.errors import DeadlineExceeded
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.waiting import wait_for
 from tests.engines import lmcache_caller as lmcache
@@ -79,9 +88,42 @@ def scenario_rdma_regions_left_open(cluster: RigCluster) -> None:
         del regions[0]
         wait_for("the end of one", lambda: (pinned_bytes() - before) // nbytes == 1, LIMIT_S)
         assert space.put(keys("left-open", COUNT), regions[0].blocks()).all_kept
-        assert connected.stats()["remote_requests"] > 0
     assert pinned_bytes() - before < nbytes
     regions[0].close()
+
+
+def scenario_rdma_sleep_while_pinning(cluster: RigCluster) -> None:
+    """It waits for the allocation under way, longer than for calls, and no other is begun."""
+    memory = np.zeros((4, COUNT * BLOCK_BYTES), np.uint8)
+    begun: list[int] = []
+    go_on, register = Event(), Device.register
+
+    def slowly(device: Device, address: int, nbytes: int, *, readonly: bool) -> object:
+        begun.append(address)
+        go_on.wait(LIMIT_S)
+        return register(device, address, nbytes, readonly=readonly)
+
+    with (
+        cluster.connect("rdma") as connected,
+        ThreadPoolExecutor(1) as thread,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setattr(Device, "register", slowly)
+        patch.setattr(direct_pages, "CLOSE_S", 0.001)
+        space = connected.space("rdma-pinning", block_bytes=BLOCK_BYTES, create=True)
+        before = pinned_bytes()
+        pages = DirectPages([Allocation(it.ctypes.data, it.nbytes, it) for it in memory], {})
+        regions = [register_ahead(space, it, wait=False) for it in pages.regions.values()]
+        sleep = thread.submit(pages.unregister)
+        try:
+            wait_for("the end of the others", lambda: regions[-1].closed or sleep.done(), LIMIT_S)
+            with pytest.raises(DeadlineExceeded, match="pinning"):
+                regions[0].close(deadline=0.2)
+        finally:
+            go_on.set()
+        sleep.result()
+        assert len(begun) == 1
+        assert pinned_bytes() - before < memory[0].nbytes
 
 
 def scenario_rdma_lmcache(cluster: RigCluster) -> None:

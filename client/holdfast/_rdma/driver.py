@@ -14,7 +14,8 @@ from holdfast._rdma.device import Device
 from holdfast._rdma.queue_pair import COMPLETIONS, SEND_ID, Endpoint, Port, QueuePair
 from holdfast._rdma.searches import Searches
 from holdfast._rdma.verbs import STATUS_FLUSHED, Verbs
-from holdfast.errors import Busy
+from holdfast._region import PIN_S
+from holdfast.errors import Busy, Unsupported
 from holdfast_native import Client, NativeError, RdmaLink, Region, rdma_ports
 
 _LOG = logging.getLogger("holdfast")
@@ -22,8 +23,6 @@ _POLL_S = 1.0
 """How often it looks around without being told."""
 _DRAIN_S = 1.0
 """How long a queue pair that has failed may take to tell of its receives."""
-_REGISTER_S = 600.0
-"""How long memory is waited for that is being registered: a terabyte takes minutes."""
 _PORTS_S = 1.0
 """How long ports are remembered: their tables are thousands of files, and lanes open in bursts."""
 _NUMBERS = itertools.count(1)
@@ -73,7 +72,7 @@ class RdmaDriver:
                 return not numbers
 
             with self._registered:
-                self._registered.wait_for(is_done, _REGISTER_S if wait else 0)
+                self._registered.wait_for(is_done, PIN_S if wait else 0)
 
     def _open_routed(self) -> set[int]:
         numbers = set()
@@ -160,6 +159,9 @@ class RdmaDriver:
             self._pairs[pair] = queue_pair
             self._numbers[device.number, queue_pair.number] = pair
             own = queue_pair.open(self._deadline_s)
+        except Unsupported as error:
+            self._link.failed(pair, str(error))
+            return
         except Exception as error:
             why = (
                 f"a queue pair could not be made on {port[0]} ({error}): it takes rights to "

@@ -105,6 +105,11 @@ impl Region {
         self.native().closed()
     }
 
+    #[getter]
+    fn pinning(&self) -> bool {
+        self.native().is_pinning()
+    }
+
     fn close(&self, py: Python<'_>, deadline_ms: u64) -> PyResult<bool> {
         let until = Instant::now() + Duration::from_millis(deadline_ms.min(1 << 40));
         let native = self.native();

@@ -719,6 +719,9 @@ class Region:
     def readonly(self) -> bool: ...
     @property
     def closed(self) -> bool: ...
+    @property
+    def pinning(self) -> bool:
+        """Whether an RDMA device is registering it, which counts as a use."""
     def close(self, deadline_ms: int) -> bool:
         """Waits until no operation uses it, then lets the buffer go; False at the deadline."""
 

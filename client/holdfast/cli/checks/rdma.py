@@ -6,10 +6,11 @@ import os
 from ipaddress import IPv6Address
 from pathlib import Path
 
+from holdfast._rdma.device import Device
 from holdfast._rdma.verbs import load_verbs
 from holdfast.cli.checks.finding import Finding, fine, note
 from holdfast.errors import Unsupported
-from holdfast_native import RdmaResolver
+from holdfast_native import RdmaResolver, rdma_devices
 
 _SUBJECT = "RDMA"
 
@@ -84,11 +85,16 @@ def _opening(devices: list[Path]) -> list[Finding]:
 
 def _verbs() -> Finding:
     try:
-        load_verbs()
+        verbs = load_verbs()
     except Unsupported as error:
         return note(
             _SUBJECT,
             "no pyverbs: callers of this Python use TCP",
             f"{error}; data nodes do without",
         )
+    for name in rdma_devices():
+        try:
+            Device(verbs, name, 0).close()
+        except Exception as error:  # pyverbs has errors of its own
+            return note(_SUBJECT, f"pyverbs cannot use {name}: callers use TCP there", str(error))
     return fine(_SUBJECT, "pyverbs is there for callers")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from holdfast._keys import PackedKeys
-from holdfast._region import Region
+from holdfast._region import Region, close_regions
 from holdfast._segments import Segments
 from holdfast.engines.parts import part_suffixes
 from holdfast.engines.sglang.page_layout import Numbers, PageLayout
@@ -46,8 +46,7 @@ class HostPages:
 
     def close(self) -> None:
         """Lets the memory go. Raises DeadlineExceeded while calls still use it."""
-        for region in self.regions:
-            region.close()
+        close_regions(self.regions)
 
 
 def block_names(keys: Sequence[str], parts: int) -> list[PackedKeys | list[bytes]]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from holdfast._rdma import find_verbs
 from holdfast._rdma.loopback import Loopback, loopback
-from holdfast._region import Region
+from holdfast._region import Region, close_regions
 from holdfast._segments import Segments
 from holdfast.engines.door import CLOSE_S
 from holdfast.engines.vllm.device import Device
@@ -76,8 +76,7 @@ class DirectPages:
 
     def close(self) -> None:
         """Ends the cards' access; nothing is under way any more."""
-        for region in self.regions.values():
-            region.close()
+        close_regions(self.regions.values())
 
 
 def check_reach(device: Device, allocations: Sequence[Allocation], choice: str = "") -> None:

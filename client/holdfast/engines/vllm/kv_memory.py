@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
-from holdfast._region import Region
+from holdfast._region import Region, close_regions
 from holdfast._segments import Segments
 from holdfast.engines.door import Door
 from holdfast.engines.started import Outcome, Started
@@ -148,5 +148,4 @@ class HostMemory:
 
     def close(self) -> None:
         """Closes the regions; nothing is under way any more."""
-        for region in self.regions:
-            region.close()
+        close_regions(self.regions)

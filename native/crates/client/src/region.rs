@@ -41,6 +41,8 @@ type Registration = (u64, u32, Deregister);
 
 struct Uses {
     operations: usize,
+    /// Those of them that are registrations.
+    pinning: usize,
     closing: bool,
     owner: Option<Box<dyn Send>>,
 }
@@ -77,6 +79,7 @@ impl Region {
             refused: Mutex::default(),
             uses: Mutex::new(Uses {
                 operations: 0,
+                pinning: 0,
                 closing: false,
                 owner: Some(owner),
             }),
@@ -194,6 +197,29 @@ impl Region {
         if uses.operations == 0 {
             self.quiet.notify_all();
         }
+    }
+
+    /// Counts a registration as a use, unless it is being closed.
+    pub(crate) fn begin_pinning(&self) -> bool {
+        let mut uses = self.uses.lock();
+        if !uses.closing {
+            uses.operations += 1;
+            uses.pinning += 1;
+        }
+        !uses.closing
+    }
+
+    /// Ends what [`Region::begin_pinning`] began.
+    pub(crate) fn end_pinning(&self) {
+        // In this order: whoever sees no pinning any more can close it.
+        self.release();
+        self.uses.lock().pinning -= 1;
+    }
+
+    /// Whether a device is registering it, which nothing can cut short.
+    #[must_use]
+    pub fn is_pinning(&self) -> bool {
+        self.lock().is_some_and(|uses| uses.pinning > 0)
     }
 
     /// What opens it to nodes through a device of this machine, if it is registered there.

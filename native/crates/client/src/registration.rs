@@ -41,7 +41,7 @@ impl State {
     fn register_next(&mut self, domain: u64, mut waiting: Waiting) {
         let next = std::iter::from_fn(|| waiting.pop_first())
             .filter_map(|(_, region)| region.upgrade())
-            .find(|it| !self.closed && it.is_new_to(domain) && it.acquire().is_ok());
+            .find(|it| !self.closed && it.is_new_to(domain) && it.begin_pinning());
         let Some(under_way) = next else {
             return;
         };
@@ -120,7 +120,7 @@ impl Client {
                 state.note_refusal(&why);
             }
         }
-        under_way.release();
+        under_way.end_pinning();
         state.register_next(domain, waiting);
         // The driver of a closed client may have waited for this alone.
         state.remote_event.set();
