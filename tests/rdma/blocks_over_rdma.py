@@ -33,9 +33,10 @@ def keys(name: str, count: int) -> list[bytes]:
 
 @contextlib.contextmanager
 def over_rdma(access: RigCluster | ClusterAccess) -> Iterator[holdfast.Cluster]:
-    """A cluster object whose payload moves by RDMA or not at all."""
+    """A cluster object that reaches nodes by RDMA alone, and must have done so in the end."""
     with access.connect("rdma", lanes=1) as connected:
         yield connected
+        assert connected.stats()["remote_requests"] > 0, connected.node_errors()
 
 
 def store_and_read(cluster: holdfast.Cluster, name: str, block_bytes: int, count: int) -> None:

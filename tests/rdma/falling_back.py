@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 
 import numpy as np
 
@@ -135,8 +136,16 @@ def scenario_two_guests_first_rail_dead(device: RdmaDevice, remote_cluster: Clus
         space = connected.space("first-rail", block_bytes=BLOCK_BYTES, create=True)
         with space.register(contents(17, COUNT, BLOCK_BYTES)) as region:
             names = keys("first-rail", COUNT)
-            wait_for("a put", lambda: space.put(names, region.blocks()).all_kept, LIMIT_S)
-            assert space.get(names, region.blocks()).all_hit, connected.node_errors()
+
+            def goes_by_rdma(call: Callable[[], bool]) -> bool:
+                before = connected.stats()["remote_requests"]
+                return call() and connected.stats()["remote_requests"] > before
+
+            for call in (
+                lambda: space.put(names, region.blocks()).all_kept,
+                lambda: space.get(names, region.blocks()).all_hit,
+            ):
+                wait_for("a call by RDMA", partial(goes_by_rdma, call), LIMIT_S)
 
 
 def dropping_roce() -> contextlib.AbstractContextManager[None]:

@@ -234,43 +234,40 @@ def scenario_rdma_tenant_budget(cluster: RigCluster) -> None:
 def scenario_rdma_strange_address(cluster: RigCluster) -> None:
     """A queue pair to an address where nobody answers is refused; the node serves meanwhile."""
     address = cluster.address_of("data-1")
-    with over_rdma(cluster) as connected:
-        connected.space("rdma-strange", block_bytes=BLOCK_BYTES, create=True)
-        with raw_caller(address, _rights(cluster, "rdma-strange")) as caller:
-            own = caller.pair.open(LIMIT_S)
-            elsewhere = own.gid[:-1] + bytes([own.gid[-1] ^ 0x40])
-            nobody = own._replace(gid=elsewhere)
-            assert b"does not reach" in caller.connect(nobody).body
-            second, first = caller.connect_twice(
-                nobody._replace(gid=own.gid[:-1] + bytes([own.gid[-1] ^ 0x10]))
-            )
-            assert b"too many" in second.body and b"another queue pair" in first.body
+    _create_space(cluster, "rdma-strange", BLOCK_BYTES)
+    with raw_caller(address, _rights(cluster, "rdma-strange")) as caller:
+        own = caller.pair.open(LIMIT_S)
+        elsewhere = own.gid[:-1] + bytes([own.gid[-1] ^ 0x40])
+        nobody = own._replace(gid=elsewhere)
+        assert b"does not reach" in caller.connect(nobody).body
+        second, first = caller.connect_twice(
+            nobody._replace(gid=own.gid[:-1] + bytes([own.gid[-1] ^ 0x10]))
+        )
+        assert b"too many" in second.body and b"another queue pair" in first.body
 
 
 def scenario_rdma_many_pairs(cluster: RigCluster) -> None:
     """Queue pairs that come and go leave nothing behind."""
-    with over_rdma(cluster) as connected:
-        connected.space("rdma-many", block_bytes=BLOCK_BYTES, create=True)
-        right = _rights(cluster, "rdma-many")
-        address = cluster.address_of("data-1")
-        for _ in range(PAIRS):
-            with raw_caller(address, right) as caller:
-                assert caller.connect().status == 0
-                caller.pair.send(frame(PING))
-                assert caller.fate().status == 0
-        # The other caller has some of them, too.
-        with contextlib.ExitStack() as callers:
-            at_once = [callers.enter_context(raw_caller(address, right)) for _ in range(SHARE + 1)]
-            answers = [caller.connect().status for caller in at_once]
-        assert set(answers) == {0, BUSY}, answers
-        assert answers == sorted(answers), answers
+    _create_space(cluster, "rdma-many", BLOCK_BYTES)
+    right = _rights(cluster, "rdma-many")
+    address = cluster.address_of("data-1")
+    for _ in range(PAIRS):
+        with raw_caller(address, right) as caller:
+            assert caller.connect().status == 0
+            caller.pair.send(frame(PING))
+            assert caller.fate().status == 0
+    with contextlib.ExitStack() as callers:
+        at_once = [callers.enter_context(raw_caller(address, right)) for _ in range(SHARE + 1)]
+        answers = [caller.connect().status for caller in at_once]
+    assert set(answers) == {0, BUSY}, answers
+    assert answers == sorted(answers), answers
 
 
 def scenario_rdma_hundreds_of_pairs(cluster: RigCluster) -> None:
     """Two tenants take all there are, half each. They share one completion queue on each side, and
     none loses a message."""
-    with over_rdma(cluster) as connected, contextlib.ExitStack() as stack:
-        connected.space("rdma-hundreds", block_bytes=4096, create=True)
+    _create_space(cluster, "rdma-hundreds", 4096)
+    with contextlib.ExitStack() as stack:
         right, address = _rights(cluster, "rdma-hundreds"), cluster.address_of("data-2")
         first = stack.enter_context(raw_caller(address, right))
         other = _rights(_new_tenant(cluster, "rdma-hundreds", 4096), "rdma-hundreds")
@@ -296,12 +293,17 @@ def scenario_rdma_hundreds_of_pairs(cluster: RigCluster) -> None:
         wait_for("an answer on every queue pair", all_are_answered, LIMIT_S)
 
 
+def _create_space(cluster: RigCluster, name: str, block_bytes: int) -> None:
+    with cluster.connect("tcp") as connected:
+        connected.space(name, block_bytes=block_bytes, create=True)
+
+
 def _new_tenant(cluster: RigCluster, name: str, block_bytes: int) -> RigCluster:
     """The cluster as a new tenant sees it, which has a space of the same name."""
     access = replace(cluster.access, tenant=name, key=cluster.admin.create_tenant(name).api_key)
-    with access.connect("tcp") as connected:
-        connected.space(name, block_bytes=block_bytes, create=True)
-    return replace(cluster, access=access)
+    tenants_view = replace(cluster, access=access)
+    _create_space(tenants_view, name, block_bytes)
+    return tenants_view
 
 
 def _rights(cluster: RigCluster, space: str) -> Rights:
