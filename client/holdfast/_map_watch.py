@@ -257,7 +257,7 @@ class MapWatch:
             if not isinstance(error, DeadlineExceeded):
                 raise
         finally:
-            watch.cancel()
+            watch.close()
             with self._changed:
                 self._watch = None
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import random
 import threading
 import time
 from collections.abc import Iterable, Iterator
 from threading import Event, Lock
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import grpc
 import msgpack
@@ -222,8 +223,8 @@ class _Stream(Protocol[Reply_co]):
 
 
 class Watch(Iterator[Reply]):
-    """The answers of a streaming call; ends with StopIteration or a public error. To be cancelled
-    by whoever made it, however it has ended."""
+    """The answers of a streaming call; ends with StopIteration or a public error. To be closed
+    by whoever reads it, however it has ended."""
 
     def __init__(self, address: str, call: _Stream[Reply]) -> None:
         self.address = address
@@ -249,6 +250,16 @@ class Watch(Iterator[Reply]):
         self.cancelled = True
         GATE.remove_stream(self)
         self._call.cancel()
+
+    def close(self) -> None:
+        """Ends it and frees it; nobody iterates any more."""
+        self.cancel()
+        # gRPC frees a stream without a thread of its own, and with it the connection, only once all
+        # its events were taken; after a cancel no public method takes them.
+        call: Any = self._call
+        with contextlib.suppress(AttributeError), GATE.inside():
+            while call._state.due:
+                call._consume_next_event()
 
 
 def _as_is(body: bytes) -> bytes:

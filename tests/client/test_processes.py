@@ -59,6 +59,24 @@ def test_import_and_connect_start_nothing(local: holdfast.LocalCluster) -> None:
     )
 
 
+def test_closed_cluster_objects_leave_no_connection(local: holdfast.LocalCluster) -> None:
+    """Opening a space cancels the map's stream, often while nobody reads it."""
+    run(
+        local,
+        """
+        from pathlib import Path
+        from holdfast.local_cluster.waiting import wait_for
+        def sockets():
+            return sum(it.is_socket() for it in Path("/proc/self/fd").iterdir())
+        before = sockets()
+        for _ in range(20):
+            with connect() as cluster:
+                cluster.space("leaves-nothing", block_bytes=64, create=True)
+        wait_for("the end of every connection", lambda: sockets() == before, 20)
+        """,
+    )
+
+
 def test_a_used_object_raises_in_a_child_and_the_parent_goes_on(
     local: holdfast.LocalCluster,
 ) -> None:
