@@ -5,6 +5,7 @@ mkdir -p /dev/shm /dev/pts
 mount -t tmpfs shm /dev/shm
 mount -t devpts pts /dev/pts
 ip link set lo up
+echo 2 >/proc/sys/vm/nr_hugepages
 cd /project || exit
 python3 -X faulthandler -m ops.soft_roce.guest_side /exchange 2>&1
 if [ -n "$RIG_KEEP" ]; then

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import errno
+import logging
 import os
 import sys
 from collections.abc import Callable, Iterator
 from queue import SimpleQueue
+from threading import Event as Flag
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from holdfast._rdma import RdmaDriver, driver, verbs
+from holdfast._rdma import RdmaDriver, device, driver, verbs
 from holdfast._rdma.queue_pair import ack_timeout_for
 
 FLUSHED = 5
@@ -23,16 +26,16 @@ class Event:
     """A descriptor that is readable while there is something to take."""
 
     def __init__(self) -> None:
-        self.descriptor = os.eventfd(0, os.EFD_NONBLOCK)
+        self.descriptor, self.writer = os.pipe2(os.O_NONBLOCK)
         self._given: SimpleQueue[Any] = SimpleQueue()
 
     def give(self, what: Any) -> None:
         self._given.put(what)
-        os.eventfd_write(self.descriptor, 1)
+        os.write(self.writer, b"!")
 
     def take_all(self) -> list[Any]:
         try:
-            os.eventfd_read(self.descriptor)
+            os.read(self.descriptor, 4096)
         except BlockingIOError:
             return []
         return [self._given.get() for _ in range(self._given.qsize())]
@@ -44,16 +47,17 @@ class Link(Event):
     def __init__(self, _native: object) -> None:
         super().__init__()
         self.over = False
+        self.unclosed: set[int] = set()
         self.told: SimpleQueue[tuple[Any, ...]] = SimpleQueue()
 
     def event_fd(self) -> int:
         return self.descriptor
 
-    def commands(self) -> list[tuple[Any, ...]]:
+    def exchange(self, _wakes: object, _messages: object) -> list[tuple[Any, ...]]:
         return self.take_all()
 
-    def woken(self, ends: int) -> None:
-        pass
+    def closing(self) -> list[int]:
+        return list(self.unclosed)
 
     def __getattr__(self, name: str) -> Callable[..., None]:
         return lambda *arguments: self.told.put((name, *arguments))
@@ -72,7 +76,10 @@ class Card(Event):
         self.pinned: SimpleQueue[object] = SimpleQueue()
 
     def register(self, _address: int, _nbytes: int, *, readonly: bool) -> object:
-        return self.pinned.get(timeout=PATIENCE_S)
+        outcome = self.pinned.get(timeout=PATIENCE_S)
+        if isinstance(outcome, OSError):
+            raise outcome
+        return outcome
 
     def reserve(self, _completions: int) -> bool:
         return True
@@ -94,12 +101,22 @@ class Pair:
         self.device = device
         self.number = QUEUE_PAIR
         self.posted = 1
+        self.done: SimpleQueue[str] = SimpleQueue()
 
     def open(self, _deadline_s: float) -> None:
         pass
 
-    def fail(self) -> None:
+    def received(self, _slot: int, nbytes: int) -> bytes:
+        return bytes(nbytes)
+
+    def await_next(self, _slot: int) -> None:
         pass
+
+    def fail(self) -> None:
+        self.done.put("fail")
+
+    def reset(self) -> None:
+        self.done.put("reset")
 
     def close(self) -> None:
         pass
@@ -124,6 +141,9 @@ def drivers(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], tuple[Link
     yield make
     for link, each in made:
         link.over = True
+        for pair in list(each._pairs):
+            each._pairs[pair].posted = 0
+            link.give(("close", pair, None))
         link.give(("nothing",))
         each.join(PATIENCE_S)
 
@@ -153,6 +173,75 @@ def test_a_queue_pair_whose_receives_are_flushed_has_failed(
     assert link.next_word()[:2] == ("failed", 1)
     link.give(("close", 1, None))
     assert link.next_word() == ("closed", 1)
+
+
+def test_an_answer_that_meets_the_close_of_its_queue_pair_does_not_delay_it(
+    drivers: Callable[[], tuple[Link, RdmaDriver]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(driver, "_DRAIN_S", 2 * PATIENCE_S)
+    link, each = drivers()
+    link.give(("open", 1, "10.0.0.1"))
+    assert link.next_word()[0] == "opened"
+    pair: Any = each._pairs[1]
+    link.give(("close", 1, None))
+    assert pair.done.get(timeout=PATIENCE_S) == "fail"
+    pair.device.give(SimpleNamespace(qp_num=QUEUE_PAIR, wr_id=0, status=0, byte_len=32))
+    assert link.next_word() == ("closed", 1)
+
+
+def test_a_queue_pair_is_closed_while_the_drivers_thread_stands_still(
+    drivers: Callable[[], tuple[Link, RdmaDriver]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link, each = drivers()
+    link.give(("open", 1, "10.0.0.1"))
+    assert link.next_word()[0] == "opened"
+    pair: Any = each._pairs[1]
+    go_on = Flag()
+    monkeypatch.setattr(logging.getLogger("holdfast"), "log", lambda *_: go_on.wait())
+    link.give(("close", 1, "the node refuses"))
+    link.unclosed.add(1)
+    try:
+        assert link.next_word() == ("closed", 1)
+        assert pair.done.get_nowait() == "reset"
+    finally:
+        go_on.set()
+
+
+def test_a_device_that_was_reset_is_opened_anew(
+    drivers: Callable[[], tuple[Link, RdmaDriver]],
+) -> None:
+    """Its descriptor hangs up, while its completion queue seems merely empty."""
+    link, each = drivers()
+    link.give(("open", 1, "10.0.0.1"))
+    number = link.next_word()[2]
+    card: Any = each._devices["card0"]
+    os.close(card.writer)
+    assert link.next_word() == ("failed", 1, "card0 has failed: it was reset or removed")
+    link.give(("close", 1, None))
+    assert link.next_word() == ("closed", 1)
+    link.give(("open", 2, "10.0.0.1"))
+    assert link.next_word()[:3] == ("opened", 2, number + 1)
+
+
+@pytest.mark.parametrize(("code", "is_limit"), [(errno.ENOMEM, True), (errno.EFAULT, False)])
+def test_the_limit_on_locked_memory_is_blamed_only_when_it_is_the_cause(
+    drivers: Callable[[], tuple[Link, RdmaDriver]], code: int, is_limit: bool
+) -> None:
+    link, each = drivers()
+    link.give(("open", 1, "10.0.0.1"))
+    number = link.next_word()[2]
+    card: Any = each._devices["card0"]
+    card.pinned.put(OSError(code, os.strerror(code)))
+    link.give(("register", number, 4096, 4096, False))
+    word, _, why = link.next_word()
+    assert (word, "ulimit" in why) == ("not_registered", is_limit)
+
+
+def test_a_child_opens_devices_that_was_forked_while_its_parent_did() -> None:
+    with device._opening:
+        if (child := os.fork()) == 0:
+            os._exit(device._opening.locked())
+    assert os.waitpid(child, 0)[1] == 0
 
 
 def test_commands_are_followed_while_memory_is_being_registered(

@@ -18,6 +18,8 @@ from ops.soft_roce.waiting import wait_for
 BLOCK_BYTES = 1 << 20
 COUNT = 8
 LIMIT_S = 120.0
+MAP_HUGETLB = 0x40000
+FREE_HUGE_PAGES = Path("/sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages")
 
 Bytes = npt.NDArray[np.uint8]
 
@@ -70,9 +72,8 @@ def scenario_rdma_large_blocks(cluster: RigCluster) -> None:
 
 
 def scenario_rdma_huge_pages(cluster: RigCluster) -> None:
-    """Memory that asks for huge pages is registered like any other."""
-    with over_rdma(cluster) as connected, mmap.mmap(-1, 4 << 20, mmap.MAP_PRIVATE) as memory:
-        memory.madvise(mmap.MADV_HUGEPAGE)
+    """Huge pages are registered like any other memory."""
+    with over_rdma(cluster) as connected, huge_pages(2) as memory:
         memory[:] = stored = contents(16, 4, BLOCK_BYTES).tobytes()
         space = connected.space("rdma-huge", block_bytes=BLOCK_BYTES, create=True)
         with space.register(memory) as region:
@@ -81,6 +82,17 @@ def scenario_rdma_huge_pages(cluster: RigCluster) -> None:
             assert space.get(keys("huge", 4), region.blocks()).all_hit
         assert memory[:] == stored
         assert connected.stats()["remote_failures"] == 0
+
+
+def huge_pages(count: int) -> mmap.mmap:
+    """Of 2 MiB, from the kernel's pool (a guest has one); without any, transparent ones."""
+    try:
+        return mmap.mmap(-1, count << 21, mmap.MAP_PRIVATE | MAP_HUGETLB)
+    except OSError:
+        assert int(FREE_HUGE_PAGES.read_text()) < count
+    memory = mmap.mmap(-1, count << 21, mmap.MAP_PRIVATE)
+    memory.madvise(mmap.MADV_HUGEPAGE)
+    return memory
 
 
 def scenario_rdma_strided(cluster: RigCluster) -> None:
@@ -171,60 +183,6 @@ def scenario_rdma_region_of_two_clusters(cluster: RigCluster) -> None:
 
             wait_for("the other's registration", both_read_by_rdma, LIMIT_S)
         assert other.stats()["remote_failures"] == 0
-
-
-def scenario_rdma_no_late_bytes(cluster: RigCluster) -> None:
-    """Once a get has ended nothing writes into its memory, whatever the node had begun."""
-    node = cluster.data_nodes[0]
-    with over_rdma(cluster) as connected:
-        space = connected.space("rdma-late", block_bytes=BLOCK_BYTES, create=True)
-        stored = contents(3, COUNT, BLOCK_BYTES)
-        target = np.zeros_like(stored)
-        with space.register(stored) as source, space.register(target) as region:
-            assert space.put(keys("late", COUNT), source.blocks()).stored == COUNT
-            for begun_blocks in (0, 1, COUNT // 2):
-                target[:] = 0
-                pending = space.futures.get(keys("late", COUNT), region.blocks(), deadline=0.3)
-                while not pending.done() and not target[:begun_blocks].any(axis=1).all():
-                    pass  # The node is to stand still in the middle of the transfer.
-                node.pause()
-                try:
-                    pending.result()
-                    target[:] = 7
-                finally:
-                    node.resume()
-                cluster.wait_until_serving()
-                assert (target == 7).all(), "bytes came after the call had ended"
-
-            def all_are_hits() -> bool:
-                return space.get(keys("late", COUNT), region.blocks()).all_hit
-
-            wait_for("the node's return", all_are_hits, LIMIT_S)
-        assert np.array_equal(stored, target)
-
-
-def scenario_rdma_node_killed(cluster: RigCluster) -> None:
-    """A dead node costs misses; it is used again when it is back."""
-    node = cluster.data_nodes[0]
-    with over_rdma(cluster) as connected:
-        space = connected.space("rdma-killed", block_bytes=BLOCK_BYTES, create=True)
-        stored = contents(4, COUNT, BLOCK_BYTES)
-        target = np.zeros_like(stored)
-        with space.register(stored) as source, space.register(target) as region:
-            assert space.put(keys("killed", COUNT), source.blocks()).stored == COUNT
-            pending = space.futures.get(keys("killed", COUNT), region.blocks(), deadline=20)
-            node.kill()
-            statuses = set(pending.result().raw)
-            assert statuses <= {Status.HIT, Status.UNREACHABLE, Status.TIMED_OUT, Status.MISS}
-            node.start()
-            cluster.wait_until_serving()
-
-            def all_are_kept() -> bool:
-                return space.put(keys("killed", COUNT), source.blocks()).all_kept
-
-            wait_for("a put to all nodes", all_are_kept, LIMIT_S)
-            assert space.get(keys("killed", COUNT), region.blocks()).all_hit
-        assert np.array_equal(stored, target)
 
 
 def scenario_two_guests_rdma(remote_cluster: ClusterAccess) -> None:

@@ -174,7 +174,7 @@ class RawCaller:
         def look() -> Reply | None:
             for entry in self.device.take():
                 if entry.status == 0 and entry.wr_id < 1 << 32:
-                    return _reply(bytes(self.pair.received(entry.wr_id, entry.byte_len)))
+                    return _reply(self.pair.received(entry.wr_id, entry.byte_len))
             if select.select([self._stream], [], [], 0)[0]:
                 return self._read()
             return None

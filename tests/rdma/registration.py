@@ -5,14 +5,18 @@ from __future__ import annotations
 import contextlib
 import mmap
 import os
+import resource
+import weakref
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from threading import Event
+from threading import Event, current_thread
 
 import numpy as np
 import pytest
 
 from holdfast._rdma.device import Device
+from holdfast._region import Region
 from holdfast._session import Transport
 from holdfast._space import register_ahead
 from holdfast.engines.lmcache import HoldfastPlugin
@@ -22,9 +26,10 @@ from holdfast.errors import DeadlineExceeded
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.waiting import wait_for
 from tests.engines import lmcache_caller as lmcache
-from tests.rdma.blocks_over_rdma import BLOCK_BYTES, COUNT, LIMIT_S, keys, over_rdma
+from tests.rdma.blocks_over_rdma import BLOCK_BYTES, COUNT, LIMIT_S, contents, keys, over_rdma
 
 LARGE_BYTES = 256 << 20
+NOBODY = 65_534
 WRITTEN = "holdfast_datanode_remote_bytes_written_total"
 
 
@@ -90,6 +95,45 @@ def scenario_rdma_regions_left_open(cluster: RigCluster) -> None:
         assert space.put(keys("left-open", COUNT), regions[0].blocks()).all_kept
     assert pinned_bytes() - before < nbytes
     regions[0].close()
+
+
+def scenario_rdma_dropped_while_pinning(cluster: RigCluster) -> None:
+    """It is let go without a further call, and not by the thread that takes answers."""
+    with over_rdma(cluster) as connected:
+        space = connected.space("rdma-dropped", block_bytes=4096, create=True)
+        small = space.register(bytearray(4096))
+        assert space.put(keys("dropped", 1), small.blocks()).all_kept
+        memory, freed_by = mmap.mmap(-1, LARGE_BYTES // 4), list[str]()
+        weakref.finalize(memory, lambda: freed_by.append(current_thread().name))
+        register_ahead(space, Region.of_buffer(memory, 4096, LIMIT_S), wait=False)
+        del memory
+        assert wait_for("the end of the memory", lambda: freed_by, LIMIT_S) != ["holdfast-rdma"]
+
+
+def scenario_rdma_memory_limit(cluster: RigCluster) -> None:
+    """Memory beyond `ulimit -l` is served over the stream, and the caller is told what to do."""
+    with over_rdma(cluster) as connected:
+        space = connected.space("rdma-limit", block_bytes=BLOCK_BYTES, create=True)
+        stored, names = contents(18, COUNT, BLOCK_BYTES), keys("limit", COUNT)
+        assert space.put(names, space.register(stored).blocks()).all_kept
+        with locking_at_most(pinned_bytes() + BLOCK_BYTES):
+            region = space.register(read := np.zeros_like(stored))
+        assert space.get(names, region.blocks()).all_hit
+        assert np.array_equal(stored, read)
+        assert all("ulimit -l" in it for it in connected.node_errors().values())
+        assert connected.stats()["remote_failures"] == 1
+
+
+@contextlib.contextmanager
+def locking_at_most(nbytes: int) -> Iterator[None]:
+    before, user = resource.getrlimit(resource.RLIMIT_MEMLOCK), os.geteuid()
+    resource.setrlimit(resource.RLIMIT_MEMLOCK, (min(nbytes, before[1] % 2**63), before[1]))
+    os.seteuid(user or NOBODY)  # The limit does not hold for root.
+    try:
+        yield
+    finally:
+        os.seteuid(user)
+        resource.setrlimit(resource.RLIMIT_MEMLOCK, before)
 
 
 def scenario_rdma_sleep_while_pinning(cluster: RigCluster) -> None:

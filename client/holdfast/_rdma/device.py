@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from threading import Lock
 from typing import Any
 
@@ -14,6 +15,14 @@ COMPLETIONS_MAX = 32_767
 _BATCH = 64
 _opening = Lock()
 """Held while a channel's descriptor is looked for."""
+
+
+def _free_lock_in_child() -> None:
+    global _opening
+    _opening = Lock()
+
+
+os.register_at_fork(after_in_child=_free_lock_in_child)
 
 
 class Device:

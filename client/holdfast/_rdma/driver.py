@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import logging
 import select
 import time
-from threading import Condition, Lock, Thread
+from dataclasses import dataclass, field
+from threading import Condition, Lock, Thread, current_thread
 from typing import Any
 
 from holdfast._rdma.device import Device
 from holdfast._rdma.queue_pair import COMPLETIONS, SEND_ID, Endpoint, Port, QueuePair
 from holdfast._rdma.searches import Searches
 from holdfast._rdma.verbs import STATUS_FLUSHED, Verbs
+from holdfast._rdma.watchdog import Watchdog
 from holdfast._region import PIN_S
 from holdfast.errors import Busy, Unsupported
 from holdfast_native import Client, NativeError, RdmaLink, Region, rdma_ports
@@ -25,9 +28,27 @@ _DRAIN_S = 1.0
 """How long a queue pair that has failed may take to tell of its receives."""
 _PORTS_S = 1.0
 """How long ports are remembered: their tables are thousands of files, and lanes open in bursts."""
+_LOCK_MORE = ": let the process lock more memory (`ulimit -l`)"
+_ADVICE: dict[int | None, str] = {
+    errno.ENOMEM: _LOCK_MORE,
+    errno.EPERM: _LOCK_MORE,
+    errno.EFAULT: ": the kernel does not pin such memory, as that of most files",
+}
+"""Why a registration fails."""
 _NUMBERS = itertools.count(1)
 """Numbers devices over the whole process: a region knows its keys by them, and may be used with
 several cluster objects, each of which opens devices of its own."""
+
+
+@dataclass(slots=True)
+class News:
+    """What devices have told in one turn."""
+
+    wakes: list[int] = field(default_factory=list)
+    """Of each device that had any: how many sends and receives have ended."""
+    messages: list[tuple[int, bytes]] = field(default_factory=list)
+    failures: dict[int, str] = field(default_factory=dict)
+    """By queue pair. They count after the messages that came before them."""
 
 
 class RdmaDriver:
@@ -58,6 +79,7 @@ class RdmaDriver:
         self._draining: dict[int, float] = {}
         """Failed queue pairs, and until when they may tell of their receives."""
         self._warned = False
+        self._watchdog = Watchdog(self._link, self._pairs)
         self._thread = Thread(target=self._run, name="holdfast-rdma", daemon=True)
         self._thread.start()
 
@@ -83,14 +105,16 @@ class RdmaDriver:
 
     def join(self, deadline_s: float) -> None:
         """Waits for its end, which follows that of the native client."""
-        self._thread.join(deadline_s)
+        if self._thread is not current_thread():  # where a finalizer may close its cluster object
+            self._thread.join(deadline_s)
 
     def _run(self) -> None:
         try:
-            while not self._link.over:
+            while self._pairs or not self._link.over:
                 self._turn()
         except NativeError:
             return  # A forked child: nothing here is its own.
+        self._watchdog.stop()
         with self._devices_lock:
             for device in self._devices.values():
                 device.close()
@@ -100,29 +124,36 @@ class RdmaDriver:
     def _turn(self) -> None:
         """Waits for news and deals with it."""
         ready = self._poller.poll(_DRAIN_S / 8 if self._draining else _POLL_S)
-        for descriptor, _ in ready:
-            if device := self._by_descriptor.get(descriptor):
-                try:
-                    self._take(device)
-                except NativeError:
-                    raise
-                except Exception as error:
-                    self._lose(device, error)
-            elif descriptor == self._searches.descriptor:
+        news = News()
+        for descriptor, events in ready:
+            if descriptor == self._searches.descriptor:
                 self._take_searches()
-        for command in self._link.commands():
+            elif (device := self._by_descriptor.get(descriptor)) is None:
+                continue
+            elif events & (select.EPOLLERR | select.EPOLLHUP):
+                self._lose(device, "it was reset or removed", news)
+            else:
+                try:
+                    self._take(device, news)
+                except Exception as error:
+                    self._lose(device, str(error), news)
+        # In one call: each gives the interpreter's lock away, and a busy thread keeps it for 5 ms.
+        for command in self._link.exchange(news.wakes, news.messages):
             self._do(*command)
+        for pair, why in news.failures.items():
+            self._link.failed(pair, why)
         self._end_drained(time.monotonic())
 
-    def _lose(self, device: Device, error: Exception) -> None:
-        """Gives up a device that does not tell what it has done, and every queue pair on it."""
+    def _lose(self, device: Device, why: str, news: News) -> None:
+        """Gives up a device that does not tell what it has done, and every queue pair on it. The
+        next queue pair opens it anew."""
         self._poller.unregister(device.descriptor)
         with self._devices_lock:
             del self._devices[device.name], self._by_descriptor[device.descriptor]
         for pair, queue_pair in self._pairs.items():
             if queue_pair.device is device:
                 queue_pair.posted = 0
-                self._link.failed(pair, f"{device.name} has failed: {error}")
+                news.failures[pair] = f"{device.name} has failed: {why}"
 
     # ------------------------------------------------------------------------ commands
 
@@ -237,12 +268,10 @@ class RdmaDriver:
             try:
                 self._link.registered(domain, device.register(address, nbytes, readonly=readonly))
             except OSError as error:
-                why = (
-                    f"{nbytes} bytes could not be registered with {device.name} ({error}): let the "
-                    "process lock more memory (`ulimit -l`)"
-                )
-                self._warn(why)
+                why = f"{nbytes} bytes could not be registered with {device.name} ({error})"
+                why += _ADVICE.get(error.errno, "")
                 self._link.not_registered(domain, why)
+                self._warn(why)
         with self._registered:
             self._registered.notify_all()
 
@@ -267,9 +296,9 @@ class RdmaDriver:
 
     # ------------------------------------------------------------------------ what has ended
 
-    def _take(self, device: Device) -> None:
+    def _take(self, device: Device, news: News) -> None:
         ended = device.take()
-        self._link.woken(len(ended))
+        news.wakes.append(len(ended))
         flushed: set[int] = set()
         for entry in ended:
             pair = self._numbers.get((device.number, entry.qp_num))
@@ -277,20 +306,22 @@ class RdmaDriver:
                 continue
             queue_pair = self._pairs[pair]
             is_receive = entry.wr_id < SEND_ID
-            if entry.status == 0 and is_receive:
-                self._link.message(pair, queue_pair.received(entry.wr_id, entry.byte_len))
-                queue_pair.await_next(entry.wr_id)
+            if pair in self._draining:
+                # Not posted again after a last message: not every device would flush it.
+                queue_pair.posted -= is_receive
             elif entry.status != 0:
                 queue_pair.posted -= is_receive
-                if pair in self._draining:
-                    continue
                 if entry.status == STATUS_FLUSHED:
                     flushed.add(pair)
                 else:
-                    self._link.failed(pair, f"a message was not delivered (status {entry.status})")
+                    why = f"a message was not delivered (status {entry.status})"
+                    news.failures.setdefault(pair, why)
+            elif is_receive:
+                news.messages.append((pair, queue_pair.received(entry.wr_id, entry.byte_len)))
+                queue_pair.await_next(entry.wr_id)
         # Where a request of the node's has made a queue pair fail, nothing else is told.
         for pair in flushed:
-            self._link.failed(pair, "the queue pair has failed")
+            news.failures.setdefault(pair, "the queue pair has failed")
 
     def _end_drained(self, now_s: float) -> None:
         for pair, until_s in list(self._draining.items()):

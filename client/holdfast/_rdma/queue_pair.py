@@ -6,6 +6,7 @@ import ctypes
 import math
 import mmap
 import secrets
+from threading import Lock
 from typing import Any, NamedTuple
 
 from holdfast._rdma import verbs as v
@@ -81,6 +82,9 @@ class QueuePair:
         self._receives = [self._receive(slot) for slot in range(MESSAGES)]
         self._sends = [self._send(slot) for slot in range(_SENDS)]
         self._sent = 0
+        self._lock = Lock()
+        """Keeps `reset` from meeting `close`: pyverbs crashes on a closed queue pair."""
+        self._is_closed = False
         self.posted = 0
         """Receives that have not ended."""
 
@@ -112,8 +116,7 @@ class QueuePair:
     def open(self, deadline_s: float) -> Endpoint:
         """Awaits messages; this side as the node needs it. deadline_s: of the calls it carries."""
         self._ack_timeout = ack_timeout_for(deadline_s)
-        attributes = self._verbs.qp.QPAttr(port_num=self._port)
-        attributes.qp_state = v.STATE_INIT
+        attributes = self._state(v.STATE_INIT)
         attributes.qp_access_flags = v.ACCESS_REMOTE_READ | v.ACCESS_REMOTE_WRITE
         mask = v.MASK_STATE | v.MASK_PKEY_INDEX | v.MASK_PORT | v.MASK_ACCESS
         self._pair.modify(attributes, mask)
@@ -137,7 +140,7 @@ class QueuePair:
 
     def connect(self, peer: Endpoint) -> None:
         """Connects it to the node's side. Raises what pyverbs raises."""
-        addr, qp = self._verbs.addr, self._verbs.qp
+        addr = self._verbs.addr
         words = ":".join(peer.gid[at : at + 2].hex() for at in range(0, 16, 2))
         route = addr.GlobalRoute(
             dgid=addr.GID(words),
@@ -145,8 +148,7 @@ class QueuePair:
             hop_limit=64,
             traffic_class=peer.traffic_class,
         )
-        attributes = qp.QPAttr(port_num=self._port)
-        attributes.qp_state = v.STATE_RTR
+        attributes = self._state(v.STATE_RTR)
         attributes.path_mtu = min(self._mtu, peer.mtu)
         attributes.dest_qp_num = peer.queue_pair
         attributes.rq_psn = peer.first_packet
@@ -159,8 +161,7 @@ class QueuePair:
         self._pair.modify(
             attributes, v.MASK_STATE | path | v.MASK_DEST_RD_ATOMIC | v.MASK_RNR_TIMER
         )
-        attributes = qp.QPAttr(port_num=self._port)
-        attributes.qp_state = v.STATE_RTS
+        attributes = self._state(v.STATE_RTS)
         attributes.sq_psn = self._first_packet
         attributes.timeout = self._ack_timeout
         attributes.retry_cnt = _RETRIES
@@ -180,10 +181,10 @@ class QueuePair:
         self._sent += 1
         self._pair.post_send(request)
 
-    def received(self, slot: int, nbytes: int) -> memoryview:
-        """The bytes of a message, until `await_next`."""
+    def received(self, slot: int, nbytes: int) -> bytes:
+        """The message that has arrived in a slot."""
         place = slot * MESSAGE_BYTES
-        return memoryview(self._memory)[place : place + nbytes]
+        return self._memory[place : place + nbytes]
 
     def await_next(self, slot: int) -> None:
         """Uses a slot again, whose message was taken."""
@@ -191,12 +192,25 @@ class QueuePair:
 
     def fail(self) -> None:
         """From here on nothing that arrives is taken; receives under way end as flushed."""
+        self._pair.modify(self._state(v.STATE_ERR), v.MASK_STATE)
+
+    def reset(self) -> None:
+        """Once this returns nothing reaches this process's memory through it, and nothing more is
+        told of it. Any thread may call this."""
+        attributes = self._state(v.STATE_RESET)
+        with self._lock:
+            if not self._is_closed:
+                self._pair.modify(attributes, v.MASK_STATE)
+
+    def _state(self, state: int) -> Any:
         attributes = self._verbs.qp.QPAttr(port_num=self._port)
-        attributes.qp_state = v.STATE_ERR
-        self._pair.modify(attributes, v.MASK_STATE)
+        attributes.qp_state = state
+        return attributes
 
     def close(self) -> None:
         """Ends it. Once this returns nothing reaches this process's memory through it."""
+        with self._lock:
+            self._is_closed = True
         self._pair.close()
         self._registered.close()
         for request in self._receives:

@@ -4,8 +4,8 @@ use std::os::fd::RawFd;
 
 use holdfast_client::RemoteCommand;
 use holdfast_wire::Endpoint;
-use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use crate::client::Client;
@@ -34,15 +34,34 @@ impl RdmaLink {
         self.client.get().native().remote_event_fd().map_err(raised)
     }
 
-    fn commands<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
-        release_left_behind(py);
+    fn exchange<'py>(
+        &self,
+        py: Python<'py>,
+        wakes: Vec<usize>,
+        messages: Vec<(u64, PyBackedBytes)>,
+    ) -> PyResult<Bound<'py, PyList>> {
         let client = self.client.get().native();
-        let commands = py.detach(|| client.remote_commands()).map_err(raised)?;
+        let commands = py.detach(|| {
+            for ends in wakes {
+                client.remote_woken(ends)?;
+            }
+            for (pair, message) in &messages {
+                client.remote_message(*pair, message)?;
+            }
+            client.remote_commands()
+        });
         let list = PyList::empty(py);
-        for command in commands {
+        for command in commands.map_err(raised)? {
             list.append(as_tuple(py, command)?)?;
         }
         Ok(list)
+    }
+
+    fn closing(&self, py: Python<'_>) -> PyResult<Vec<u64>> {
+        // Not in `exchange`: answers would wait while memory is unpinned.
+        release_left_behind(py);
+        let client = self.client.get().native();
+        py.detach(|| client.remote_closing()).map_err(raised)
     }
 
     #[getter]
@@ -116,19 +135,6 @@ impl RdmaLink {
     fn not_registered(&self, py: Python<'_>, domain: u64, why: String) -> PyResult<()> {
         let client = self.client.get().native();
         py.detach(|| client.remote_registered(domain, Err(why)))
-            .map_err(raised)
-    }
-
-    fn woken(&self, py: Python<'_>, ends: usize) -> PyResult<()> {
-        let client = self.client.get().native();
-        py.detach(|| client.remote_woken(ends)).map_err(raised)
-    }
-
-    fn message(&self, py: Python<'_>, pair: u64, message: PyBuffer<u8>) -> PyResult<()> {
-        // Copied: it is small, and its slot awaits the next one.
-        let message = message.to_vec(py)?;
-        let client = self.client.get().native();
-        py.detach(|| client.remote_message(pair, &message))
             .map_err(raised)
     }
 

@@ -36,7 +36,8 @@ impl RdmaDomain {
         // SAFETY: as above; the kernel refuses what is no memory.
         let registration = py.detach(|| unsafe { self.0.register(address, nbytes, access) });
         // Not by `?`, which makes a MemoryError of the limit on locked memory.
-        let registration = registration.map_err(|error| PyOSError::new_err(error.to_string()))?;
+        let registration = registration
+            .map_err(|error| PyOSError::new_err((error.raw_os_error(), error.to_string())))?;
         Ok(RdmaRegistration {
             native: Arc::new(registration),
             process: std::process::id(),

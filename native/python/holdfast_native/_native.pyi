@@ -916,16 +916,24 @@ until a packet is sent again (as verbs number it), traffic class, service level.
 class RdmaLink:
     """Commands of a client to the thread that drives its RDMA devices, and what came of them.
 
-    None of its calls waits. They work until the last queue pair of a closed client has ended.
+    No call waits for another thread. They work until the last queue pair of a closed client has ended.
     """
 
     def __new__(cls, client: Client) -> RdmaLink: ...
     def event_fd(self) -> int:
         """Readable when there are commands."""
-    def commands(self) -> list[tuple[Any, ...]]:
-        """Commands since the last call, in order: ('open', pair, local address), ('connect', pair,
-        endpoint of the node), ('register', domain, address, nbytes, readonly), ('send', pair,
-        message), ('close', pair, what went wrong with RDMA or None)."""
+    def exchange(
+        self, wakes: list[int], messages: list[tuple[int, bytes]]
+    ) -> list[tuple[Any, ...]]:
+        """wakes: how many sends and receives have ended, of each device that had news. messages:
+        that have arrived, with their queue pairs.
+
+        Answers the commands since the last call, in order: ('open', pair, local address),
+        ('connect', pair, endpoint of the node), ('register', domain, address, nbytes, readonly),
+        ('send', pair, message), ('close', pair, what went wrong with RDMA or None)."""
+    def closing(self) -> list[int]:
+        """Queue pairs whose 'close' is not answered yet. Lets go of dropped regions first, which
+        takes as long as unpinning them."""
     @property
     def over(self) -> bool:
         """Whether the client is closed and every queue pair has ended."""
@@ -940,10 +948,6 @@ class RdmaLink:
     def registered(self, domain: int, registration: RdmaRegistration) -> None:
         """Memory was registered; the region closes `registration`."""
     def not_registered(self, domain: int, why: str) -> None: ...
-    def woken(self, ends: int) -> None:
-        """A device had news: so many sends and receives have ended."""
-    def message(self, pair: int, message: Buffer) -> None:
-        """A message has arrived; its bytes are copied."""
     def failed(self, pair: int, why: str) -> None:
         """A queue pair could not be made, or has failed."""
     def closed(self, pair: int) -> None:

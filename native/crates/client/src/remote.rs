@@ -294,6 +294,14 @@ impl Client {
         Ok(state.closed && !has_pairs && state.registering.is_empty())
     }
 
+    /// Queue pairs whose [`RemoteCommand::Close`] is not answered yet.
+    ///
+    /// # Errors
+    /// Forked.
+    pub fn remote_closing(&self) -> Result<Vec<u64>, ClientError> {
+        Ok(self.lock_even_closed()?.closing.keys().copied().collect())
+    }
+
     /// A queue pair was made, on a device that is called `domain` from now on.
     ///
     /// # Errors
