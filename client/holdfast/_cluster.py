@@ -79,7 +79,7 @@ def connect(
         raise InvalidArgument(f"transport is {transport!r}, it must be one of {_TRANSPORTS}")
     check_integer("lanes", lanes, 1, 16)
     check_integer("spin_us", spin_us, 0, 1_000_000)
-    _check_rdma_device(rdma_device)
+    check_rdma_device(rdma_device)
     for what, value, kind in (("tls", tls, Tls), ("timeouts", timeouts, Timeouts),
                               ("limits", limits, Limits)):  # fmt: skip
         if value is not None and not isinstance(value, kind):
@@ -109,7 +109,8 @@ def connect(
     return Cluster(target)
 
 
-def _check_rdma_device(choice: str) -> None:
+def check_rdma_device(choice: str) -> None:
+    """Raises InvalidArgument unless it names ports of this machine's devices, or nothing."""
     check_text("rdma_device", choice)
     try:
         absent = set(rdma_devices(choice)) - set(rdma_devices())

@@ -112,8 +112,9 @@ class Space:
         """Registers C-contiguous host memory: buffer protocol, `__array_interface__` or DLPack.
 
         The region holds `buffer` until it is closed. Where RDMA is used this pins it, which takes a
-        second for some gigabytes. Raises Unsupported for GPU memory and InvalidArgument for
-        anything that is not contiguous memory.
+        second for some gigabytes: its pages must then stay (no `MADV_DONTNEED`), and a fork copies
+        them. Raises Unsupported for GPU memory and InvalidArgument for anything that is not
+        contiguous memory.
         """
         self._session.check_usable()
         close_s = self._session.timeouts.close_s

@@ -38,6 +38,7 @@ from holdfast_datanode.workers import (
     WorkerStatus,
     WorkerThread,
 )
+from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
 from holdfast_kvstore.metrics_server import MetricsServer
 from holdfast_kvstore.secret import load_secret
@@ -125,7 +126,8 @@ class DataNode:
         membership.start(view, lambda: load_of(node.stats()), catch_up, restored=restored)
         self._await_view(view)
         metrics = self._start_metrics(parts, node, view, membership)
-        log_rdma_ports(node.rdma_devices, self._config.rdma.device)
+        host, _ = split_address(self._config.listen)
+        log_rdma_ports(node.rdma_devices, self._config.rdma.device, host)
         facts: dict[str, object] = {
             "node": identity.node,
             "incarnation": node.incarnation,

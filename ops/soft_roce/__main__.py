@@ -54,6 +54,9 @@ def main() -> int:
         found = find_scenarios()
         left_out = choose(found, arguments.skip, None) if arguments.skip else []
         chosen = [each for each in choose(found, arguments.only, guests) if each not in left_out]
+        if arguments.list:
+            print(*(each.name for each in chosen), sep="\n")
+            return 0
         if arguments.here:
             from ops.soft_roce.here import run_here
 
@@ -100,6 +103,7 @@ def _parse() -> argparse.Namespace:
     parser.add_argument(
         "--pyverbs", default="", metavar="VERSION", help="PyPI's (such as 59.0), not Debian's"
     )
+    parser.add_argument("--list", action="store_true", help="name the scenarios, run none")
     parser.add_argument("--out", type=Path, default=Path("build", "rig.json"))
     return parser.parse_args()
 

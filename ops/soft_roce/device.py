@@ -54,6 +54,8 @@ def find_device(name: str = "", devices: Path = DEVICES) -> RdmaDevice | None:
 def require_device(name: str = "") -> RdmaDevice:
     """`find_device`, or a RigError that says how to get one."""
     found = find_device(name)
+    if found is None and name and (other := find_device()):
+        raise RigError(f"{name} is no active RoCE device with an IPv4 address; {other.name} is")
     if found is None:
         raise RigError(
             f"this machine has no active RoCE device {name or 'with an IPv4 address'}. Where the "

@@ -155,13 +155,14 @@ def run_scenario(scenario: Scenario, handed: Handed) -> Result:
     began = time.monotonic()
     prepared = began
     failure = ""
-    figures: Iterable[Figure] = ()
+    written: dict[str, dict[str, object]] = {}
     try:
         arguments = {name: handed.get(name) for name in scenario.needs}
         function = getattr(importlib.import_module(scenario.module), PREFIX + scenario.name)
         prepared = time.monotonic()
         with _limit(SCENARIO_LIMIT_S):
-            figures = function(**arguments) or ()
+            figures: list[Figure] = list(function(**arguments) or ())
+        written = {figure.name: figure.as_json() for figure in figures}
         short = [figure for figure in figures if figure.verdict == "SHORT"]
         failure = "".join(f"{figure.name} misses its bound\n" for figure in short)
     except Exception:
@@ -175,7 +176,7 @@ def run_scenario(scenario: Scenario, handed: Handed) -> Result:
         seconds=round(ended - prepared, 2),
         preparation_s=round(prepared - began, 2),
         failure=failure,
-        figures={figure.name: figure.as_json() for figure in figures},
+        figures=written,
     )
 
 

@@ -10,8 +10,10 @@ cd /project || exit
 python3 -X faulthandler -m ops.soft_roce.guest_side /exchange 2>&1
 if [ -n "$RIG_KEEP" ]; then
     cd /tmp || exit
-    echo "rig: a shell in the guest. python3 -m ops.soft_roce --here runs scenarios, exit ends it"
-    echo "rig: python3 -m holdfast is the command line"
-    setsid cttyhack sh
+    cat >.profile <<'END'
+alias python=python3 holdfast='python3 -m holdfast'
+END
+    echo "rig: a shell in the guest; exit ends it. Try: holdfast doctor (docs/rdma.md has more)"
+    setsid cttyhack sh -l
 fi
 poweroff -f

@@ -37,7 +37,7 @@ def test_a_machine_without_a_device_needs_nothing(tmp_path: Path) -> None:
 def test_an_active_port_with_an_address_is_fine(tmp_path: Path) -> None:
     make_device(tmp_path)
     assert first(tmp_path) == Finding(
-        "RDMA", Level.FINE, "mlx5_0, port 1: 4: ACTIVE; mlx5_0:1:0 is 10.8.0.1"
+        "RDMA", Level.FINE, "mlx5_0, port 1: ACTIVE; mlx5_0:1:0 is 10.8.0.1"
     )
 
 

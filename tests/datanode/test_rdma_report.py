@@ -9,7 +9,13 @@ from holdfast_datanode.rdma_report import log_rdma_ports
 
 def test_a_named_port_that_is_not_there_is_warned_of() -> None:
     with capture_logs() as said:
-        log_rdma_ports([("card0", None), ("card1", "no rights")], "card0:2,card1")
+        log_rdma_ports([("card0", None), ("card1", "no rights")], "card0:2,card1", "0.0.0.0")
     reasons = {it["device"]: it["why"] for it in said if "device" in it}
     assert "no active port" in reasons["card0"]
     assert reasons["card1"] == "no rights"
+
+
+def test_an_address_to_listen_at_that_no_port_has_is_warned_of() -> None:
+    with capture_logs() as said:
+        log_rdma_ports([("card0", None)], "", "127.0.0.1")
+    assert [it["log_level"] for it in said if "127.0.0.1" in it["why"]] == ["warning"]

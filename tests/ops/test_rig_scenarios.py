@@ -30,6 +30,10 @@ def scenario_fails(device: list[int]) -> None:
     raise ValueError(f"found {device}")
 
 
+def scenario_answers() -> dict[str, float]:
+    return {"answer": 42.0}
+
+
 @pytest.fixture
 def found(tmp_path: Path) -> list[Scenario]:
     (tmp_path / "sample.py").write_text(SOURCE)
@@ -103,3 +107,8 @@ def test_what_cannot_be_made_is_tried_once_and_fails_every_scenario_that_wants_i
     assert "no such device" in first.failure
     assert "device could not be made" in second.failure
     assert len(tries) == 1
+
+
+def test_a_scenario_that_answers_no_figures_fails_alone() -> None:
+    with Handed({}) as handed:
+        assert "AttributeError" in run_scenario(Scenario("answers", HERE, ()), handed).failure

@@ -11,15 +11,17 @@ import tempfile
 
 import pytest
 
+import holdfast
 from holdfast._rdma.queue_pair import Endpoint
 from holdfast._rdma.searches import Searches
 from holdfast.cli.checks import Level, check_rdma
 from holdfast.cli.exit_codes import ExitCode
 from holdfast_native import rdma_ports
-from ops.soft_roce.cluster import ClusterAccess, serving_cluster
+from ops.soft_roce.cluster import PATIENT, ClusterAccess, serving_cluster
 from ops.soft_roce.device import TRAFFIC_CLASS, RdmaDevice
 from ops.soft_roce.waiting import wait_for
 from tests.rdma.blocks_over_rdma import LIMIT_S, over_rdma, store_and_read
+from tests.rdma.registration import locking_at_most
 
 BLOCK_BYTES = 4096
 COUNT = 4
@@ -69,10 +71,23 @@ def bench(access: ClusterAccess, *options: str) -> subprocess.CompletedProcess[s
         )
 
 
+def scenario_rdma_local_cluster(device: RdmaDevice) -> None:
+    """What `holdfast up --rdma-device` starts."""
+    layout = holdfast.LocalLayout(arena_mib=16, rdma_device=device.name)
+    with (
+        holdfast.LocalCluster(layout) as local,
+        local.connect(transport="rdma", timeouts=PATIENT) as connected,
+    ):
+        store_and_read(connected, "local", BLOCK_BYTES, COUNT)
+        assert connected.stats()["remote_requests"] > 0
+
+
 def scenario_rdma_doctor(device: RdmaDevice) -> None:
     said = " ".join(it.found for it in check_rdma() if it.level is Level.FINE)
     assert f"{device.name}:{device.port}:{device.gid_index} is {device.address}" in said
     assert "pyverbs is there" in said
+    with locking_at_most(64 << 10):
+        assert "no queue pair can be made" in check_rdma()[-1].found
 
 
 def scenario_rdma_port_that_leads_nowhere(device: RdmaDevice) -> None:

@@ -55,8 +55,10 @@ def scenario_rdma_speed(device: RdmaDevice, cluster: RigCluster) -> list[Figure]
 
             def get() -> Sample:
                 began = time.perf_counter()
-                assert space.get(names, target.blocks()).all_hit
-                return Sample(stored.nbytes, time.perf_counter() - began)
+                result = space.get(names, target.blocks())
+                seconds = time.perf_counter() - began
+                assert result.all_hit, (result, connected.node_errors())
+                return Sample(stored.nbytes, seconds)
 
             # A put is summed before it is sent and where it has arrived, a get where it has.
             puts = alternate(put, lambda: limit(device, "ib_read_bw", stored, 2), PAIRS)

@@ -169,6 +169,8 @@ class RdmaDriver:
                 self._begin_to_register(*arguments)
             case "close":
                 self._close(*arguments)
+            case "warn":
+                self._warn(*arguments)
 
     def _send(self, pair: int, message: bytes) -> None:
         if queue_pair := self._pairs.get(pair):

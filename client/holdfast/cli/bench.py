@@ -53,7 +53,10 @@ def kv(
         space = cluster.space(name, block_bytes=block_kib << 10, create=True)
         try:
             rows = _Measurement(space, blocks, batch, seconds).rows()
-            err.print(f"{cluster.stats()['remote_requests']:.0f} requests went by RDMA")
+            by_rdma = cluster.stats()["remote_requests"]
+            err.print(f"{by_rdma:.0f} requests went by RDMA")
+            if transport == "rdma" and not by_rdma:
+                raise Unavailable("all payload went over TCP: see above, and `holdfast doctor`")
         finally:
             for node, why in cluster.node_errors().items():
                 err.print(f"data node {node}: {why}", markup=False)

@@ -84,4 +84,5 @@ def _show(found: list[Finding]) -> None:
     ]
     table(("subject", "", "found", "what to do"), rows)
     problems = sum(one.level is Level.PROBLEM for one in found)
-    say(f"{problems} problems" if problems else "nothing stands in the way")
+    notes = sum(one.level is Level.NOTE for one in found)
+    say(f"problems: {problems}, notes on what is missing or slower: {notes}")

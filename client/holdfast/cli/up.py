@@ -44,6 +44,9 @@ def up(
         typer.Option(help="Folder that keeps the cluster over restarts.", show_default="temporary"),
     ] = None,
     tenant: Annotated[str, typer.Option(help="Tenant that is made with the cluster.")] = "local",
+    rdma_device: Annotated[
+        str, typer.Option(help="Offer RDMA by this device, which callers then name as well.")
+    ] = "",
     context: Annotated[
         Path | None,
         typer.Option(
@@ -65,6 +68,7 @@ def up(
         arena_mib=arena_mib,
         flash_mib=flash_mib,
         tenant=tenant,
+        rdma_device=rdma_device,
     )
     check_arenas(layout)
     file = _ContextFile(context or reach_of(shared).context_path or default_path())

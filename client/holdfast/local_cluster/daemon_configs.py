@@ -71,8 +71,8 @@ def data_node_config(
             "arena_mib": layout.arena_mib,
             "fault_injection": layout.fault_injection,
             "flash": flash,
-            # No card reaches the loopback, and one would keep the arena locked in memory.
-            "rdma": {"enabled": False},
+            # No card has the loopback's address, and one would keep the arena locked in memory.
+            "rdma": {"enabled": bool(layout.rdma_device), "device": layout.rdma_device},
             "serving": {"spin_us": layout.spin_us},
         }
     )

@@ -8,6 +8,7 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 
+from holdfast._cluster import check_rdma_device
 from holdfast.errors import InvalidArgument, Unavailable
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.spaces import check_name
@@ -50,8 +51,11 @@ class LocalLayout:
     """From a ticket's issue to its end, seconds: 5 to 86400."""
     fault_injection: bool = False
     """Lets tests damage stored blocks."""
+    rdma_device: str = ""
+    """The ports by which data nodes offer RDMA, as `mlx5_0:1:3` (docs/rdma.md); empty: none."""
 
     def __post_init__(self) -> None:
+        check_rdma_device(self.rdma_device)
         check_name("tenant", self.tenant)
         if not 0 <= self.data_nodes <= DATA_NODES_MAX:
             raise InvalidArgument(

@@ -147,6 +147,7 @@ class LocalCluster:
             spin_us=spin_us,
             timeouts=timeouts,
             limits=limits,
+            rdma_device=self.layout.rdma_device,
         )
 
     # ------------------------------------------------------------------------ its life

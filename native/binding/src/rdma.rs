@@ -182,5 +182,6 @@ fn as_tuple<'py>(py: Python<'py>, command: RemoteCommand) -> PyResult<Bound<'py,
             ("send", pair, PyBytes::new(py, &message)).into_pyobject(py)
         }
         RemoteCommand::Close { pair, failure } => ("close", pair, failure).into_pyobject(py),
+        RemoteCommand::Warn { why } => ("warn", why).into_pyobject(py),
     }
 }

@@ -930,7 +930,8 @@ class RdmaLink:
 
         Answers the commands since the last call, in order: ('open', pair, local address),
         ('connect', pair, endpoint of the node), ('register', domain, address, nbytes, readonly),
-        ('send', pair, message), ('close', pair, what went wrong with RDMA or None)."""
+        ('send', pair, message), ('close', pair, what went wrong with RDMA or None), ('warn', why).
+        """
     def closing(self) -> list[int]:
         """Queue pairs whose 'close' is not answered yet. Lets go of dropped regions first, which
         takes as long as unpinning them."""

@@ -19,6 +19,8 @@ from holdfast_kvstore.memory_room import (
 FREE_BYTES_MIN = 1 << 30
 FILES_MIN = 4096
 MEMLOCK_BYTES_MIN = 1 << 30
+_CAP_IPC_LOCK = 14
+_ALL_USERS = ["0", "0", "4294967295"]
 _HUGE = Path("/sys/kernel/mm/transparent_hugepage")
 
 
@@ -66,6 +68,8 @@ def check_limits() -> list[Finding]:
     """Locked memory (RDMA registers with it) and open files."""
     locked = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    if _may_lock_anything():
+        locked = resource.RLIM_INFINITY
     text = "unlimited" if locked == resource.RLIM_INFINITY else human_bytes(locked)
     enough = locked == resource.RLIM_INFINITY or locked >= MEMLOCK_BYTES_MIN
     return [
@@ -84,6 +88,15 @@ def check_limits() -> list[Finding]:
             f"each lane is one: raise it to {FILES_MIN} (`ulimit -n`, LimitNOFILE=)",
         ),
     ]
+
+
+def _may_lock_anything() -> bool:
+    """The capability lifts the limit, but not within a user namespace."""
+    users = Path("/proc/self/uid_map")
+    if users.exists() and users.read_text().split() != _ALL_USERS:
+        return False
+    effective = Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0]
+    return bool(int(effective, 16) >> _CAP_IPC_LOCK & 1)
 
 
 def check_huge_pages() -> list[Finding]:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from ipaddress import IPv6Address
 from pathlib import Path
 
 from holdfast._rdma.device import Device
+from holdfast._rdma.queue_pair import QueuePair
 from holdfast._rdma.verbs import load_verbs
 from holdfast.cli.checks.finding import Finding, fine, note
 from holdfast.errors import Unsupported
@@ -23,12 +25,13 @@ def check_rdma(root: Path = Path("/")) -> list[Finding]:
         advice = "TCP and shared memory work without one; nothing to do (with a card: docs/rdma.md)"
         return [note(_SUBJECT, "no device", advice)]
     found = [_device(device) for device in devices]
-    return [*found, *(_rights(root / "dev/infiniband") or _opening(devices)), _verbs()]
+    shut = _rights(root / "dev/infiniband") or _opening(devices)
+    return [*found, *shut, _verbs([] if shut else rdma_devices())]
 
 
 def _device(device: Path) -> Finding:
     ports = sorted((device / "ports").iterdir())
-    states = [f"port {port.name}: {(port / 'state').read_text().strip()}" for port in ports]
+    states = [f"port {port.name}: {(port / 'state').read_text().split()[-1]}" for port in ports]
     text = f"{device.name}, {', '.join(states)}"
     active = [port for port, state in zip(ports, states, strict=True) if "ACTIVE" in state]
     if not active:
@@ -83,7 +86,8 @@ def _opening(devices: list[Path]) -> list[Finding]:
     return found
 
 
-def _verbs() -> Finding:
+def _verbs(devices: list[str]) -> Finding:
+    """Makes a queue pair on each of them, as a caller does."""
     try:
         verbs = load_verbs()
     except Unsupported as error:
@@ -92,9 +96,12 @@ def _verbs() -> Finding:
             "no pyverbs: callers of this Python use TCP",
             f"{error}; data nodes do without",
         )
-    for name in rdma_devices():
+    for name in devices:
         try:
-            Device(verbs, name, 0).close()
+            with closing(Device(verbs, name, 0)) as device:
+                QueuePair(verbs, device, (name, 1, 0, bytes(16))).close()
         except Exception as error:  # pyverbs has errors of its own
-            return note(_SUBJECT, f"pyverbs cannot use {name}: callers use TCP there", str(error))
+            advice = "" if isinstance(error, Unsupported) else "; see locked memory above"
+            text = f"no queue pair can be made on {name}: callers use TCP there"
+            return note(_SUBJECT, text, f"{error}{advice}")
     return fine(_SUBJECT, "pyverbs is there for callers")

@@ -10,6 +10,9 @@ use crate::request::{Outcome, PutStage, Request, RequestKind, status_of_refusal}
 use crate::state::State;
 use crate::{RemoteCommand, TransportChoice};
 
+const NONE_OFFERED: &str =
+    "the node offers none (see its log and rdma.enabled; `holdfast up` needs --rdma-device)";
+
 impl State {
     /// Applies what happened on a lane.
     pub(crate) fn on_events(&mut self, number: u64, node: u64, events: Vec<LaneEvent>) {
@@ -20,7 +23,9 @@ impl State {
                     let is_offered = welcome.features & FEATURE_RDMA != 0;
                     if self.config.transport == TransportChoice::Rdma && !is_offered {
                         // It has not recovered, so that it is tried less and less often.
-                        let why = "the node offers none (see its log, and rdma.enabled)".to_owned();
+                        let why = NONE_OFFERED.to_owned();
+                        self.counters.remote_failures += 1;
+                        self.command(RemoteCommand::Warn { why: why.clone() });
                         self.broken.push((number, LaneFailure::Remote(why)));
                         continue;
                     }

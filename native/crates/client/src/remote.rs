@@ -64,6 +64,11 @@ pub enum RemoteCommand {
         /// What went wrong, if it was RDMA and not the stream or a call.
         failure: Option<String>,
     },
+    /// Tell the user why RDMA, which was asked for, cannot be had; not answered.
+    Warn {
+        /// In words.
+        why: String,
+    },
 }
 
 /// A queue pair that is being closed, and what waits for that.

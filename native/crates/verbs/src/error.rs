@@ -26,7 +26,10 @@ pub enum VerbsError {
     #[error("no active RDMA port with a GID fits {0:?}; `holdfast doctor` lists them")]
     NoPort(String),
     /// The way to another machine's port was not found.
-    #[error("RDMA device {device} with the address {own} does not reach {address}: {source}")]
+    #[error(
+        "RDMA device {device} with the address {own} does not reach {address} ({source}): name ports \
+         of one network on both sides"
+    )]
     Unreachable {
         /// The device.
         device: String,

@@ -287,6 +287,8 @@ fn no_node_without_a_card_is_reached_by_rdma_alone() {
     let mut device = Device::new(&client, &node);
     let found = device.call(OperationKind::Get, &Memory::new(BLOCK * BLOCKS));
     assert_eq!(found, [KeyStatus::Unreachable; BLOCKS]);
+    device.work_until("a warning", |device| !device.failures.is_empty());
+    assert!(device.failures[0].contains("offers none"));
 }
 
 #[test]

@@ -112,6 +112,10 @@ impl<'a> Device<'a> {
                 self.failures.extend(failure);
                 self.client.remote_closed(pair)
             }
+            RemoteCommand::Warn { why } => {
+                self.failures.push(why);
+                Ok(())
+            }
         }
     }
 
@@ -165,6 +169,8 @@ impl<'a> Device<'a> {
     }
 
     pub fn call(&mut self, kind: OperationKind, memory: &Memory) -> Vec<KeyStatus> {
+        // A call that is over at the first look would never give it a turn.
+        self.turn();
         let segments = memory.segments(BLOCKS, BLOCK);
         let keys = keys_of(BLOCKS, 0);
         let operation = start(self.client, kind, &keys, Some(&segments), LONG_MS);
