@@ -177,6 +177,12 @@ impl Engine {
         (self.shared.arena.base(), extents * self.extent_bytes())
     }
 
+    /// Whether one more block of a space would evict nothing just now.
+    #[must_use]
+    pub fn has_free_slot(&self, spec: &SpaceSpec) -> bool {
+        self.state().has_free_slot(spec)
+    }
+
     /// Replaces `out` by one result per write.
     pub fn reserve(
         &self,

@@ -359,11 +359,21 @@ impl TieredStore {
     /// Blocks that left this node to make room for others, since its start.
     #[must_use]
     pub fn evictions(&self) -> u64 {
-        let flash = self.tier.as_ref().map(|tier| tier.flash.stats());
-        match flash.filter(|flash| !flash.failed && !flash.lost) {
-            Some(flash) => flash.counters.evicted,
-            None => self.memory.stats().evictions,
-        }
+        self.flash_evictions()
+            .unwrap_or_else(|| self.memory.stats().evictions)
+    }
+
+    /// Whether one more block of a space is sure to make another leave this node. Flash evicts whole
+    /// segments later on, which only [`TieredStore::evictions`] shows.
+    #[must_use]
+    pub fn would_evict(&self, spec: &SpaceSpec) -> bool {
+        !self.memory.has_free_slot(spec) && self.flash_evictions().is_none()
+    }
+
+    /// `None` without flash that works.
+    fn flash_evictions(&self) -> Option<u64> {
+        let flash = self.tier.as_ref()?.flash.stats();
+        (!flash.failed && !flash.lost).then_some(flash.counters.evicted)
     }
 
     /// Whether blocks of before the start were found on flash.

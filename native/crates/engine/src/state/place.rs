@@ -156,7 +156,7 @@ impl State {
     }
 
     /// The extent that the class's next block goes to, if it has room.
-    fn roomy_extent(&mut self, class: u32) -> Option<u32> {
+    pub(super) fn roomy_extent(&mut self, class: u32) -> Option<u32> {
         let class = &mut self.classes[class as usize];
         while let Some(&number) = class.roomy.last() {
             let extent = self.extents.extent(number);

@@ -131,6 +131,10 @@ impl<'a> Put<'a> {
     }
 }
 
+fn class_key(spec: &SpaceSpec) -> u64 {
+    u64::from(spec.tenant) << 32 | u64::from(spec.block_bytes)
+}
+
 impl State {
     /// Goes on with a put as far as it can without waiting.
     pub(crate) fn advance_put(&mut self, put: &mut Put<'_>) -> Step {
@@ -269,7 +273,7 @@ impl State {
     }
 
     fn class_for(&mut self, spec: &SpaceSpec) -> u32 {
-        let key = u64::from(spec.tenant) << 32 | u64::from(spec.block_bytes);
+        let key = class_key(spec);
         if let Some(&class) = self.class_numbers.get(&key) {
             return class;
         }
@@ -441,6 +445,15 @@ impl State {
     /// Whether an extent belongs to nobody.
     pub(crate) fn has_free_extents(&self) -> bool {
         !self.extents_free.is_empty()
+    }
+
+    /// Whether one more block of a space would evict nothing.
+    pub(crate) fn has_free_slot(&mut self, spec: &SpaceSpec) -> bool {
+        let tenant = self.tenants.get(spec.tenant);
+        let used_bytes = tenant.used_bytes + slot_bytes(spec.block_bytes, self.page_slots);
+        let class = self.class_numbers.get(&class_key(spec)).copied();
+        tenant.limit_bytes.is_none_or(|limit| used_bytes <= limit)
+            && (self.has_free_extents() || class.and_then(|it| self.roomy_extent(it)).is_some())
     }
 
     /// Gives up a write.

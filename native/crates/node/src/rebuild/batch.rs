@@ -156,8 +156,8 @@ impl<'a> Maker<'a> {
         }
     }
 
-    /// Makes the chunks from what was read; false when others had to be evicted for them, unless
-    /// they are durable: cache blocks make way for those.
+    /// Makes the chunks from what was read; false when there is no free room for all, unless they
+    /// are durable: cache blocks make way for those.
     pub(super) fn make(&mut self, batch: Batch<'_>, memory: &[u8], rebuilt: &mut Rebuilt) -> bool {
         let needed = batch.needed();
         let blocks = memory.chunks_exact(needed * batch.chunk_bytes());
@@ -167,18 +167,25 @@ impl<'a> Maker<'a> {
             .collect();
         let engine = &self.shared.engine;
         let evictions = engine.evictions();
+        let mut no_room = 0;
         let slots = whole.iter();
         let slots: Vec<_> = slots
             .map(|(work, read)| {
+                let needs_room = !batch.space.durable && work.lost.replaces.is_none();
+                if needs_room && engine.would_evict(&batch.space.spec) {
+                    no_room += 1;
+                    return None;
+                }
                 let can_be_made = self.can_replace(&batch.space, work, read);
                 can_be_made.then(|| self.reserve(&batch.space, &work.lost))?
             })
             .collect();
-        let has_room = batch.space.durable || engine.evictions() == evictions;
+        let has_room = no_room == 0 && (batch.space.durable || engine.evictions() == evictions);
         let stored = self.store(&batch, &whole, slots);
         rebuilt.chunks += stored;
         rebuilt.bytes += stored * batch.chunk_bytes() as u64;
-        rebuilt.failed += batch.works.len() as u64 - stored;
+        rebuilt.failed += batch.works.len() as u64 - stored - no_room;
+        rebuilt.no_room += no_room;
         has_room
     }
 

@@ -87,7 +87,7 @@ pub struct Rebuilt {
     pub bytes_read: u64,
     /// Chunks that could not be made now: others were not there, or changed meanwhile.
     pub failed: u64,
-    /// Chunks that were left out because something else had to be evicted for them.
+    /// Chunks that were left out because something else would be evicted for them.
     pub no_room: u64,
 }
 

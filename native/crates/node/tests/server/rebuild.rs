@@ -1,6 +1,7 @@
 //! Lost chunks and copies are made anew from those of other nodes, and nothing that was deleted is.
 
 mod durable;
+mod room;
 
 use std::collections::HashMap;
 use std::net::TcpListener;
@@ -424,30 +425,6 @@ fn a_space_may_be_created_while_a_survey_goes_on() {
     let missing = node.survey(&request).expect("a survey").missing;
     assert_ne!(missing, 0);
     assert_eq!(owners.rebuild(1, BYTES_MAX).chunks, missing);
-}
-
-#[test]
-fn a_full_node_leaves_out_what_it_has_no_room_for() {
-    let mut owners = Owners::striped();
-    owners.rigs[0] = Rig::with(|config| {
-        config.identity.node = 1;
-        config.engine.arena_bytes = config.engine.extent_bytes;
-    });
-    let held = owners.rigs[0].stats().engine.capacity_bytes / u64::from(chunk_bytes());
-    let blocks = held + 2_000;
-    let mut stripes: Vec<_> = (0..blocks).map(|n| chunks(id_of(n), n)).collect();
-    for place in 1..=usize::from(DATA) {
-        let column: Vec<_> = stripes
-            .iter_mut()
-            .map(|chunks| chunks.swap_remove(1))
-            .collect();
-        let stored = owners.open(place).put(5, &column);
-        assert_eq!(stored, vec![KeyStatus::Stored; column.len()]);
-    }
-    assert_eq!(owners.survey(0).missing, blocks);
-    let rebuilt = owners.rebuild(0, BYTES_MAX);
-    assert_eq!(rebuilt.planned, 0);
-    assert!(rebuilt.no_room > 0, "{rebuilt:?}");
 }
 
 #[test]
