@@ -33,7 +33,8 @@ def log_rdma_ports(devices: Sequence[tuple[str, str | None]], choice: str, host:
 
 
 def _one_address(host: str) -> str | None:
-    """None for a name, and for all addresses."""
+    """Without its IPv6 zone, which GIDs lack; None for a name, and for all addresses."""
+    host = host.partition("%")[0]
     try:
         return None if ip_address(host).is_unspecified else host
     except ValueError:

@@ -59,11 +59,21 @@ class Link(Event):
     def closing(self) -> list[int]:
         return list(self.unclosed)
 
+    def release_dropped(self) -> None:
+        pass
+
     def __getattr__(self, name: str) -> Callable[..., None]:
         return lambda *arguments: self.told.put((name, *arguments))
 
     def next_word(self) -> tuple[Any, ...]:
         return self.told.get(timeout=PATIENCE_S)
+
+    def open_pair(self) -> int:
+        """Has queue pair 1 made; answers its device's number."""
+        self.give(("open", 1, "10.0.0.1"))
+        word, _pair, number, _own = self.next_word()
+        assert word == "opened"
+        return int(number)
 
 
 class Card(Event):
@@ -143,7 +153,7 @@ def drivers(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], tuple[Link
         link.over = True
         for pair in list(each._pairs):
             each._pairs[pair].posted = 0
-            link.give(("close", pair, None))
+            link.give(("close", pair))
         link.give(("nothing",))
         each.join(PATIENCE_S)
 
@@ -155,10 +165,7 @@ def test_devices_of_several_cluster_objects_have_numbers_of_their_own(
     numbers = set()
     for _ in range(2):
         link, _driver = drivers()
-        link.give(("open", 1, "10.0.0.1"))
-        word, _pair, number, _own = link.next_word()
-        assert word == "opened"
-        numbers.add(number)
+        numbers.add(link.open_pair())
     assert len(numbers) == 2
 
 
@@ -166,12 +173,11 @@ def test_a_queue_pair_whose_receives_are_flushed_has_failed(
     drivers: Callable[[], tuple[Link, RdmaDriver]],
 ) -> None:
     link, each = drivers()
-    link.give(("open", 1, "10.0.0.1"))
-    assert link.next_word()[0] == "opened"
+    link.open_pair()
     card: Any = each._devices["card0"]
     card.give(SimpleNamespace(qp_num=QUEUE_PAIR, wr_id=0, status=FLUSHED, byte_len=0))
     assert link.next_word()[:2] == ("failed", 1)
-    link.give(("close", 1, None))
+    link.give(("close", 1))
     assert link.next_word() == ("closed", 1)
 
 
@@ -180,10 +186,9 @@ def test_an_answer_that_meets_the_close_of_its_queue_pair_does_not_delay_it(
 ) -> None:
     monkeypatch.setattr(driver, "_DRAIN_S", 2 * PATIENCE_S)
     link, each = drivers()
-    link.give(("open", 1, "10.0.0.1"))
-    assert link.next_word()[0] == "opened"
+    link.open_pair()
     pair: Any = each._pairs[1]
-    link.give(("close", 1, None))
+    link.give(("close", 1))
     assert pair.done.get(timeout=PATIENCE_S) == "fail"
     pair.device.give(SimpleNamespace(qp_num=QUEUE_PAIR, wr_id=0, status=0, byte_len=32))
     assert link.next_word() == ("closed", 1)
@@ -193,12 +198,12 @@ def test_a_queue_pair_is_closed_while_the_drivers_thread_stands_still(
     drivers: Callable[[], tuple[Link, RdmaDriver]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     link, each = drivers()
-    link.give(("open", 1, "10.0.0.1"))
-    assert link.next_word()[0] == "opened"
+    link.open_pair()
     pair: Any = each._pairs[1]
     go_on = Flag()
     monkeypatch.setattr(logging.getLogger("holdfast"), "log", lambda *_: go_on.wait())
-    link.give(("close", 1, "the node refuses"))
+    link.give(("warn", "the node refuses"))
+    link.give(("close", 1))
     link.unclosed.add(1)
     try:
         assert link.next_word() == ("closed", 1)
@@ -212,12 +217,11 @@ def test_a_device_that_was_reset_is_opened_anew(
 ) -> None:
     """Its descriptor hangs up, while its completion queue seems merely empty."""
     link, each = drivers()
-    link.give(("open", 1, "10.0.0.1"))
-    number = link.next_word()[2]
+    number = link.open_pair()
     card: Any = each._devices["card0"]
     os.close(card.writer)
     assert link.next_word() == ("failed", 1, "card0 has failed: it was reset or removed")
-    link.give(("close", 1, None))
+    link.give(("close", 1))
     assert link.next_word() == ("closed", 1)
     link.give(("open", 2, "10.0.0.1"))
     assert link.next_word()[:3] == ("opened", 2, number + 1)
@@ -228,8 +232,7 @@ def test_the_limit_on_locked_memory_is_blamed_only_when_it_is_the_cause(
     drivers: Callable[[], tuple[Link, RdmaDriver]], code: int, is_limit: bool
 ) -> None:
     link, each = drivers()
-    link.give(("open", 1, "10.0.0.1"))
-    number = link.next_word()[2]
+    number = link.open_pair()
     card: Any = each._devices["card0"]
     card.pinned.put(OSError(code, os.strerror(code)))
     link.give(("register", number, 4096, 4096, False))
@@ -248,10 +251,9 @@ def test_commands_are_followed_while_memory_is_being_registered(
     drivers: Callable[[], tuple[Link, RdmaDriver]],
 ) -> None:
     link, each = drivers()
-    link.give(("open", 1, "10.0.0.1"))
-    number = link.next_word()[2]
+    number = link.open_pair()
     link.give(("register", number, 4096, 4096, False))
-    link.give(("close", 2, None))
+    link.give(("close", 2))
     assert link.next_word() == ("closed", 2)
     card: Any = each._devices["card0"]
     card.pinned.put("registration")
@@ -275,9 +277,10 @@ def test_falling_back_is_said_once(
 ) -> None:
     link, _driver = drivers()
     with caplog.at_level("WARNING", "holdfast"):
-        for pair, failure in enumerate((None, "the node refuses", "no message")):
-            link.give(("close", pair, failure))
-            assert link.next_word() == ("closed", pair)
+        for why in ("the node refuses", "no message"):
+            link.give(("warn", why))
+        link.give(("close", 1))
+        assert link.next_word() == ("closed", 1)
     assert [it.rpartition(": ")[2] for it in caplog.messages if "RDMA" in it] == [
         "the node refuses"
     ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from structlog.testing import capture_logs
 
 from holdfast_datanode.rdma_report import log_rdma_ports
@@ -15,7 +16,8 @@ def test_a_named_port_that_is_not_there_is_warned_of() -> None:
     assert reasons["card1"] == "no rights"
 
 
-def test_an_address_to_listen_at_that_no_port_has_is_warned_of() -> None:
+@pytest.mark.parametrize(("host", "address"), [("127.0.0.1",) * 2, ("fe80::1%1", "fe80::1")])
+def test_an_address_to_listen_at_that_no_port_has_is_warned_of(host: str, address: str) -> None:
     with capture_logs() as said:
-        log_rdma_ports([("card0", None)], "", "127.0.0.1")
-    assert [it["log_level"] for it in said if "127.0.0.1" in it["why"]] == ["warning"]
+        log_rdma_ports([("card0", None)], "", host)
+    assert [it["log_level"] for it in said if address in it["why"]] == ["warning"]

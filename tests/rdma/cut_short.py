@@ -15,6 +15,8 @@ import pytest
 import holdfast
 from holdfast import Status
 from holdfast._rdma.device import Device
+from holdfast._rdma.queue_pair import QueuePair
+from holdfast._rdma.verbs import MASK_STATE, STATE_RESET
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.waiting import wait_for
 from tests.rdma.blocks_over_rdma import BLOCK_BYTES, LIMIT_S, Bytes, contents, keys, over_rdma
@@ -99,14 +101,21 @@ def scenario_rdma_no_late_bytes(cluster: RigCluster) -> None:
 def scenario_rdma_driver_stands_still(cluster: RigCluster) -> None:
     """A get ends, for good, while the thread that would close its queue pair waits for that end: as
     it does where the collector runs a finalizer there that cancels the get."""
+    states, reset = list[int](), QueuePair.reset
+
+    def reset_and_look(pair: QueuePair) -> None:
+        reset(pair)
+        states.append(pair._pair.query(MASK_STATE)[0].qp_state)
+
     with over_rdma(cluster) as connected, pytest.MonkeyPatch.context() as patch:
         blocks = Blocks(connected, "rdma-still")
+        patch.setattr(QueuePair, "reset", reset_and_look)
         ended, go_on, take = Event(), Event(), Device.take
         with stopped(cluster) as resume:
             pending = blocks.space.futures.get(blocks.names, blocks.target)
 
             def cancel_here(device: Device) -> object:
-                patch.undo()
+                patch.setattr(Device, "take", take)
                 pending.cancel()
                 ended.set()
                 go_on.wait(LIMIT_S)
@@ -118,6 +127,7 @@ def scenario_rdma_driver_stands_still(cluster: RigCluster) -> None:
             try:
                 assert ended.wait(LIMIT_S)
                 assert Status.CANCELLED in pending.result().raw
+                assert set(states) == {STATE_RESET}
             finally:
                 go_on.set()
             blocks.reuse_until_served(resume)

@@ -141,10 +141,11 @@ def scenario_two_guests_first_rail_dead(device: RdmaDevice, remote_cluster: Clus
                 before = connected.stats()["remote_requests"]
                 return call() and connected.stats()["remote_requests"] > before
 
-            for call in (
-                lambda: space.put(names, region.blocks()).all_kept,
-                lambda: space.get(names, region.blocks()).all_hit,
-            ):
+            def get() -> bool:
+                assert space.get(names, region.blocks()).all_hit, connected.node_errors()
+                return True
+
+            for call in (lambda: space.put(names, region.blocks()).all_kept, get):
                 wait_for("a call by RDMA", partial(goes_by_rdma, call), LIMIT_S)
 
 

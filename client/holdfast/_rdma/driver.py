@@ -34,7 +34,7 @@ _ADVICE: dict[int | None, str] = {
     errno.EPERM: _LOCK_MORE,
     errno.EFAULT: ": the kernel does not pin such memory, as that of most files",
 }
-"""Why a registration fails."""
+"""For a registration that has failed, by its errno."""
 _NUMBERS = itertools.count(1)
 """Numbers devices over the whole process: a region knows its keys by them, and may be used with
 several cluster objects, each of which opens devices of its own."""
@@ -128,21 +128,23 @@ class RdmaDriver:
         for descriptor, events in ready:
             if descriptor == self._searches.descriptor:
                 self._take_searches()
-            elif (device := self._by_descriptor.get(descriptor)) is None:
-                continue
-            elif events & (select.EPOLLERR | select.EPOLLHUP):
-                self._lose(device, "it was reset or removed", news)
-            else:
-                try:
-                    self._take(device, news)
-                except Exception as error:
-                    self._lose(device, str(error), news)
+            elif device := self._by_descriptor.get(descriptor):
+                self._take_or_lose(device, events, news)
         # In one call: each gives the interpreter's lock away, and a busy thread keeps it for 5 ms.
         for command in self._link.exchange(news.wakes, news.messages):
             self._do(*command)
         for pair, why in news.failures.items():
             self._link.failed(pair, why)
         self._end_drained(time.monotonic())
+
+    def _take_or_lose(self, device: Device, events: int, news: News) -> None:
+        if events & (select.EPOLLERR | select.EPOLLHUP):
+            self._lose(device, "it was reset or removed", news)
+            return
+        try:
+            self._take(device, news)
+        except Exception as error:
+            self._lose(device, str(error), news)
 
     def _lose(self, device: Device, why: str, news: News) -> None:
         """Gives up a device that does not tell what it has done, and every queue pair on it. The
@@ -270,16 +272,16 @@ class RdmaDriver:
             try:
                 self._link.registered(domain, device.register(address, nbytes, readonly=readonly))
             except OSError as error:
-                why = f"{nbytes} bytes could not be registered with {device.name} ({error})"
-                why += _ADVICE.get(error.errno, "")
+                why = (
+                    f"{nbytes} bytes could not be registered with {device.name} "
+                    f"({error.strerror}){_ADVICE.get(error.errno, '')}"
+                )
                 self._link.not_registered(domain, why)
                 self._warn(why)
         with self._registered:
             self._registered.notify_all()
 
-    def _close(self, pair: int, failure: str | None) -> None:
-        if failure:
-            self._warn(failure)
+    def _close(self, pair: int) -> None:
         queue_pair = self._pairs.get(pair)
         if queue_pair is None:
             self._link.closed(pair)  # It was never made.
@@ -301,7 +303,6 @@ class RdmaDriver:
     def _take(self, device: Device, news: News) -> None:
         ended = device.take()
         news.wakes.append(len(ended))
-        flushed: set[int] = set()
         for entry in ended:
             pair = self._numbers.get((device.number, entry.qp_num))
             if pair is None:
@@ -311,19 +312,16 @@ class RdmaDriver:
             if pair in self._draining:
                 # Not posted again after a last message: not every device would flush it.
                 queue_pair.posted -= is_receive
+            elif entry.status == STATUS_FLUSHED:
+                queue_pair.posted -= is_receive
+                # Where a request of the node's has made it fail, nothing else is told.
+                news.failures.setdefault(pair, "the queue pair has failed")
             elif entry.status != 0:
                 queue_pair.posted -= is_receive
-                if entry.status == STATUS_FLUSHED:
-                    flushed.add(pair)
-                else:
-                    why = f"a message was not delivered (status {entry.status})"
-                    news.failures.setdefault(pair, why)
+                news.failures[pair] = f"a message was not delivered (status {entry.status})"
             elif is_receive:
                 news.messages.append((pair, queue_pair.received(entry.wr_id, entry.byte_len)))
                 queue_pair.await_next(entry.wr_id)
-        # Where a request of the node's has made a queue pair fail, nothing else is told.
-        for pair in flushed:
-            news.failures.setdefault(pair, "the queue pair has failed")
 
     def _end_drained(self, now_s: float) -> None:
         for pair, until_s in list(self._draining.items()):

@@ -116,7 +116,7 @@ class QueuePair:
     def open(self, deadline_s: float) -> Endpoint:
         """Awaits messages; this side as the node needs it. deadline_s: of the calls it carries."""
         self._ack_timeout = ack_timeout_for(deadline_s)
-        attributes = self._state(v.STATE_INIT)
+        attributes = self._attributes_for(v.STATE_INIT)
         attributes.qp_access_flags = v.ACCESS_REMOTE_READ | v.ACCESS_REMOTE_WRITE
         mask = v.MASK_STATE | v.MASK_PKEY_INDEX | v.MASK_PORT | v.MASK_ACCESS
         self._pair.modify(attributes, mask)
@@ -148,7 +148,7 @@ class QueuePair:
             hop_limit=64,
             traffic_class=peer.traffic_class,
         )
-        attributes = self._state(v.STATE_RTR)
+        attributes = self._attributes_for(v.STATE_RTR)
         attributes.path_mtu = min(self._mtu, peer.mtu)
         attributes.dest_qp_num = peer.queue_pair
         attributes.rq_psn = peer.first_packet
@@ -161,7 +161,7 @@ class QueuePair:
         self._pair.modify(
             attributes, v.MASK_STATE | path | v.MASK_DEST_RD_ATOMIC | v.MASK_RNR_TIMER
         )
-        attributes = self._state(v.STATE_RTS)
+        attributes = self._attributes_for(v.STATE_RTS)
         attributes.sq_psn = self._first_packet
         attributes.timeout = self._ack_timeout
         attributes.retry_cnt = _RETRIES
@@ -192,17 +192,17 @@ class QueuePair:
 
     def fail(self) -> None:
         """From here on nothing that arrives is taken; receives under way end as flushed."""
-        self._pair.modify(self._state(v.STATE_ERR), v.MASK_STATE)
+        self._pair.modify(self._attributes_for(v.STATE_ERR), v.MASK_STATE)
 
     def reset(self) -> None:
         """Once this returns nothing reaches this process's memory through it, and nothing more is
         told of it. Any thread may call this."""
-        attributes = self._state(v.STATE_RESET)
+        attributes = self._attributes_for(v.STATE_RESET)
         with self._lock:
             if not self._is_closed:
                 self._pair.modify(attributes, v.MASK_STATE)
 
-    def _state(self, state: int) -> Any:
+    def _attributes_for(self, state: int) -> Any:
         attributes = self._verbs.qp.QPAttr(port_num=self._port)
         attributes.qp_state = state
         return attributes

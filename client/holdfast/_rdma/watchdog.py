@@ -40,6 +40,8 @@ class Watchdog:
                 for pair in closing & before:
                     self._reset(pair)
                 before = closing
+                # Not by the driver: answers would wait while memory is unpinned.
+                self._link.release_dropped()
 
     def _reset(self, pair: int) -> None:
         if queue_pair := self._pairs.get(pair):

@@ -57,9 +57,11 @@ impl RdmaLink {
         Ok(list)
     }
 
-    fn closing(&self, py: Python<'_>) -> PyResult<Vec<u64>> {
-        // Not in `exchange`: answers would wait while memory is unpinned.
+    fn release_dropped(&self, py: Python<'_>) {
         release_left_behind(py);
+    }
+
+    fn closing(&self, py: Python<'_>) -> PyResult<Vec<u64>> {
         let client = self.client.get().native();
         py.detach(|| client.remote_closing()).map_err(raised)
     }
@@ -181,7 +183,7 @@ fn as_tuple<'py>(py: Python<'py>, command: RemoteCommand) -> PyResult<Bound<'py,
         RemoteCommand::Send { pair, message } => {
             ("send", pair, PyBytes::new(py, &message)).into_pyobject(py)
         }
-        RemoteCommand::Close { pair, failure } => ("close", pair, failure).into_pyobject(py),
+        RemoteCommand::Close { pair } => ("close", pair).into_pyobject(py),
         RemoteCommand::Warn { why } => ("warn", why).into_pyobject(py),
     }
 }

@@ -916,7 +916,7 @@ until a packet is sent again (as verbs number it), traffic class, service level.
 class RdmaLink:
     """Commands of a client to the thread that drives its RDMA devices, and what came of them.
 
-    No call waits for another thread. They work until the last queue pair of a closed client has ended.
+    Its calls work until the last queue pair of a closed client has ended.
     """
 
     def __new__(cls, client: Client) -> RdmaLink: ...
@@ -930,11 +930,12 @@ class RdmaLink:
 
         Answers the commands since the last call, in order: ('open', pair, local address),
         ('connect', pair, endpoint of the node), ('register', domain, address, nbytes, readonly),
-        ('send', pair, message), ('close', pair, what went wrong with RDMA or None), ('warn', why).
+        ('send', pair, message), ('close', pair), ('warn', why).
         """
     def closing(self) -> list[int]:
-        """Queue pairs whose 'close' is not answered yet. Lets go of dropped regions first, which
-        takes as long as unpinning them."""
+        """Queue pairs whose 'close' is not answered yet."""
+    def release_dropped(self) -> None:
+        """Lets go of regions that were dropped, which takes as long as unpinning them."""
     @property
     def over(self) -> bool:
         """Whether the client is closed and every queue pair has ended."""

@@ -61,10 +61,8 @@ pub enum RemoteCommand {
     Close {
         /// Its number here.
         pair: u64,
-        /// What went wrong, if it was RDMA and not the stream or a call.
-        failure: Option<String>,
     },
-    /// Tell the user why RDMA, which was asked for, cannot be had; not answered.
+    /// Tell the user why payload does not move by RDMA; not answered.
     Warn {
         /// In words.
         why: String,
@@ -193,11 +191,10 @@ impl State {
             requests: late,
             _bounces: bounces,
         };
-        let failure = match &closing.failure {
-            LaneFailure::Remote(why) if alone => Some(why.clone()),
-            _ => None,
-        };
-        self.command(RemoteCommand::Close { pair, failure });
+        self.command(RemoteCommand::Close { pair });
+        if alone && let LaneFailure::Remote(why) = &closing.failure {
+            self.command(RemoteCommand::Warn { why: why.clone() });
+        }
         // Puts are sent again with their write ids: whatever the node has made of them counts.
         let of_puts = match goes_on {
             true => &LaneFailure::MidPayload,

@@ -305,7 +305,8 @@ fn no_node_is_reached_by_rdma_alone_without_a_device() {
         for command in client.remote_commands().expect("commands") {
             match command {
                 RemoteCommand::Open { pair, .. } => client.remote_failed(pair, "no device"),
-                RemoteCommand::Close { pair, .. } => client.remote_closed(pair),
+                RemoteCommand::Close { pair } => client.remote_closed(pair),
+                RemoteCommand::Warn { .. } => Ok(()),
                 other => panic!("{other:?} for a queue pair that is none"),
             }
             .expect("told");

@@ -104,14 +104,11 @@ impl<'a> Device<'a> {
                 self.carried += usize::from(message.len() > 40);
                 self.carry(pair, &message)
             }
-            RemoteCommand::Close { pair, .. } if self.is_slow_to_close => {
+            RemoteCommand::Close { pair } if self.is_slow_to_close => {
                 self.closing.push(pair);
                 Ok(())
             }
-            RemoteCommand::Close { pair, failure } => {
-                self.failures.extend(failure);
-                self.client.remote_closed(pair)
-            }
+            RemoteCommand::Close { pair } => self.client.remote_closed(pair),
             RemoteCommand::Warn { why } => {
                 self.failures.push(why);
                 Ok(())
