@@ -57,6 +57,7 @@ bench-engines: install engines-vllm  ## measure a real vLLM; writes build/bench-
 # ONLY= parts to run; the figures of the others are kept. BENCH= options, as "--quick".
 .PHONY: bench-peers
 bench-peers: install build/peers.stamp  ## measure beside the peers (ONLY=); writes build/bench-peers.json
+	@$(PYTHON) -m ops.programs peers || echo "the parts that need these programs will fail"
 	@$(PYTHON) -m bench.peers $(if $(ONLY),--only $(ONLY)) $(BENCH)
 
 cargo_test := cargo test $(NATIVE) --release --workspace --exclude holdfast-native --quiet
@@ -79,6 +80,8 @@ test-native: install
 		END { printf "test result: ok. %d passed; %d failed\n", passed, failed }' build/cargo-test.log
 
 test-python: install build/compiler.stamp
+	@$(PYTHON) -m ops.programs test $(if $(filter 1,$(HOLDFAST_FULL)),full) \
+		|| echo "the tests that need these programs will fail"
 	@echo "== Python tests"
 	@$(PYTHON) -m pytest -q $(parallel)
 

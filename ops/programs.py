@@ -1,0 +1,152 @@
+"""Installs the outside programs that tests and benchmarks run, and finds them.
+
+`python -m ops.programs test` installs a group, and `python -m ops.programs rclone` one program.
+Programs from conda-forge go into `build/programs`, which needs no root. Debian's packages are
+installed system-wide. To add a program, add a line to `PROGRAMS`, and call `find` in the test.
+"""
+
+from __future__ import annotations
+
+import argparse
+import fcntl
+import os
+import shutil
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from ops.soft_roce.fault import RigError, run
+from ops.soft_roce.packages import INSTALL_LIMIT_S, install_missing
+
+FOLDER = Path(__file__).resolve().parents[1] / "build" / "programs"
+CONDA_CLIENTS = ("micromamba", "mamba", "conda")
+
+Group = Literal["test", "full", "peers"]
+"""What needs a program: `make test`, only `make test-full`, or `make bench-peers`."""
+
+
+class MissingProgramError(Exception):
+    """A program is not installed, or cannot be installed. The message says how to get it."""
+
+
+@dataclass(frozen=True)
+class CondaForge:
+    """A package of conda-forge, in an environment of its own."""
+
+    package: str
+    version: str
+
+    def __str__(self) -> str:
+        return f"{self.package} {self.version} from conda-forge"
+
+    def locate(self, name: str) -> Path | None:
+        """Returns the pinned build, or any on PATH if this machine cannot install that build."""
+        if (self._prefix() / "installed").exists():
+            return self._prefix() / "bin" / name
+        return None if _conda_client() else _on_path(name)
+
+    def install(self) -> None:
+        """Creates the environment, replacing one whose installation was interrupted."""
+        client = _conda_client()
+        if client is None:
+            raise MissingProgramError(f"none of {', '.join(CONDA_CLIENTS)} is on PATH")
+        shutil.rmtree(self._prefix(), ignore_errors=True)
+        create = (str(client), "create", "--yes", "--quiet", "--prefix", str(self._prefix()))
+        channel = ("--override-channels", "--channel", "conda-forge")
+        run((*create, *channel, f"{self.package}={self.version}"), INSTALL_LIMIT_S)
+        (self._prefix() / "installed").touch()
+
+    def _prefix(self) -> Path:
+        return FOLDER.resolve() / f"{self.package}-{self.version}"
+
+
+@dataclass(frozen=True)
+class Debian:
+    """A package of Debian. Choose one that starts no service."""
+
+    package: str
+
+    def __str__(self) -> str:
+        return f"Debian's package {self.package}"
+
+    def locate(self, name: str) -> Path | None:
+        """Returns the program on PATH, wherever it came from."""
+        return _on_path(name)
+
+    def install(self) -> None:
+        """Installs the package, which needs root."""
+        if _on_path("apt-get") is None:
+            raise MissingProgramError("this machine has no apt-get")
+        install_missing((self.package,), lambda _: None)
+
+
+PROGRAMS: dict[str, tuple[Group, CondaForge | Debian]] = {
+    "aws": ("test", CondaForge("awscli", "2.36.47")),
+    "fio": ("peers", Debian("fio")),
+    "fusermount3": ("test", Debian("fuse3")),
+    "garage": ("peers", CondaForge("garage", "2.2.0")),
+    "minio": ("peers", CondaForge("minio-server", "2025.01.20.14.49.07")),
+    "rclone": ("test", CondaForge("rclone", "1.73.3")),
+    "s5cmd": ("test", CondaForge("s5cmd", "2.3.0")),
+    "weed": ("peers", CondaForge("seaweedfs", "4.18")),
+}
+
+
+def find(name: str) -> Path:
+    """Returns the path of one of `PROGRAMS`. Raises MissingProgramError if it is not installed."""
+    _, source = PROGRAMS[name]
+    found = source.locate(name)
+    if found is None:
+        raise MissingProgramError(
+            f"{name} is not installed: run `python -m ops.programs {name}` to get {source}"
+        )
+    return found
+
+
+def install(name: str) -> None:
+    """Installs one of `PROGRAMS` unless it is there. Raises MissingProgramError on failure."""
+    _, source = PROGRAMS[name]
+    if source.locate(name):
+        return
+    FOLDER.mkdir(parents=True, exist_ok=True)
+    with (FOLDER / f"{source.package}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # The holder's installation has a time limit.
+        if source.locate(name):
+            return
+        print(f"installing {source}", flush=True)
+        try:
+            source.install()
+        except (MissingProgramError, RigError) as error:
+            raise MissingProgramError(
+                f"cannot install {name} ({source}): {error}. Fix that, or install {name} yourself"
+            ) from error
+
+
+def _conda_client() -> Path | None:
+    return next(filter(None, map(_on_path, CONDA_CLIENTS)), None)
+
+
+def _on_path(name: str) -> Path | None:
+    found = shutil.which(name, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin")
+    return Path(found) if found else None
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Installs what it can of the named groups and programs, and reports the rest."""
+    parser = argparse.ArgumentParser(prog="python -m ops.programs", description=__doc__)
+    parser.add_argument("wanted", nargs="+", choices=["test", "full", "peers", *PROGRAMS])
+    wanted = parser.parse_args(arguments).wanted
+    status = 0
+    for name, (group, _) in PROGRAMS.items():
+        if name in wanted or group in wanted:
+            try:
+                install(name)
+            except MissingProgramError as error:
+                print(error, file=sys.stderr)
+                status = 1
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())
