@@ -16,6 +16,7 @@ from holdfast.errors import FailedPrecondition, InvalidArgument, Unauthenticated
 from holdfast_kvstore.addresses import split_addresses
 from holdfast_kvstore.checks import check_integer, check_lookup_name, check_text
 from holdfast_kvstore.policies import TIMES
+from holdfast_kvstore.qos import check_qos
 from holdfast_kvstore.secret import Secret, load_secret, naming_origin
 from holdfast_proto import meta_pb2 as pb
 
@@ -133,6 +134,34 @@ class AdminClient:
                 check_integer(what, value, 0, _UINT64_MAX)
                 setattr(request, what, value)
         return self._call(methods.SET_VOLUME_QUOTA, request)
+
+    def set_tenant_qos(
+        self,
+        name: str,
+        *,
+        weight: int | None = None,
+        max_bandwidth: int | None = None,
+        max_ops: int | None = None,
+    ) -> pb.TenantReply:
+        """Sets a tenant's weight and its cluster-wide limits. None leaves a setting unchanged.
+
+            admin.set_tenant_qos("batch", weight=1, max_bandwidth=500 << 20)
+
+        `list_tenants` returns the settings, as `qos`.
+
+        Args:
+            name: The tenant's name.
+            weight: Its share of a busy node relative to other tenants, 1 (the default) to 1,000.
+            max_bandwidth: Bytes per second on all data nodes together; 0 means no limit.
+            max_ops: Block operations per second on all data nodes together, and separately
+                metadata operations per second; 0 means no limit.
+        """
+        check_lookup_name("name of a tenant", name)
+        check_qos(weight, max_bandwidth, max_ops)
+        request = pb.TenantQosRequest(
+            name=name, weight=weight, max_bandwidth=max_bandwidth, max_ops=max_ops
+        )
+        return self._call(methods.SET_TENANT_QOS, request)
 
     def list_nodes(self) -> pb.ListNodesReply:
         """Returns every data node. Only the leader knows `load`; without one it is unset."""

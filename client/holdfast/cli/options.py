@@ -21,6 +21,21 @@ def size(unit: str = "B", least: int = 0, most: int | None = None) -> Callable[[
     return _bounded(lambda text: parse_size(text, unit), unit, least, most)
 
 
+def byte_rate(text: str) -> int:
+    """Parses a rate such as `2GiB/s` or `500MB` into bytes per second. A plain number is MiB/s."""
+    amount = text.strip().removesuffix("/s").removesuffix("/S")
+    if amount.endswith(("Kb", "kb", "Mb", "Gb", "Tb", "bit", "bps")):
+        raise typer.BadParameter(
+            f"{text!r} looks like bits: write bytes, such as 500MB/s or 2GiB/s"
+        )
+    try:
+        return parse_size(amount if amount[-1:].isalpha() else f"{amount}MiB")
+    except ValueError:
+        raise typer.BadParameter(
+            f"{text!r} is not a rate in whole bytes per second: write it like 500MB/s or 1.5GiB/s"
+        ) from None
+
+
 def duration(least_s: float) -> Callable[[str], float]:
     """Returns a parser of durations such as `1h`. Its result, and a plain number, are seconds."""
     return _bounded(_seconds, "s", least_s, None)

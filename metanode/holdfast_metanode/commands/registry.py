@@ -34,6 +34,7 @@ from holdfast_metanode.commands.tenants import (
     revoke_old_keys,
     rotate_key,
     set_tenant_limit,
+    set_tenant_qos,
     set_volume_quota,
 )
 from holdfast_metanode.commands.volumes import (
@@ -74,6 +75,7 @@ _DECLARED: tuple[Operation[Any], ...] = (
     set_placement.apply,
     set_signing_key.apply,
     set_tenant_limit.apply,
+    set_tenant_qos.apply,
     set_volume_quota.apply,
     set_weight.apply,
     snapshot_volume.apply,

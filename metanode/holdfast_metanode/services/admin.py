@@ -139,6 +139,11 @@ class AdminService(AdminServicer):
         return meta.TenantReply(tenant=info)
 
     @audited("name")
+    async def SetTenantQos(self, request: meta.TenantQosRequest, context: Any) -> meta.TenantReply:
+        result = await self._propose(records.Command(set_tenant_qos=request), request)
+        return meta.TenantReply(tenant=tenant_info(result.tenant))
+
+    @audited("name")
     async def DeleteTenant(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:
         command = records.Command(delete_tenant=records.DeleteTenant(name=request.name))
         result = await self._propose(command, request)

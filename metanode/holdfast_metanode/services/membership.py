@@ -14,7 +14,7 @@ from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.admin import whole_weight
 from holdfast_metanode.state import levels
-from holdfast_metanode.state.view import served_space
+from holdfast_metanode.state.view import served_space, tenant_qos
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import MembershipServicer
@@ -155,7 +155,9 @@ class MembershipService(MembershipServicer):
                     for key in cluster_map.ticket_keys
                 ],
                 tenants=[
-                    meta.TenantInfo(number=tenant.number, limit_bytes=tenant.limit_bytes)
+                    meta.TenantInfo(
+                        number=tenant.number, limit_bytes=tenant.limit_bytes, qos=tenant_qos(tenant)
+                    )
                     for tenant in view.tenants()
                 ],
                 space_last=counters.space_last,

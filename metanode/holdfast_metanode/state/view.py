@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_kvstore.errors import NotFound, Unavailable
 from holdfast_kvstore.map_codec import decode_map
+from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.state import tables
 from holdfast_metanode.store.applied import read_applied
@@ -216,4 +217,10 @@ def tenant_info(record: records.TenantRecord) -> meta.TenantInfo:
         spaces=record.spaces,
         created_at_ms=record.created_at_ms,
         keys=len(record.keys),
+        qos=tenant_qos(record),
     )
+
+
+def tenant_qos(record: records.TenantRecord) -> meta.TenantQos:
+    """Returns a tenant's weight and limits, or the defaults if they were never set."""
+    return record.qos if record.HasField("qos") else meta.TenantQos(weight=WEIGHT_DEFAULT)

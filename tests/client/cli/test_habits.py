@@ -61,6 +61,26 @@ def test_users_text_is_printed_as_text(run: Run, local: holdfast.LocalCluster) -
     run("space", "delete", "text", "--yes")
 
 
+def test_qos_is_shown_and_changed_one_setting_at_a_time(run: Run) -> None:
+    run("tenant", "create", "paced")
+    assert "weight 1, no bandwidth limit" in run("tenant", "qos", "paced").stdout
+    run("tenant", "qos", "paced", "--weight", "3", "--max-bandwidth", "1.5GB/s", "--max-ops", "9")
+    expected = {"weight": 3, "max_bandwidth": 1_500_000_000, "max_ops": 9}
+    assert tenant(run, "paced")["qos"] == expected
+    changed = values(run, "tenant", "qos", "paced", "--max-bandwidth", "2", "--max-ops", "0")
+    assert changed == {"weight": 3, "max_bandwidth": 2 << 20, "max_ops": 0}
+    for option, value, cause in (
+        ("--weight", "0", "1 to 1000"),
+        ("--max-ops", "-1", "max_ops is -1"),
+        ("--max-bandwidth", "10Gb/s", "bits"),
+        ("--max-bandwidth", "fast", "not a rate"),
+        ("--max-bandwidth", "5B/s", "max_bandwidth is 5"),
+    ):
+        assert cause in run("tenant", "qos", "paced", option, value, expect=ExitCode.USAGE).stderr
+    run("tenant", "delete", "paced", "--yes")
+    run("tenant", "qos", "paced", expect=ExitCode.NOT_FOUND)
+
+
 def test_sizes_and_durations_take_units(run: Run) -> None:
     run("tenant", "create", "units", "--quota", "1.5GiB", "--deadline", "1m")
     assert tenant(run, "units")["limit_bytes"] == 1536 << 20

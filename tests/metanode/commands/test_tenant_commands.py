@@ -81,6 +81,23 @@ def test_two_keys_while_rotating(rig: MachineRig) -> None:
     assert matches("key 3", tenant.keys[0])
 
 
+def test_qos_changes_only_the_given_settings_and_updates_the_view(rig: MachineRig) -> None:
+    rig.create_tenant("a")
+    limit = meta.TenantQosRequest(name="a", max_ops=7)
+    assert "needs cluster level 8" in rig.refusal(set_tenant_qos=limit).message
+    rig.apply(raise_level=records.RaiseLevel(level=levels.VOLUMES))
+    with rig.machine.view() as view:
+        before = view.counters().view_version
+    assert rig.apply(set_tenant_qos=limit).tenant.qos == meta.TenantQos(weight=1, max_ops=7)
+    rig.apply(set_tenant_qos=meta.TenantQosRequest(name="a", weight=3))
+    refusal = rig.refusal(set_tenant_qos=meta.TenantQosRequest(name="a", weight=0, max_ops=1))
+    assert "weight is 0" in refusal.message
+    with rig.machine.view() as view:
+        assert view.counters().view_version > before
+        assert view.tenant("a").qos == meta.TenantQos(weight=3, max_ops=7)
+    assert isinstance(rig.refusal(set_tenant_qos=meta.TenantQosRequest(name="b")), NotFound)
+
+
 def test_a_limit_is_changed_and_data_nodes_are_to_look_again(rig: MachineRig) -> None:
     rig.create_tenant("a")
     command = records.SetTenantLimit(name="a", limit_bytes=1 << 30)

@@ -1,4 +1,4 @@
-"""`holdfast tenant`: manages tenants, their API keys and their quotas."""
+"""`holdfast tenant`: manages tenants, their API keys, quotas and quality of service."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ import typer
 
 from holdfast.cli.connection import connection_of
 from holdfast.cli.key_file import IssuedKey, KeyFile, issue_key
-from holdfast.cli.options import AsJson, Overwrite, QuotaBytes, QuotaFiles, Yes, size
+from holdfast.cli.options import AsJson, Overwrite, QuotaBytes, QuotaFiles, Yes, byte_rate, size
 from holdfast.cli.output.console import human_bytes, human_time, print_json, say, table
-from holdfast.errors import InvalidArgument
+from holdfast.errors import InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_lookup_name
+from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.text import printable
 from holdfast_proto import meta_pb2 as pb
 
@@ -124,6 +125,49 @@ def volume_quota(
     say(f"volumes of tenant {name}: {_volume_bytes(usage)}, {_volume_files(usage)} files")
 
 
+@app.command("qos")
+def qos(
+    context: typer.Context,
+    name: Name,
+    weight: Annotated[
+        int | None,
+        typer.Option(help="Share of a busy node relative to other tenants, 1 to 1000."),
+    ] = None,
+    max_bandwidth: Annotated[
+        int | None,
+        typer.Option(
+            help="Cluster-wide limit, such as 2GiB/s; a plain number is MiB/s; 0 means none.",
+            parser=byte_rate,
+            metavar="RATE",
+        ),
+    ] = None,
+    max_ops: Annotated[
+        int | None, typer.Option(help="Cluster-wide limit of operations per second; 0 means none.")
+    ] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Show or set a tenant's weight, and its limits on bandwidth and operations.
+
+    A change takes effect within seconds. A setting that is left out is not changed.
+
+    Example: [bold]holdfast tenant qos team-a --weight 3 --max-bandwidth 2GiB/s --max-ops 50000[/]
+    """
+    check_lookup_name("name of a tenant", name)
+    with connection_of(context).admin() as admin:
+        if (weight, max_bandwidth, max_ops) == (None, None, None):
+            tenant = next((found for found in admin.list_tenants() if found.name == name), None)
+            if tenant is None:
+                raise NotFound(f"there is no tenant {name!r}: `holdfast tenant list` shows them")
+        else:
+            tenant = admin.set_tenant_qos(
+                name, weight=weight, max_bandwidth=max_bandwidth, max_ops=max_ops
+            ).tenant
+    if as_json:
+        print_json(_qos_values(tenant.qos))
+    else:
+        say(f"tenant {name}: {_qos_text(tenant.qos)}")
+
+
 @app.command("list")
 def list_tenants(context: typer.Context, as_json: AsJson = False) -> None:
     """List tenants with their quota and usage.
@@ -188,7 +232,23 @@ def _values(tenant: pb.TenantInfo) -> dict[str, object]:
         "created_at_ms": tenant.created_at_ms,
         "usage": usage if tenant.HasField("usage") else None,
         "volumes": _volume_values(tenant.volumes),
+        "qos": _qos_values(tenant.qos),
     }
+
+
+def _qos_values(settings: pb.TenantQos) -> dict[str, int]:
+    return {
+        "weight": settings.weight or WEIGHT_DEFAULT,
+        "max_bandwidth": settings.max_bandwidth,
+        "max_ops": settings.max_ops,
+    }
+
+
+def _qos_text(settings: pb.TenantQos) -> str:
+    rate = f"at most {human_bytes(settings.max_bandwidth)}/s"
+    bandwidth = rate if settings.max_bandwidth else "no bandwidth limit"
+    ops = f"at most {settings.max_ops} operations/s" if settings.max_ops else "no operation limit"
+    return f"weight {settings.weight or WEIGHT_DEFAULT}, {bandwidth}, {ops}"
 
 
 def _volume_values(usage: pb.VolumeUsage) -> dict[str, int]:
