@@ -40,6 +40,7 @@ from holdfast._memory.region import Region
 from holdfast._memory.segments import Segments
 from holdfast._meta.admin import AdminClient
 from holdfast._meta.fault_tolerance import FaultTolerance, Survival
+from holdfast._meta.gateway_client import GatewayClient
 from holdfast._meta.tls import Tls
 from holdfast._session import Transport
 from holdfast._volumes.access_keys import AccessKeys
@@ -120,6 +121,7 @@ __all__ = [
     "FailedPrecondition",
     "FaultTolerance",
     "ForkedError",
+    "GatewayClient",
     "GetResult",
     "HoldfastError",
     "Internal",

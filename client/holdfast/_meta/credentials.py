@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from holdfast.errors import InvalidArgument
+from holdfast_kvstore.bearer import AUTHORIZATION
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.objects.access import ANY_TENANT
 from holdfast_kvstore.secret import NONCE_BYTES, Secret, body_digest, load_api_key, sign
@@ -83,3 +84,14 @@ class ClusterCredential:
         nonce = os.urandom(NONCE_BYTES)
         text = sign(self._secret, method, body_digest(body), int(self._now_s()), nonce)
         return (("holdfast-signature", text),)
+
+
+class BearerCredential:
+    """A token that `token` returns for each call."""
+
+    def __init__(self, token: Callable[[], str]) -> None:
+        self._token = token
+
+    def headers(self, method: str, body: bytes) -> Headers:
+        """Returns the `authorization` header."""
+        return ((AUTHORIZATION, f"Bearer {self._token()}"),)

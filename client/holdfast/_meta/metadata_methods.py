@@ -7,6 +7,7 @@ from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
 
+from holdfast_proto import gateway_pb2
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
 
@@ -44,6 +45,9 @@ ROLLBACK_VOLUME = Method(_PREFIX + "Namespace/RollbackVolume", ns.VolumeRecord)
 CREATE_ACCESS_KEY = Method(_PREFIX + "Namespace/CreateAccessKey", ns.AccessKeyReply)
 LIST_ACCESS_KEYS = Method(_PREFIX + "Namespace/ListAccessKeys", ns.AccessKeyList)
 REVOKE_ACCESS_KEY = Method(_PREFIX + "Namespace/RevokeAccessKey", ns.AccessKeyReply)
+
+FIND_ACCESS_KEYS = Method(_PREFIX + "Gateway/FindAccessKeys", gateway_pb2.AccessKeyIds)
+GET_ACCESS_KEY_SECRET = Method(_PREFIX + "Gateway/GetAccessKeySecret", gateway_pb2.AccessKeySecret)
 
 STATUS = Method(_PREFIX + "Admin/Status", pb.StatusReply)
 CREATE_TENANT = Method(_PREFIX + "Admin/CreateTenant", pb.CreateTenantReply)

@@ -6,6 +6,7 @@ from enum import StrEnum
 
 TOKEN_PREFIX = "hfk_"
 KEY_ID_CHARACTERS = 20
+KEY_IDS_PER_CALL_MAX = 256
 ANY_TENANT = "*"
 """In place of a tenant's name: the tenant that the key belongs to."""
 

@@ -1,9 +1,9 @@
 """The gRPC interceptor: authenticates every call, writes audit events and translates errors.
 
 `Tenancy` and `Namespace` require a tenant's API key or an access key. The other services require a
-signature made with the cluster secret, and `Admin` also takes an admin token. A key or token may
-come as `authorization: Bearer TOKEN`. Health and reflection are open, because they reveal nothing
-about tenants.
+signature made with the cluster secret, or else an admin token for `Admin` and a gateway token for
+`Gateway`. A key or token may come as `authorization: Bearer TOKEN`. Health and reflection are open,
+because they reveal nothing about tenants.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import grpc.aio
 import structlog
 from google.protobuf.message import DecodeError
 
-from holdfast_kvstore.bearer import AUTHORIZATION, bearer_token, verify_admin_token
+from holdfast_kvstore.bearer import ADMIN_TOKEN, AUTHORIZATION, GATEWAY_TOKEN, bearer_token
 from holdfast_kvstore.errors import (
     HoldfastError,
     InvalidArgument,
@@ -35,6 +35,7 @@ from holdfast_metanode.services.failures import end_with, fault
 _LOG = structlog.get_logger("services")
 _PACKAGE = "holdfast.v1"
 _TENANT_SERVICES = ("Tenancy", "Namespace")
+_TOKEN_OF_SERVICE = {"Admin": ADMIN_TOKEN, "Gateway": GATEWAY_TOKEN}
 SIGNATURE = "holdfast-signature"
 TENANT = "holdfast-tenant"
 KEY = "holdfast-key"
@@ -88,13 +89,13 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc,unused-i
             return
         credential = call.metadata.get(SIGNATURE)
         now_s = self._clock.unix_ms() // 1000
-        if credential is None and call.service == "Admin":
+        if credential is None and (kind := _TOKEN_OF_SERVICE.get(call.service)):
             if call.bearer is None:
                 raise Unauthenticated(
                     f"the call has no credential in the metadata {SIGNATURE} or `authorization: "
-                    "Bearer TOKEN`: `holdfast admin-token` prints a token"
+                    f"Bearer TOKEN`: `{kind.command}` prints a token"
                 )
-            call.admin_token_id = verify_admin_token(self._secret, call.bearer, now_s)
+            call.token_holder = f"{kind.name}-token:{kind.verify(self._secret, call.bearer, now_s)}"
             return
         if not isinstance(credential, str):
             raise Unauthenticated(f"call has no credential in the metadata {SIGNATURE}")
@@ -111,8 +112,8 @@ class _Call:
         self.service = method.split("/")[1].removeprefix(f"{_PACKAGE}.")
         self.bearer = bearer_token(metadata.get(AUTHORIZATION))
         self.key = metadata.get(KEY, self.bearer)
-        self.admin_token_id: str | None = None
-        """Set once the call's admin token is verified."""
+        self.token_holder: str | None = None
+        """Set once the call's admin or gateway token is verified."""
         self._interceptor = interceptor
 
     def wrap(self, handler: Any) -> Any:
@@ -188,7 +189,7 @@ class _Call:
             if (token := split_token(str(self.key))) is not None:
                 return f"key:{token[0][:KEY_ID_CHARACTERS]}"
             return f"tenant:{str(self.metadata.get(TENANT, ''))[:128]}"
-        return "cluster" if self.admin_token_id is None else f"admin-token:{self.admin_token_id}"
+        return self.token_holder or "cluster"
 
     async def _refuse(self, context: Any, error: HoldfastError, target: str | None = None) -> None:
         """Ends the call with `error`. `target` is None unless the call is audited."""

@@ -13,13 +13,14 @@ from grpc_reflection.v1alpha import reflection
 from holdfast_metanode.audit.rules import check_declared
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.admin import AdminService
+from holdfast_metanode.services.gateway import GatewayService
 from holdfast_metanode.services.membership import MembershipService
 from holdfast_metanode.services.namespace import NamespaceService
 from holdfast_metanode.services.raft import RaftService
 from holdfast_metanode.services.tenancy import TenancyService
+from holdfast_proto import gateway_pb2, gateway_pb2_grpc, namespace_pb2, namespace_pb2_grpc
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import meta_pb2_grpc as stubs
-from holdfast_proto import namespace_pb2, namespace_pb2_grpc
 
 _SERVICERS: dict[str, tuple[Callable[[MemberContext], object], Callable[[Any, Any], None]]] = {
     "Tenancy": (TenancyService, stubs.add_TenancyServicer_to_server),
@@ -27,8 +28,13 @@ _SERVICERS: dict[str, tuple[Callable[[MemberContext], object], Callable[[Any, An
     "Membership": (MembershipService, stubs.add_MembershipServicer_to_server),
     "Raft": (RaftService, stubs.add_RaftServicer_to_server),
     "Namespace": (NamespaceService, namespace_pb2_grpc.add_NamespaceServicer_to_server),
+    "Gateway": (GatewayService, gateway_pb2_grpc.add_GatewayServicer_to_server),
 }
-_DESCRIPTORS = {**meta.DESCRIPTOR.services_by_name, **namespace_pb2.DESCRIPTOR.services_by_name}
+_DESCRIPTORS = {
+    **meta.DESCRIPTOR.services_by_name,
+    **namespace_pb2.DESCRIPTOR.services_by_name,
+    **gateway_pb2.DESCRIPTOR.services_by_name,
+}
 SERVICES = tuple(_DESCRIPTORS[name].full_name for name in _SERVICERS)
 """Full names of this project's services."""
 _HEALTH_INTERVAL_S = 0.2

@@ -1,16 +1,20 @@
 """`authorization: Bearer` at the metadata nodes."""
 
+import contextlib
 import time
 
 import grpc
 import pytest
 
+import holdfast
 from holdfast_kvstore.bearer import issue_admin_token, verify_admin_token
 from holdfast_kvstore.errors import Unauthenticated
 from holdfast_kvstore.secret import Secret, load_secret
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import meta_pb2_grpc as stubs
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.gateway_pb2 import AccessKeySecretRequest
+from holdfast_proto.gateway_pb2_grpc import GatewayStub
 from holdfast_proto.namespace_pb2_grpc import NamespaceStub
 from tests.client.command_runner import run_with
 from tests.client.gateways.storage_client import CALL_S, NO_PROXY, fails
@@ -80,3 +84,27 @@ def test_the_services_of_tenants_take_a_key_as_a_bearer_token(served, member, li
     token = library.keys.create(volumes=[storage.volume]).token
     page = NamespaceStub(member).ListVolumes(ns.VolumeQuery(), **bearing(token))
     assert [volume.name for volume in page.volumes] == [storage.volume]
+
+
+def test_a_gateway_token_only_looks_up_access_keys(served, member, library, run):
+    token, key = run("gateway", "token"), library.keys.create()
+    gone = library.keys.create()
+    library.keys.revoke(gone.id)
+    with contextlib.closing(
+        holdfast.GatewayClient(served.address, lambda: token, CALL_S)
+    ) as client:
+        assert client.find_access_keys([key.id, gone.id, "nonsense"]) == {key.id}
+        assert client.secret_of(key.id) == (served.tenant, key.secret)
+        with pytest.raises(holdfast.NotFound):
+            client.secret_of(gone.id)
+    log = served.members[0].log_path.read_text()
+    assert f"gateway-token:{token.split('_')[2]}" in log and key.secret not in log
+    with fails("UNAUTHENTICATED", "unauthenticated", "not an admin token"):
+        stubs.AdminStub(member).Status(meta.StatusRequest(), **bearing(token))
+    with fails("UNAUTHENTICATED", "unauthenticated"):
+        NamespaceStub(member).ListVolumes(ns.VolumeQuery(), **bearing(token))
+    admin = run("admin-token")
+    for other in (admin, admin.replace("hfadmin", "hfgateway"), served.key, key.token):
+        with fails("UNAUTHENTICATED", "unauthenticated"):
+            request = AccessKeySecretRequest(id=key.id)
+            GatewayStub(member).GetAccessKeySecret(request, **bearing(other))

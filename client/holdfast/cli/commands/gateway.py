@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 from typing import Annotated
 
@@ -9,8 +10,10 @@ import typer
 
 from holdfast import Tls
 from holdfast.cli.connection import connection_of
-from holdfast.cli.options import duration, home_expanded
+from holdfast.cli.options import duration, home_expanded, whole_duration
 from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
+from holdfast_kvstore.bearer import GATEWAY_TOKEN
+from holdfast_kvstore.secret import load_secret
 
 app = typer.Typer(help="Serve the cluster through another protocol.", no_args_is_help=True)
 
@@ -76,3 +79,27 @@ def grpc_gateway(
     tls = Tls(Path(connection.ca_file)) if connection.ca_file else None
     upstream = Upstream(connection.required("address"), tls, connection.deadline_s)
     serve(GatewayConfig(upstream, listener, max_calls, max_clients, stall_timeout, grace))
+
+
+@app.command("token")
+def gateway_token(
+    context: typer.Context,
+    expires_in: Annotated[
+        int,
+        typer.Option(
+            help="The token's lifetime, such as 90d; at most 3650 days.",
+            parser=whole_duration(),
+            metavar="TIME",
+            show_default="365d",
+        ),
+    ] = 365 * 86_400,
+) -> None:
+    """Print a token with which an S3 gateway looks up the secrets of access keys.
+
+    The token is derived from the cluster secret, and permits nothing else. It cannot be revoked
+    before it expires, except by rotating the secret.
+
+    Example: [bold]holdfast gateway token > gateway.token[/]
+    """
+    secret = load_secret(connection_of(context).required("secret"))
+    print(GATEWAY_TOKEN.issue(secret, int(time.time()), expires_in))

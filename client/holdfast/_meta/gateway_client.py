@@ -1,0 +1,56 @@
+"""A gateway's own calls to the metadata cluster, authenticated by a gateway token."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from holdfast._meta import metadata_methods as methods
+from holdfast._meta.admin import DEADLINE_S
+from holdfast._meta.credentials import BearerCredential
+from holdfast._meta.metadata import MetadataClient
+from holdfast._meta.tls import Tls
+from holdfast_kvstore.addresses import split_addresses
+from holdfast_proto import gateway_pb2 as pb
+
+
+class GatewayClient:
+    """Looks up access keys, for a gateway that verifies signed requests. Thread-safe.
+
+    Every call raises Unauthenticated for an invalid token, Unavailable or DeadlineExceeded.
+
+    Args:
+        addresses: The metadata nodes as `host:port`, in a sequence or separated by commas.
+        token: Returns the gateway token. It is asked for each call, so the token can be replaced.
+        deadline_s: The deadline of each call in seconds.
+        tls: TLS files, required for metadata nodes on other hosts.
+    """
+
+    def __init__(
+        self,
+        addresses: str | Iterable[str],
+        token: Callable[[], str],
+        deadline_s: float = DEADLINE_S,
+        tls: Tls | None = None,
+    ) -> None:
+        if isinstance(addresses, str):
+            addresses = split_addresses(addresses)
+        self._metadata = MetadataClient(addresses, BearerCredential(token), tls)
+        self._deadline_s = deadline_s
+
+    def find_access_keys(self, key_ids: Iterable[str]) -> set[str]:
+        """Returns those of up to 256 ids that belong to valid access keys."""
+        request = pb.AccessKeyIds(ids=key_ids)
+        return set(self._metadata.call(methods.FIND_ACCESS_KEYS, request, self._deadline_s).ids)
+
+    def secret_of(self, key_id: str) -> tuple[str, str]:
+        """Returns the tenant and the secret of an access key. The call is audited.
+
+        Raises NotFound, and FailedPrecondition if the key's cluster secret has been retired.
+        """
+        request = pb.AccessKeySecretRequest(id=key_id)
+        reply = self._metadata.call(methods.GET_ACCESS_KEY_SECRET, request, self._deadline_s)
+        return reply.tenant, reply.secret
+
+    def close(self) -> None:
+        """Closes every connection."""
+        self._metadata.close()
