@@ -7,6 +7,7 @@ mod client_errors;
 mod durable_survey;
 mod engine;
 mod errors;
+mod fuse;
 mod keys;
 mod node;
 mod node_stats;
@@ -38,6 +39,8 @@ mod _native {
     use crate::engine::{Engine, Trace};
     #[pymodule_export]
     use crate::errors::NativeError;
+    #[pymodule_export]
+    use crate::fuse::{FuseSession, request::FuseRequest};
     #[pymodule_export]
     use crate::keys::{block_ids, crc32c};
     #[pymodule_export]

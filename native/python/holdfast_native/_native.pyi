@@ -1,7 +1,7 @@
 """Types of the compiled module. One section per native crate; shared errors first."""
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Literal, Self, TypeAlias, final
 
 from typing_extensions import Buffer
@@ -1215,3 +1215,63 @@ class DurableSurvey:
         has ended; chunks missing so far; blocks dropped; nodes that are up and did not answer)."""
     def catch_up(self, ticket: bytes, within_ms: int) -> int:
         """Only applies missed deletes, for `within_ms` at most. Returns the blocks dropped."""
+
+@final
+class FuseRequest:
+    """A request of the kernel. Any thread may answer it, once. Dropping it answers `EIO`."""
+
+    @property
+    def id(self) -> int:
+        """The number by which `interrupt` names the request."""
+    @property
+    def uid(self) -> int: ...
+    @property
+    def gid(self) -> int: ...
+    @property
+    def pid(self) -> int:
+        """The calling thread, or 0 if it is in another PID namespace."""
+    def reply(self, value: object) -> None:
+        """Answers with success. The form of `value` depends on the operation:
+
+        - lookup, getattr, setattr, mknod, mkdir, symlink, link: an entry, which is (attributes,
+          seconds that they are valid, seconds that the name is valid). The attributes are (inode,
+          mode, links, uid, gid, device, size, blocks, atime_ns, mtime_ns, ctime_ns).
+        - open, opendir: (handle, `FOPEN_*` flags). create: (entry, handle, flags).
+        - read, readlink: a buffer. write: the bytes written. lseek: the offset.
+        - readdirplus: a list of (name, next offset, entry) that fits into the capacity.
+        - statfs: (block size, blocks, free blocks, files, free files, longest name).
+        - getxattr, listxattr: bytes, or their length. getlk: (first, last, type, pid).
+        - All others ignore the value.
+        """
+    def fail(self, errno: int) -> None:
+        """Answers with an error."""
+
+@final
+class FuseSession:
+    """One mounted file system. Failures are raised as `OSError`."""
+
+    def __new__(
+        cls,
+        mount_point: str,
+        dispatch: Callable[[str, FuseRequest | None, tuple[Any, ...]], None],
+        *,
+        source: str,
+        subtype: str,
+        read_only: bool,
+        allow_other: bool,
+        threads: int,
+        capabilities: int,
+        write_bytes_max: int,
+        background_requests_max: int,
+    ) -> Self:
+        """Mounts. `dispatch` gets an operation's name, the request (None for `forget` and
+        `interrupt`) and the arguments that `binding/src/fuse/forwarder.rs` lists. `capabilities`
+        are `FUSE_INIT` flags, of which those that the kernel offers are used."""
+    def run(self) -> None:
+        """Serves requests on `threads` threads until the file system is unmounted."""
+    def unmount(self) -> None:
+        """Detaches the mount. `run` returns once its last open file is closed."""
+    def invalidate_entry(self, parent: int, name: bytes) -> None:
+        """Makes the kernel look a name up again. It waits for the directory's running requests."""
+    def invalidate_inode(self, inode: int, data: bool) -> None:
+        """Drops cached attributes, and with `data` the pages, which waits for their requests."""

@@ -1,0 +1,109 @@
+//! A FUSE session that hands every request of the kernel to one Python callable.
+//!
+//! The binding has no policy: what is cached, and for how long, is decided in Python.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use fuser::{
+    Config, INodeNo, InitFlags, MountOption, Notifier, Session, SessionACL, SessionUnmounter,
+};
+use pyo3::exceptions::PyRuntimeError;
+use pyo3::prelude::*;
+
+mod forwarder;
+pub mod request;
+
+use forwarder::Forwarder;
+
+/// One mounted file system.
+#[pyclass(frozen, module = "holdfast_native")]
+pub struct FuseSession {
+    session: Mutex<Option<Session<Forwarder>>>,
+    unmounter: Mutex<SessionUnmounter>,
+    notifier: Notifier,
+}
+
+#[pymethods]
+impl FuseSession {
+    #[new]
+    #[pyo3(signature = (
+        mount_point, dispatch, *, source, subtype, read_only, allow_other, threads, capabilities,
+        write_bytes_max, background_requests_max
+    ))]
+    #[expect(clippy::too_many_arguments, reason = "they are keywords in Python")]
+    fn new(
+        py: Python<'_>,
+        mount_point: PathBuf,
+        dispatch: Py<PyAny>,
+        source: String,
+        subtype: String,
+        read_only: bool,
+        allow_other: bool,
+        threads: usize,
+        capabilities: u64,
+        write_bytes_max: u32,
+        background_requests_max: u16,
+    ) -> PyResult<Self> {
+        let mut config = Config::default();
+        config.mount_options = vec![
+            MountOption::FSName(source),
+            MountOption::Subtype(subtype),
+            MountOption::DefaultPermissions,
+            MountOption::NoAtime,
+            MountOption::NoDev,
+            MountOption::NoSuid,
+        ];
+        if read_only {
+            config.mount_options.push(MountOption::RO);
+        }
+        if allow_other {
+            config.acl = SessionACL::All;
+        }
+        config.n_threads = Some(threads);
+        let forwarder = Forwarder {
+            dispatch,
+            capabilities: InitFlags::from_bits_truncate(capabilities),
+            write_bytes_max,
+            background_requests_max,
+        };
+        let mut session = py.detach(|| Session::new(forwarder, mount_point, &config))?;
+        Ok(Self {
+            unmounter: Mutex::new(session.unmount_callable()),
+            notifier: session.notifier(),
+            session: Mutex::new(Some(session)),
+        })
+    }
+
+    fn run(&self, py: Python<'_>) -> PyResult<()> {
+        let session = locked(&self.session)
+            .take()
+            .ok_or_else(|| PyRuntimeError::new_err("the FUSE session has already run"))?;
+        Ok(py.detach(|| session.run())?)
+    }
+
+    fn unmount(&self, py: Python<'_>) -> PyResult<()> {
+        Ok(py.detach(|| locked(&self.unmounter).unmount())?)
+    }
+
+    fn invalidate_entry(&self, py: Python<'_>, parent: u64, name: &[u8]) -> PyResult<()> {
+        let (parent, name) = (INodeNo(parent), OsStr::from_bytes(name));
+        // Expiry keeps working directories below the name intact, but needs Linux 6.2.
+        Ok(py.detach(|| {
+            let expired = self.notifier.expire_entry(parent, name);
+            expired.or_else(|_| self.notifier.inval_entry(parent, name))
+        })?)
+    }
+
+    fn invalidate_inode(&self, py: Python<'_>, inode: u64, data: bool) -> PyResult<()> {
+        // A negative offset leaves the page cache alone, and a length of 0 means "to the end".
+        let offset = if data { 0 } else { -1 };
+        Ok(py.detach(|| self.notifier.inval_inode(INodeNo(inode), offset, 0))?)
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
