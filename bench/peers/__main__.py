@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -12,7 +11,9 @@ from rich.console import Console
 
 from bench.figure import Figure
 from bench.pairs import PAIRS
+from bench.peers.gateways import mount, s3
 from bench.peers.kv import comparison as kv
+from bench.peers.servers import enter_private_namespaces
 from bench.peers.volumes import creates, large_files, scale
 from bench.report import machine, print_table, update_json
 
@@ -21,6 +22,8 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "file-creates": creates.measure,
     "large-files": large_files.measure,
     "many-files": scale.measure,
+    "s3": s3.measure,
+    "mount": mount.measure,
 }
 """Each part takes the number of rounds and returns its figures."""
 
@@ -34,7 +37,7 @@ def main() -> int:
     )
     parser.add_argument("--out", type=Path, default=Path("build/bench-peers.json"))
     arguments = parser.parse_args()
-    _enter_private_network()
+    enter_private_namespaces()
     console = Console(soft_wrap=True, width=None if sys.stdout.isatty() else 240)
     about = machine()
     figures: list[Figure] = []
@@ -45,19 +48,6 @@ def main() -> int:
     print_table(figures, console)
     console.print(f"written to {arguments.out}", highlight=False)
     return 1 if any(figure.verdict == "SHORT" for figure in figures) else 0
-
-
-def _enter_private_network() -> None:
-    """Restarts this program in a network namespace that has only loopback.
-
-    Mooncake and InfiniStore listen on every interface, without authentication.
-    """
-    if os.environ.get("HOLDFAST_BENCH_ISOLATED"):
-        return
-    os.environ["HOLDFAST_BENCH_ISOLATED"] = "1"
-    user = [] if os.geteuid() == 0 else ["--map-root-user"]
-    script = 'PATH="$PATH:/usr/sbin:/sbin" ip link set lo up && exec "$@"'
-    os.execvp("unshare", ["unshare", "--net", *user, "sh", "-c", script, "sh", *sys.orig_argv])
 
 
 if __name__ == "__main__":

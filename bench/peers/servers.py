@@ -7,9 +7,11 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import IO
 
 START_TIMEOUT_S = 120.0
 HUGE_PAGES = {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1", "MALLOC_CONF": "thp:always"}
@@ -35,12 +37,17 @@ def is_listening(*ports: int) -> bool:
 
 
 def start_server(
-    command: Sequence[object], is_ready: Callable[[], bool], environment: Mapping[str, str] = {}
+    command: Sequence[object],
+    is_ready: Callable[[], bool],
+    environment: Mapping[str, str] = {},
+    log: IO[bytes] | None = None,
 ) -> subprocess.Popen[bytes]:
     """Starts a server that is killed when this process ends, and waits until it is ready."""
     process = subprocess.Popen(
         [str(word) for word in command],
         stdin=subprocess.DEVNULL,
+        stdout=log,
+        stderr=log,
         env={**os.environ, **HUGE_PAGES, **environment},
         preexec_fn=partial(ctypes.CDLL(None).prctl, _PR_SET_PDEATHSIG, int(signal.SIGKILL)),  # noqa: PLW1509
     )
@@ -52,3 +59,17 @@ def start_server(
             raise RuntimeError(f"{command[0]} was not ready after {START_TIMEOUT_S:g} s")
         time.sleep(0.05)
     return process
+
+
+def enter_private_namespaces() -> None:
+    """Restarts this program with a network that has only loopback, and mounts that end with it.
+
+    Mooncake and InfiniStore listen on every interface, without authentication.
+    """
+    if os.environ.get("HOLDFAST_BENCH_ISOLATED"):
+        return
+    os.environ["HOLDFAST_BENCH_ISOLATED"] = "1"
+    user = [] if os.geteuid() == 0 else ["--map-root-user"]
+    script = 'PATH="$PATH:/usr/sbin:/sbin" ip link set lo up && exec "$@"'
+    unshare = ["unshare", "--net", "--mount", *user]
+    os.execvp("unshare", [*unshare, "sh", "-c", script, "sh", *sys.orig_argv])
