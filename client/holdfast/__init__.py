@@ -39,6 +39,9 @@ from holdfast._limits import Limits, Timeouts
 from holdfast._memory.region import Region
 from holdfast._memory.segments import Segments
 from holdfast._meta.admin import AdminClient
+from holdfast._meta.audit.log import AuditLog
+from holdfast._meta.audit.origin import on_behalf_of
+from holdfast._meta.audit.values import AuditPage, AuditRecord, AuditReport, AuditRetention, AuditUsage
 from holdfast._meta.fault_tolerance import FaultTolerance, Survival
 from holdfast._meta.gateway_client import GatewayClient
 from holdfast._meta.tls import Tls
@@ -101,6 +104,12 @@ __all__ = [
     "AdminClient",
     "AlreadyExists",
     "Attributes",
+    "AuditLog",
+    "AuditPage",
+    "AuditRecord",
+    "AuditReport",
+    "AuditRetention",
+    "AuditUsage",
     "BlockStat",
     "Busy",
     "Change",
@@ -175,4 +184,5 @@ __all__ = [
     "WrongNode",
     "connect",
     "local",
+    "on_behalf_of",
 ]

@@ -11,6 +11,7 @@ from threading import Lock
 
 from holdfast._kv.space import Space
 from holdfast._map_watch import join_all
+from holdfast._meta.audit.log import AuditLog
 from holdfast._meta.metadata_methods import (
     CREATE_VOLUME,
     DELETE_SPACE,
@@ -264,6 +265,11 @@ class Cluster:
     def keys(self) -> AccessKeys:
         """The tenant's access keys."""
         return AccessKeys(self._namespace())
+
+    @property
+    def audit(self) -> AuditLog:
+        """The tenant's audit records. Reading them needs the tenant's own API key."""
+        return AuditLog(self._namespace().call, "TenantAudit")
 
     @property
     def tenant(self) -> str:

@@ -39,6 +39,7 @@ def connect(
     timeouts: Timeouts | None = None,
     limits: Limits | None = None,
     lanes: int | None = None,
+    protocol: str = "native",
 ) -> Cluster:
     """Returns a client of one cluster. Nothing is sent until it is first used.
 
@@ -65,6 +66,7 @@ def connect(
         timeouts: The default deadlines of calls.
         limits: Bounds on calls and bytes in flight.
         lanes: The name of `connections_per_node` in earlier releases.
+        protocol: The protocol that audit records name, for a program that serves another one.
 
     Raises:
         InvalidArgument: An argument is out of range, or the key is malformed.
@@ -78,7 +80,7 @@ def connect(
     Members(addresses)  # checks them
     target = Target(
         addresses=addresses,
-        credential=TenantCredential(tenant, key),
+        credential=TenantCredential(tenant, key, protocol),
         tls=tls,
         timeouts=timeouts or Timeouts(),
         limits=limits or Limits(),

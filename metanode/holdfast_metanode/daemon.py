@@ -20,6 +20,7 @@ from holdfast_kvstore.metrics_server import MetricsServer
 from holdfast_kvstore.secret import load_secret
 from holdfast_kvstore.text import printable
 from holdfast_metanode import identity, logs
+from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.cluster.context import MemberContext
@@ -29,6 +30,7 @@ from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
+from holdfast_metanode.controller.audit_writer import AuditWriter
 from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.controller.reconciler import Reconciler
 from holdfast_metanode.metrics import MemberCollector
@@ -52,6 +54,7 @@ _LOG = structlog.get_logger("daemon")
 _SWITCH_INTERVAL_S = 0.0005
 _BACKGROUND_JOBS_MAX = 2
 _HAND_OVER_S = 1.0
+_AUDIT_DRAIN_S = 0.5
 _ADDRESS_IS_OURS = ("grpc.so_reuseport", 0)
 """Otherwise two members at one address would both start, and each get some of the callers."""
 
@@ -81,8 +84,10 @@ class Metanode:
         deadline_ms = config.raft.command_deadline_ms
         self._proposer = Proposer(self._host, self._machine, self._clock, deadline_ms)
         self._thread = HostThread(self._host, self._fatal)
+        self._refusals = Aggregator(self._clock)
+        self._audit_writer: AuditWriter | None = None
         self._server = grpc.aio.server(
-            interceptors=[AuthInterceptor(self._secret, self._clock)],
+            interceptors=[AuthInterceptor(self._secret, self._clock, self._machine, self._refusals)],
             options=(*OPTIONS, _ADDRESS_IS_OURS),
         )
         self._metrics: MetricsServer | None = None
@@ -175,6 +180,8 @@ class Metanode:
         self._spawn(member.leadership.run())
         self._spawn(Reconciler(member, member.leadership, self.address).run())
         self._spawn(Collector(member).run())
+        self._audit_writer = AuditWriter(member, self._channels)
+        self._spawn(self._audit_writer.run())
         self._spawn(Registrar(join_client, member, self.address).run())
         self._spawn(Health(self._health, member).run())
         metrics = "" if self._metrics is None else self._metrics.address
@@ -215,6 +222,7 @@ class Metanode:
             detector=detector,
             leadership=Leadership(lambda: self._host.role_status, self._clock, detector),
             tickets=TicketIssuer(self._clock, config.ticket_life_s),
+            refusals=self._refusals,
         )
 
     def _serve_metrics(self, member: MemberContext) -> MetricsServer | None:
@@ -262,6 +270,8 @@ class Metanode:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        if self._audit_writer is not None:
+            await self._audit_writer.drain(_AUDIT_DRAIN_S)
         await self._hand_over()
         self._notifier.close()
         grace_s = self._config.member.stop_deadline_ms / 1000

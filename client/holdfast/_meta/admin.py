@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from google.protobuf.message import Message
 
 from holdfast._meta import metadata_methods as methods
+from holdfast._meta.audit.log import AuditLog
 from holdfast._meta.credentials import ClusterCredential
 from holdfast._meta.members import check_address
 from holdfast._meta.metadata import MetadataClient
@@ -55,6 +56,11 @@ class AdminClient:
         self._secret = secret
         self._metadata = MetadataClient(addresses, ClusterCredential(secret), tls)
         self._deadline_s = deadline_s
+
+    @property
+    def audit(self) -> AuditLog:
+        """The audit records of the cluster and of all tenants."""
+        return AuditLog(self._call, "AdminAudit")
 
     def status(self) -> pb.StatusReply:
         """Returns the members, data nodes and totals, from the leader if there is one."""

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Callable
 from typing import Protocol
 
+from holdfast._meta.audit.origin import CLIENT_ADDRESS
 from holdfast.errors import InvalidArgument
 from holdfast_kvstore.bearer import AUTHORIZATION
+from holdfast_kvstore.audit import CLIENT_ADDRESS_HEADER, PROTOCOL_HEADER, PROTOCOL_PATTERN
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.objects.access import ANY_TENANT
 from holdfast_kvstore.secret import NONCE_BYTES, Secret, body_digest, load_api_key, sign
@@ -47,6 +50,11 @@ def checked_key(key: str) -> str:
     return text
 
 
+def _client_address() -> Headers:
+    address = CLIENT_ADDRESS.get()
+    return ((CLIENT_ADDRESS_HEADER, address),) if address else ()
+
+
 class TenantCredential:
     """A tenant's name and API key.
 
@@ -55,18 +63,23 @@ class TenantCredential:
     or no name, ConfigInvalid for a file or variable that cannot be read.
     """
 
-    def __init__(self, tenant: str, key: str) -> None:
+    def __init__(self, tenant: str, key: str, protocol: str = "native") -> None:
         check_text("tenant", tenant)
         if tenant == ANY_TENANT:
             tenant = ""
         else:
             check_name("tenant", tenant)
         self.tenant = tenant
-        self._headers = (("holdfast-tenant", tenant), ("holdfast-key", checked_key(key)))
+        self._headers: Headers = (("holdfast-tenant", tenant), ("holdfast-key", checked_key(key)))
+        check_text("protocol", protocol)
+        if not re.fullmatch(PROTOCOL_PATTERN, protocol):
+            raise InvalidArgument("protocol must be 1 to 16 lower-case letters, digits or '-'")
+        if protocol != "native":
+            self._headers += ((PROTOCOL_HEADER, protocol),)
 
     def headers(self, method: str, body: bytes) -> Headers:
-        """The same for every call."""
-        return self._headers
+        """The same for every call, apart from the client that it is made for."""
+        return self._headers + _client_address()
 
     def __repr__(self) -> str:
         return f"TenantCredential({self._headers[0][1]!r}, ***)"
@@ -83,7 +96,7 @@ class ClusterCredential:
         """A fresh signature; it opens this one request, once."""
         nonce = os.urandom(NONCE_BYTES)
         text = sign(self._secret, method, body_digest(body), int(self._now_s()), nonce)
-        return (("holdfast-signature", text),)
+        return (("holdfast-signature", text), *_client_address())
 
 
 class BearerCredential:
@@ -94,4 +107,4 @@ class BearerCredential:
 
     def headers(self, method: str, body: bytes) -> Headers:
         """Returns the `authorization` header."""
-        return ((AUTHORIZATION, f"Bearer {self._token()}"),)
+        return ((AUTHORIZATION, f"Bearer {self._token()}"), *_client_address())

@@ -9,6 +9,7 @@ import typer
 from holdfast import Context
 from holdfast.cli.commands import (
     admin_token,
+    audit,
     bench,
     completion,
     copy,
@@ -109,6 +110,7 @@ app.command("rm")(files.rm)
 app.command("du")(files.du)
 app.add_typer(volume.app, name="volume")
 app.add_typer(access_key.app, name="key")
+app.add_typer(audit.app, name="audit")
 app.add_typer(tenant.app, name="tenant")
 app.add_typer(space.app, name="space")
 app.add_typer(node.app, name="node")

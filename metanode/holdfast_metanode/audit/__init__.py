@@ -1,1 +1,1 @@
-"""The audit log: its events, and the declarations of which RPCs are audited."""
+"""Makes audit records: which RPCs are audited, who calls them, and how refusals are counted."""

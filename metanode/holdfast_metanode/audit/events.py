@@ -1,8 +1,10 @@
-"""Writes audit events: one JSON line for each audited call and each denied access."""
+"""Writes audit events to standard error: one JSON line for each audited call and each denied access."""
 
 from __future__ import annotations
 
 import structlog
+
+from holdfast_metanode.audit.text import cleaned
 
 _AUDIT = structlog.get_logger("audit")
 
@@ -21,4 +23,5 @@ def failed(actor: str, method: str, target: str, peer: str, code: str) -> None:
 
 def denied(actor: str, method: str, peer: str, reason: str) -> None:
     """Access was denied. `actor` is what the caller claims to be."""
+    actor, reason = cleaned(actor), cleaned(reason)
     _AUDIT.warning("audit", outcome="denied", actor=actor, method=method, peer=peer, reason=reason)

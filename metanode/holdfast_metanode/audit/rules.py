@@ -1,18 +1,26 @@
 """Decorators with which every RPC handler declares whether its calls are audited.
 
-The interceptor writes the audit events from these declarations. Denied access is always audited.
+The interceptor writes the audit records from these declarations. Denied access is always audited.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import re
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from google.protobuf.descriptor import ServiceDescriptor
+from google.protobuf.message import Message
+
+from holdfast_metanode.audit.text import cleaned
 
 _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 _UnaryHandler = TypeVar("_UnaryHandler", bound=Callable[..., Awaitable[Any]])
+
+_NOT_RECORDED = re.compile(r"sequence|.*(key|secret|token|password|signature)s?")
+"""Names of request fields. Fields of bytes are left out as well."""
+_VALUE_CHARACTERS_MAX = 300
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +32,26 @@ class AuditRule:
 
     def target(self, request: Any) -> str:
         """Returns the `target` of the audit event, such as `tenant=a name=b`."""
-        return " ".join(f"{field}={getattr(request, field)}" for field in self.fields)
+        return cleaned(" ".join(f"{field}={getattr(request, field)}" for field in self.fields))
+
+    def detail(self, request: Message) -> str:
+        """Returns the request's other arguments, so that a new setting is never forgotten."""
+        return cleaned(" ".join(_arguments(request, self.fields)))
+
+
+def _arguments(message: Message, left_out: tuple[str, ...] = ()) -> Iterator[str]:
+    for field, value in message.ListFields():
+        name = field.name
+        if name in left_out or field.type == field.TYPE_BYTES or _NOT_RECORDED.fullmatch(name):
+            continue
+        if isinstance(value, Message):
+            yield from _arguments(value)
+        elif field.message_type is not None:  # A map, or a list of messages.
+            yield f"{name}=<{len(value)} items>"
+        elif field.enum_type is not None and value in field.enum_type.values_by_number:
+            yield f"{name}={field.enum_type.values_by_number[value].name}"
+        else:
+            yield f"{name}={cleaned(repr(value))[:_VALUE_CHARACTERS_MAX]}"
 
 
 def audited(

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from holdfast_kvstore.errors import NotLeader
 from holdfast_kvstore.secret import Secret
+from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.cluster.failure_detector import FailureDetector
@@ -17,6 +18,9 @@ from holdfast_metanode.raft.host import RaftHost
 from holdfast_metanode.raft.peer_addresses import PeerAddresses
 from holdfast_metanode.raft.proposer import Proposer
 from holdfast_metanode.store.interface import Store
+
+_STORE_FULL_SHARE = 0.8
+"""Beyond this share of `raft.state_bytes_max`, the rest is kept for deletes and for operators."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +39,16 @@ class MemberContext:
     detector: FailureDetector
     leadership: Leadership
     tickets: TicketIssuer
+    refusals: Aggregator
+
+    def has_level(self, level: int) -> bool:
+        """Whether the cluster has reached a feature level, as far as this member has applied."""
+        with self.machine.view() as view:
+            return view.bootstrapped() and view.cluster().level >= level
+
+    def is_store_full(self) -> bool:
+        """Whether tenants must not make the metadata store grow any more."""
+        return self.store.used_bytes > _STORE_FULL_SHARE * self.config.raft.state_bytes_max
 
     def leader_address(self) -> str | None:
         """`host:port` of the leader, if one is known."""

@@ -13,6 +13,7 @@ from holdfast_kvstore.errors import (
 )
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.config import PeerAddress
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.view import StateView
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
@@ -35,9 +36,9 @@ async def add_member(member: MemberContext, request: meta.MemberRequest) -> None
     await member.proposer.read_point()
     with member.machine.view() as view:
         present = _present(view)
-        levels = {known.id: known.level_max for known in view.members()}
+        supported = {known.id: known.level_max for known in view.members()}
         # Only the member itself says its level: an operator does not know the build.
-        level_max = request.level_max or levels.get(request.id, view.cluster().level)
+        level_max = request.level_max or supported.get(request.id, view.cluster().level)
     if request.id not in present and len(present) >= MEMBERS_MAX:
         raise QuotaExceeded(
             f"cannot add the member: the cluster has reached the limit of {MEMBERS_MAX} metadata "
@@ -107,6 +108,9 @@ async def transfer_leader(member: MemberContext, member_id: int) -> None:
         raise FailedPrecondition(
             f"cannot transfer leadership to member {member_id}: it is not a voting member"
         )
+    if member.has_level(levels.VOLUMES):
+        # A transfer is no command, so an empty one carries its audit record.
+        await member.proposer.propose(records.Command(append_audit=records.AppendAudit()))
     raft = member.config.raft
     try_s = raft.tick_ms * raft.election_ticks / 1000
     for _ in range(max(1, round(raft.command_deadline_ms / 1000 / try_s) - 1)):

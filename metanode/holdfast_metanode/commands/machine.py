@@ -8,13 +8,17 @@ from dataclasses import dataclass
 
 from holdfast_kvstore.errors import HoldfastError, VersionSkew, to_wire
 from holdfast_metanode.commands.registry import OPERATIONS, check_level
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.audit.logs import AuditLogs
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.sessions import Sessions
 from holdfast_metanode.state.view import MapCache, StateView
 from holdfast_metanode.store.applied import APPLIED, read_applied
 from holdfast_metanode.store.interface import Checkpoint, Store, Writer
 from holdfast_proto import command_pb2 as records
+
+_LOCAL = ("write_files", "append_audit")
+"""Operations that change nothing which clients or data nodes watch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +46,7 @@ class StateMachine:
         self._writing = MapCache()
         self._reading = MapCache()
         self.cluster_changes = 0
-        """Counts the entries applied by this object, except those that change only files."""
+        """Counts the entries applied by this object, except those on files and audit records."""
         self._check_format()
 
     def _check_format(self) -> None:
@@ -80,7 +84,7 @@ class StateMachine:
                     assert entry.index == position.index + 1, "entries apply without a gap"
                     command = records.Command.FromString(entry.data)
                     results.append(self._apply_one(writer, command) if entry.data else b"")
-                    self.cluster_changes += not command.HasField("write_files")
+                    self.cluster_changes += command.WhichOneof("operation") not in _LOCAL
                     position.index, position.term = entry.index, entry.term
                     if entry.configuration:
                         position.configuration = entry.configuration
@@ -133,10 +137,29 @@ class StateMachine:
         try:
             if name != "bootstrap_cluster":
                 check_level(command, change.cluster().level)
+            _find_audited_tenant(change, command)
             result = OPERATIONS[name].handler(change, getattr(command, name))
+            if command.HasField("audit") and change.is_audited:
+                _record(change, command)
         except HoldfastError as error:
             result = _failure(error)
         return result.SerializeToString()
+
+
+def _find_audited_tenant(change: Change, command: records.Command) -> None:
+    """An operator names a tenant, which may exist only before the command or only after it."""
+    if command.audit.tenant and not command.audit.tenant_number:
+        command.audit.tenant_number = change.tenant_number(command.audit.tenant) or 0
+
+
+def _record(change: Change, command: records.Command) -> None:
+    """Below the level of audit records, members of an older release would not store the same."""
+    if change.cluster().level >= levels.VOLUMES:
+        _find_audited_tenant(change, command)
+        command.audit.outcome = "done"
+        logs = AuditLogs(change.writer, change.now_ms)
+        logs.append(command.audit)
+        logs.save()
 
 
 def _failure(error: HoldfastError) -> records.Result:

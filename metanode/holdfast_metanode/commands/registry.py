@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_metanode.commands.audit import append_audit, set_audit_retention
 from holdfast_metanode.commands.cluster import (
     bootstrap_cluster,
     forget_member,
@@ -49,6 +50,7 @@ from holdfast_metanode.commands.volumes import (
 from holdfast_proto import command_pb2 as records
 
 _DECLARED: tuple[Operation[Any], ...] = (
+    append_audit.apply,
     batch.apply,
     bootstrap_cluster.apply,
     clone_volume.apply,
@@ -71,6 +73,7 @@ _DECLARED: tuple[Operation[Any], ...] = (
     revoke_old_keys.apply,
     rollback_volume.apply,
     rotate_key.apply,
+    set_audit_retention.apply,
     set_node_state.apply,
     set_placement.apply,
     set_signing_key.apply,

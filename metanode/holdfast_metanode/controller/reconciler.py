@@ -8,6 +8,7 @@ import os
 import structlog
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from holdfast_kvstore.audit import Category
 from holdfast_kvstore.cluster_map import CLUSTER_ID_BYTES, NodeState
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.audit import events as audit
@@ -19,6 +20,7 @@ from holdfast_metanode.state.durable_demand import DurableDemandCache
 from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.audit_pb2 import AuditRecord
 
 _LOG = structlog.get_logger("controller")
 _INTERVAL_S = 0.1
@@ -125,12 +127,17 @@ class Reconciler:
                     state=meta.NodeState.ValueType(verdict.state),
                 )
             )
+            target = f"node={verdict.node.id} state=out"
+            if verdict.state is NodeState.OUT:
+                record = AuditRecord(actor="leader", action="SetNodeState", target=target)
+                record.category = Category.OPERATOR
+                command.audit.CopyFrom(record)
             await self._member.proposer.propose(command)
             _LOG.info(
                 "data node state changed", node=verdict.node.id, state=verdict.state.name.lower()
             )
             if verdict.state is NodeState.OUT:
-                audit.succeeded("leader", "SetNodeState", f"node={verdict.node.id} state=out", "")
+                audit.succeeded("leader", "SetNodeState", target, "")
 
     def _tell_spared(self, spared: tuple[int, ...]) -> None:
         if spared and spared != self._spared:

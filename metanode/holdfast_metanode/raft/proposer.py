@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from holdfast_kvstore.errors import HoldfastError, Unavailable, from_wire
+from holdfast_metanode.audit.call import attach_act
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.commands.registry import check_level, level_of
@@ -50,11 +51,13 @@ class Proposer:
     ) -> records.Result:
         """Stamps and logs `command`; its result once it is applied here.
 
+        The command carries the audit record of the call that proposes it, if that is audited.
         Raises also what the operation itself was refused with.
         """
         command.version = level_of(command)
         if command.version > self._level_seen:
             await self._check_level(command)
+        attach_act(command)
         command.client_id = client_id
         command.sequence = sequence
         command.stamped_at_ms = self._clock.unix_ms()

@@ -6,6 +6,7 @@ from itertools import islice
 
 from holdfast_kvstore.errors import NotFound, Unauthenticated
 from holdfast_kvstore.objects.access import split_token
+from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.auth import api_keys
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.interceptor import TENANT_CALLER
@@ -29,8 +30,11 @@ def authenticate(member: MemberContext, view: StateView) -> tuple[records.Tenant
     except NotFound:
         tenants = []
     for tenant in tenants:
-        if any(api_keys.matches(key, stored) for stored in tenant.keys):
-            return tenant, Caller(tenant.number, None)
+        for stored in tenant.keys:
+            if api_keys.matches(key, stored):
+                # The salt is no secret, and tells a tenant's two keys apart during a rotation.
+                _identify(tenant, f"tenant:{tenant.name}", f"api-{stored.salt[:4].hex()}")
+                return tenant, Caller(tenant.number, None)
     if not name:
         raise Unauthenticated(
             "the API key is not known: use an access key, or the key that was shown when the "
@@ -53,8 +57,14 @@ def _by_access_key(
     tenant = view.tenant_of_number(record.tenant_number)
     if name not in ("", tenant.name):
         raise Unauthenticated(f"access key {key_id} does not belong to tenant {name!r}")
+    _identify(tenant, f"key:{key_id}", key_id)
     principal = records.Principal(tenant_number=tenant.number, access_key=key_id)
     return tenant, Caller.of(view.reader, principal, member.clock.unix_ms())
+
+
+def _identify(tenant: records.TenantRecord, actor: str, key_id: str) -> None:
+    call = CALL.get()
+    call.tenant, call.actor, call.key = tenant, actor, key_id
 
 
 async def authenticate_writer(member: MemberContext) -> tuple[records.TenantRecord, Caller]:

@@ -6,11 +6,14 @@ from typing import Any
 
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound
 from holdfast_kvstore.objects.access import KEY_IDS_PER_CALL_MAX
+from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys, api_keys
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.services.refusals import count_reported
 from holdfast_metanode.state.access import find_access_key
 from holdfast_metanode.state.view import StateView
+from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import gateway_pb2 as pb
 from holdfast_proto.gateway_pb2_grpc import GatewayServicer
@@ -39,6 +42,7 @@ class GatewayService(GatewayServicer):
             if (key := self._valid_key(view, request.id)) is None:
                 raise NotFound("the access key is not known: it is wrong, revoked or expired")
             tenant = view.tenant_of_number(key.tenant_number)
+        CALL.get().tenant = tenant
         secret = access_keys.secret_of(self._member.secret, key)
         if not api_keys.matches(secret, key.secret):
             raise FailedPrecondition(
@@ -46,6 +50,14 @@ class GatewayService(GatewayServicer):
                 "so its signatures cannot be verified: create a new key"
             )
         return pb.AccessKeySecret(secret=secret, tenant=tenant.name)
+
+    @not_audited
+    async def ReportRefusals(self, request: audit.RefusalReport, context: Any) -> audit.AuditAck:
+        await self._member.proposer.read_point()
+        reporter = audit.AuditRecord(gateway=CALL.get().caller().address)
+        with self._member.machine.view() as view:
+            count_reported(self._member.refusals, view, request.refusals, reporter)
+        return audit.AuditAck()
 
     def _valid_key(self, view: StateView, key_id: str) -> records.AccessKeyRecord | None:
         key = find_access_key(view.reader, key_id)

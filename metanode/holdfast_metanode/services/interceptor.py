@@ -1,9 +1,9 @@
 """The gRPC interceptor: authenticates every call, writes audit events and translates errors.
 
-`Tenancy` and `Namespace` require a tenant's API key or an access key. The other services require a
-signature made with the cluster secret, or else an admin token for `Admin` and a gateway token for
-`Gateway`. A key or token may come as `authorization: Bearer TOKEN`. Health and reflection are open,
-because they reveal nothing about tenants.
+The tenants' services require a tenant's API key or an access key. The others require a signature
+made with the cluster secret, or else an admin token for `Admin` and `AdminAudit` and a gateway
+token for `Gateway`. A key or token may come as `authorization: Bearer TOKEN`. Health and reflection
+are open, because they reveal nothing about tenants.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import grpc.aio
 import structlog
 from google.protobuf.message import DecodeError
 
+from holdfast_kvstore.audit import GATEWAY_HEADER, Category
 from holdfast_kvstore.bearer import ADMIN_TOKEN, AUTHORIZATION, GATEWAY_TOKEN, bearer_token
 from holdfast_kvstore.errors import (
     HoldfastError,
@@ -28,14 +29,24 @@ from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, split_token
 from holdfast_kvstore.secret import ReplayCache, Secret, body_digest, verify
 from holdfast_kvstore.spaces import check_name_length
 from holdfast_metanode.audit import events as audit
-from holdfast_metanode.audit.rules import rule_of
+from holdfast_metanode.audit.aggregator import Aggregator
+from holdfast_metanode.audit.call import CALL, AuditCall
+from holdfast_metanode.audit.rules import AuditRule, rule_of
+from holdfast_metanode.audit.text import cleaned
 from holdfast_metanode.clock import Clock
+from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.services.failures import end_with, fault
+from holdfast_metanode.services.refusals import claim, count_event
+from holdfast_proto.audit_pb2 import AuditRecord
 
 _LOG = structlog.get_logger("services")
 _PACKAGE = "holdfast.v1"
-_TENANT_SERVICES = ("Tenancy", "Namespace")
-_TOKEN_OF_SERVICE = {"Admin": ADMIN_TOKEN, "Gateway": GATEWAY_TOKEN}
+_TENANT_SERVICES = ("Tenancy", "Namespace", "TenantAudit")
+_TOKEN_OF_SERVICE = {"Admin": ADMIN_TOKEN, "AdminAudit": ADMIN_TOKEN, "Gateway": GATEWAY_TOKEN}
+_CATEGORY_OF_SERVICE = {
+    **dict.fromkeys(_TENANT_SERVICES, Category.ADMIN),
+    "Gateway": Category.AUTHENTICATION,  # Strangers can make a gateway call it.
+}
 SIGNATURE = "holdfast-signature"
 TENANT = "holdfast-tenant"
 KEY = "holdfast-key"
@@ -50,9 +61,11 @@ REQUEST_BYTES_MAX = 1 << 20
 class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc,unused-ignore]
     """Checks credentials, audits, and turns errors into statuses."""
 
-    def __init__(self, secret: Secret, clock: Clock) -> None:
+    def __init__(self, secret: Secret, clock: Clock, machine: StateMachine, refusals: Aggregator) -> None:
         self._secret = secret
         self._clock = clock
+        self._machine = machine
+        self._refusals = refusals
         self._replays = ReplayCache()
 
     async def intercept_service(
@@ -102,6 +115,19 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc,unused-i
         digest = b"" if body is None else body_digest(body)
         verify(self._secret, credential, call.method, digest, now_s, self._replays)
 
+    def is_gateway(self, token: object) -> bool:
+        """Returns whether `token` is a valid gateway token."""
+        try:
+            GATEWAY_TOKEN.verify(self._secret, str(token), self._clock.unix_ms() // 1000)
+        except Unauthenticated:
+            return False
+        return True
+
+    def count(self, record: AuditRecord) -> None:
+        """Queues the record of a call that no command has recorded."""
+        with self._machine.view() as view:
+            count_event(self._refusals, view, record)
+
 
 class _Call:
     """One call on its way to its service."""
@@ -141,13 +167,16 @@ class _Call:
         async def run(body: bytes, context: Any) -> Any:
             target = None
             try:
-                self._interceptor.check(self, body)
+                self._begin(context, body)
                 request = _parsed(read, body)
                 if rule is not None and rule.applies_to(request):
-                    target = rule.target(request)
+                    act = CALL.get().act = self._act(rule, request)
+                    target = act.target
                 answer = await behaviour(request, context)
                 if target is not None:
                     audit.succeeded(self._actor, self.method, target, context.peer())
+                    if self._audit.act is not None and not self._audit.is_in_command:
+                        self._interceptor.count(self._audit.record())
                 return answer
             except HoldfastError as error:
                 await self._refuse(context, error, target)
@@ -159,7 +188,7 @@ class _Call:
     def _server_stream(self, behaviour: Any, read: Any) -> Any:
         async def run(body: bytes, context: Any) -> AsyncIterator[Any]:
             try:
-                self._interceptor.check(self, body)
+                self._begin(context, body)
                 async for answer in behaviour(_parsed(read, body), context):
                     yield answer
             except HoldfastError as error:
@@ -172,7 +201,7 @@ class _Call:
     def _client_stream(self, behaviour: Any) -> Any:
         async def run(requests: AsyncIterator[Any], context: Any) -> Any:
             try:
-                self._interceptor.check(self, None)
+                self._begin(context, None)
                 return await behaviour(requests, context)
             except HoldfastError as error:
                 await self._refuse(context, error)
@@ -182,6 +211,38 @@ class _Call:
         return run
 
     # ------------------------------------------------------------------------ audit
+
+    def _begin(self, context: Any, body: bytes | None) -> None:
+        """Checks the credential. That of a tenant is checked later, by the service."""
+        call = self._audit = AuditCall(self.metadata, context.peer)
+        CALL.set(call)
+        if (token := self.metadata.get(GATEWAY_HEADER)) is not None:
+            call.is_from_gateway = self._interceptor.is_gateway(token)
+        self._interceptor.check(self, body)
+        if self.service not in _TENANT_SERVICES:
+            call.actor, call.key = self._actor, (self.token_holder or "").partition(":")[2]
+
+    def _act(self, rule: AuditRule, request: Any) -> AuditRecord:
+        act = AuditRecord(
+            action=self.method.rpartition("/")[2],
+            target=rule.target(request),
+            detail=rule.detail(request),
+            category=_CATEGORY_OF_SERVICE.get(self.service, Category.OPERATOR),
+        )
+        if self.service == "Namespace":
+            act.volume = cleaned(getattr(request, "name", ""))
+        elif self.service == "Admin":
+            act.tenant = getattr(request, "tenant", "") or getattr(request, "name", "")
+        return act
+
+    def _count_refusal(self, error: HoldfastError) -> None:
+        record = self._audit.record()
+        record.action = self.method.rpartition("/")[2]
+        record.code, record.detail = error.code, error.message
+        if not record.actor:
+            key_id, _ = split_token(str(self.key)) or ("", "")
+            claim(record, str(self.metadata.get(TENANT, "")), key_id)
+        self._interceptor.count(record)
 
     @property
     def _actor(self) -> str:
@@ -195,8 +256,10 @@ class _Call:
         """Ends the call with `error`. `target` is None unless the call is audited."""
         if isinstance(error, Unauthenticated | PermissionDenied):
             audit.denied(self._actor, self.method, context.peer(), error.message)
+            self._count_refusal(error)
         elif target is not None and not error.retryable:
             audit.failed(self._actor, self.method, target, context.peer(), error.code)
+            self._count_refusal(error)
         await end_with(context, error)
 
     async def _fail(self, context: Any, error: Exception) -> None:

@@ -14,11 +14,12 @@ from holdfast_metanode.audit.rules import check_declared
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.admin import AdminService
 from holdfast_metanode.services.gateway import GatewayService
+from holdfast_metanode.services.audit import AdminAuditService, MemberAuditService, TenantAuditService
 from holdfast_metanode.services.membership import MembershipService
 from holdfast_metanode.services.namespace import NamespaceService
 from holdfast_metanode.services.raft import RaftService
 from holdfast_metanode.services.tenancy import TenancyService
-from holdfast_proto import gateway_pb2, gateway_pb2_grpc, namespace_pb2, namespace_pb2_grpc
+from holdfast_proto import audit_pb2, audit_pb2_grpc, gateway_pb2, gateway_pb2_grpc, namespace_pb2, namespace_pb2_grpc
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import meta_pb2_grpc as stubs
 
@@ -29,8 +30,12 @@ _SERVICERS: dict[str, tuple[Callable[[MemberContext], object], Callable[[Any, An
     "Raft": (RaftService, stubs.add_RaftServicer_to_server),
     "Namespace": (NamespaceService, namespace_pb2_grpc.add_NamespaceServicer_to_server),
     "Gateway": (GatewayService, gateway_pb2_grpc.add_GatewayServicer_to_server),
+    "TenantAudit": (TenantAuditService, audit_pb2_grpc.add_TenantAuditServicer_to_server),
+    "AdminAudit": (AdminAuditService, audit_pb2_grpc.add_AdminAuditServicer_to_server),
+    "MemberAudit": (MemberAuditService, audit_pb2_grpc.add_MemberAuditServicer_to_server),
 }
 _DESCRIPTORS = {
+    **audit_pb2.DESCRIPTOR.services_by_name,
     **meta.DESCRIPTOR.services_by_name,
     **namespace_pb2.DESCRIPTOR.services_by_name,
     **gateway_pb2.DESCRIPTOR.services_by_name,

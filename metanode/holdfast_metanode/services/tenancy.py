@@ -14,6 +14,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.redundancy import Redundancy
 from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_kvstore.tickets import Rights
+from holdfast_metanode.audit.call import omit_act
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.spaces import create_space
@@ -72,6 +73,7 @@ class TenancyService(TenancyServicer):
                 f"space {spec.name!r} is durable, and this client is too old to wait for the write "
                 "quorum: upgrade it"
             )
+        omit_act()  # A creation was recorded by its command.
         if request.create:
             await wait_placed(self._member, spec, f"space {spec.name!r}", created=created)
         with self._member.machine.view() as view:

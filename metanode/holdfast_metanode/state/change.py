@@ -20,6 +20,8 @@ class Change(StateView):
         self._writer = writer
         self.now_ms = now_ms
         """The command's stamp, never less than that of a command before it; Unix ms."""
+        self.is_audited = True
+        """An operation that finds nothing to do may clear it, to leave no audit record."""
 
     @property
     def writer(self) -> Writer:

@@ -19,6 +19,6 @@ HOLDERS = 7
 """With durable spaces, every owner since a move began stays a holder until the move ends, so that
 a move can be redirected; every JoinNode raises the epoch."""
 VOLUMES = 8
-"""Volumes and their files, access keys, and quotas for volumes."""
+"""Volumes and their files, access keys, quotas for volumes, and audit records."""
 LEVEL_MAX = VOLUMES
 """Highest level that this build supports; commands carry the level that they need."""

@@ -45,6 +45,11 @@ LAYER_QUEUE = b"k"
 ORPHAN_QUEUE = b"o"
 UPLOAD_QUEUE = b"U"
 
+AUDIT_STATE = b"maudit"
+AUDIT_RECORDS = b"e"
+AUDIT_ORDER = b"E"
+AUDIT_HEADS = b"f"
+
 _U32 = struct.Struct(">I")
 _U64 = struct.Struct(">Q")
 

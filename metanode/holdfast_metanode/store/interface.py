@@ -21,6 +21,9 @@ class Reader(Protocol):
         """(key, value) of every key that starts with `prefix`, in byte order, from the key
         `prefix + start` on."""
 
+    def scan_backwards(self, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """As `scan`, in descending order, from the last key before `prefix + end` on."""
+
 
 class Writer(Reader, Protocol):
     """A view that sees its own changes; they commit together when its context ends well."""

@@ -58,6 +58,15 @@ class _View:
                     return
                 yield key, value
 
+    def scan_backwards(self, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        with self._transaction.cursor() as cursor:
+            if not (cursor.prev() if cursor.set_range(prefix + end) else cursor.last()):
+                return
+            for key, value in cursor.iterprev():
+                if not key.startswith(prefix):
+                    return
+                yield key, value
+
     def put(self, key: bytes, value: bytes) -> None:
         self._transaction.put(key, value)
 

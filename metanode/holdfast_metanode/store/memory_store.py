@@ -50,6 +50,9 @@ class _View:
             if value is not None:
                 yield key, value
 
+    def scan_backwards(self, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return reversed([row for row in self.scan(prefix) if row[0] < prefix + end])
+
     def put(self, key: bytes, value: bytes) -> None:
         before = self._table.values.get(key)
         self._undo.append((key, before))

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from holdfast_metanode.commands.registry import OPERATIONS
 from holdfast_proto import command_pb2 as records
-from holdfast_proto import meta_pb2, namespace_pb2
+from holdfast_proto import audit_pb2, meta_pb2, namespace_pb2
 
 GOLDEN = Path(__file__).resolve().parents[2] / "golden" / "commands_v1.json"
 FORMS: dict[str, type[Message]] = {
@@ -30,6 +30,9 @@ FORMS: dict[str, type[Message]] = {
     "LayerRecord": records.LayerRecord,
     "SliceRecord": records.SliceRecord,
     "PoolRecord": records.PoolRecord,
+    "AuditState": records.AuditState,
+    "AuditRecord": audit_pb2.AuditRecord,
+    "AuditLogHead": audit_pb2.AuditLogHead,
     "VolumeRecord": namespace_pb2.VolumeRecord,
     "Inode": namespace_pb2.Inode,
     "ChangeRecord": namespace_pb2.ChangeRecord,

@@ -85,6 +85,16 @@ def test_scan_is_ordered_and_bounded_by_its_prefix(open_store: Opener) -> None:
     store.close()
 
 
+def test_a_backward_scan_starts_before_its_end(open_store: Opener) -> None:
+    store = open_store("a")
+    put(store, 1, a1=b"", b1=b"", b2=b"", b3=b"", z1=b"")
+    with store.read() as reader:
+        assert [key for key, _ in reader.scan_backwards(b"b", b"3")] == [b"b2", b"b1"]
+        assert [key for key, _ in reader.scan_backwards(b"z", b"9")] == [b"z1"]
+        assert not list(reader.scan_backwards(b"a", b"1"))
+    store.close()
+
+
 def test_only_checkpoints_survive_a_loss_of_power(open_store: Opener) -> None:
     store = open_store("a")
     assert store.newest_checkpoint() is None

@@ -1,0 +1,201 @@
+"""`cluster.audit` and `admin.audit`: lists, follows and verifies audit records."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from functools import partial
+from typing import Protocol, TypedDict, Unpack
+
+from google.protobuf.message import Message
+
+from holdfast._meta.audit.values import (
+    AuditPage,
+    AuditRecord,
+    AuditReport,
+    AuditRetention,
+    AuditUsage,
+    value_of,
+)
+from holdfast._meta.audit.verification import parse_checkpoint, verify_logs
+from holdfast._meta.metadata_methods import Method, Reply
+from holdfast.errors import HoldfastError, InvalidArgument, Unsupported, VersionSkew
+from holdfast_kvstore.audit import PAGE_RECORDS_MAX
+from holdfast_kvstore.checks import check_integer, check_text
+from holdfast_proto import audit_pb2 as pb
+
+_POLL_S = 0.25
+_FOLLOW_OUTAGE_S_MAX = 60.0
+_UINT64_MAX = 2**64 - 1
+
+
+class _Call(Protocol):
+    def __call__(self, method: Method[Reply], request: Message, /) -> Reply: ...
+
+
+class Filters(TypedDict, total=False):
+    """The keyword arguments that select records; `AuditLog.page` explains them."""
+
+    tenant: str | None
+    category: str | None
+    actor: str | None
+    key: str | None
+    action: str | None
+    volume: str | None
+    prefix: str | None
+    outcome: str | None
+    since_ms: int | None
+    until_ms: int | None
+
+
+class AuditLog:
+    """The audit records that the caller may see: an operator all, and a tenant its own.
+
+        for record in cluster.audit.records(volume="datasets", outcome="denied"):
+            print(record.actor, record.action, record.path)
+
+    A tenant needs its own API key. With an access key, every call raises PermissionDenied.
+    """
+
+    def __init__(self, call: _Call, service: str) -> None:
+        self._send = call
+        self._service = service
+
+    def page(
+        self,
+        *,
+        cursor: int | None = None,
+        newest_first: bool = False,
+        limit: int = 100,
+        **filters: Unpack[Filters],
+    ) -> AuditPage:
+        """Returns the next records that match all filters. None or "" matches everything.
+
+        Args:
+            cursor: The `cursor` of the previous page, or the `position` of a record.
+            newest_first: Whether to go back in time.
+            limit: The most records to return, up to 1,000.
+            tenant, category, actor, key, outcome: The value of that field of the record.
+            action: The action in any letter case, such as "put".
+            volume: A volume, which includes its snapshots.
+            prefix: What the path starts with.
+            since_ms, until_ms: A range of Unix times, without its end.
+        """
+        check_integer("limit", limit, 1, PAGE_RECORDS_MAX)
+        check_integer("cursor", cursor or 0, 0, _UINT64_MAX)
+        query = pb.AuditQuery(cursor=cursor, newest_first=bool(newest_first), limit=limit)
+        for name, value in filters.items():
+            _set_filter(query, name, value)
+        reply = self._call("ListRecords", pb.AuditPage, query)
+        records = [value_of(AuditRecord, record) for record in reply.records]
+        return AuditPage(records, reply.cursor, reply.more)
+
+    def records(
+        self,
+        *,
+        cursor: int | None = None,
+        newest_first: bool = False,
+        follow: bool = False,
+        **filters: Unpack[Filters],
+    ) -> Iterator[AuditRecord]:
+        """Yields all records that match. The arguments are those of `page`, and one more.
+
+        follow: Whether to wait for new records. It outlasts an outage of up to a minute.
+        """
+        if follow and newest_first:
+            raise InvalidArgument("follow goes forward in time, so it excludes newest_first")
+        heard_s = time.monotonic()
+        while True:
+            try:
+                page = self.page(
+                    cursor=cursor, newest_first=newest_first, limit=PAGE_RECORDS_MAX, **filters
+                )
+            except HoldfastError as error:
+                is_recent = time.monotonic() - heard_s < _FOLLOW_OUTAGE_S_MAX
+                if not (follow and error.retryable and is_recent):
+                    raise
+            else:
+                yield from page.records
+                cursor, heard_s = page.cursor, time.monotonic()
+                if page.more:
+                    continue
+            if not follow:
+                return
+            time.sleep(_POLL_S)
+
+    def verify(self, checkpoint: str | None = None) -> AuditReport:
+        """Recomputes the hash chain of every log, as one metadata node stores it.
+
+        Args:
+            checkpoint: The `checkpoint` of an earlier report. With it, a log that was rewritten
+                or cut off together with its head is found too.
+        """
+        saved = {} if checkpoint is None else parse_checkpoint(checkpoint)
+        read = partial(self._call, "ReadLog", pb.AuditReadReply)
+        return verify_logs(list(self._heads()), read, saved)
+
+    def usage(self) -> list[AuditUsage]:
+        """Returns the size of each log, and how many records it has dropped."""
+        return [value_of(AuditUsage, head) for head in self._heads()]
+
+    def retention(self) -> AuditRetention:
+        """Returns for how long, and up to what size, records are kept."""
+        behind_all = pb.AuditLogsRequest(cursor=b"\xff")
+        reply = self._call("ListLogs", pb.AuditLogsReply, behind_all)
+        return value_of(AuditRetention, reply.retention)
+
+    def set_retention(
+        self,
+        *,
+        max_age_s: int | None = None,
+        max_log_bytes: int | None = None,
+        max_total_bytes: int | None = None,
+    ) -> AuditRetention:
+        """Changes the retention of all logs, and returns it. Only an operator can.
+
+        Args:
+            max_age_s: Seconds for which records are kept, at least a day. None leaves it unchanged.
+            max_log_bytes: The size of one log, at least 64 KiB. Beyond it, its oldest records go.
+            max_total_bytes: The size of all logs beyond which the large ones stop growing.
+        """
+        if self._service != "AdminAudit":
+            raise Unsupported("only an operator can change the retention: use AdminClient.audit")
+        request = pb.AuditRetentionRequest()
+        settings = {
+            "max_age_s": max_age_s,
+            "max_log_bytes": max_log_bytes,
+            "max_total_bytes": max_total_bytes,
+        }
+        for name, value in settings.items():
+            if value is not None:
+                check_integer(name, value, 0, _UINT64_MAX)
+                setattr(request, name, value)
+        return value_of(AuditRetention, self._call("SetAuditRetention", pb.AuditRetention, request))
+
+    def _heads(self) -> Iterator[pb.AuditLogHead]:
+        request = pb.AuditLogsRequest()
+        while True:
+            reply = self._call("ListLogs", pb.AuditLogsReply, request)
+            yield from reply.logs
+            if not reply.cursor:
+                return
+            request.cursor = reply.cursor
+
+    def _call(self, name: str, reply: type[Reply], request: Message) -> Reply:
+        try:
+            return self._send(Method(f"/holdfast.v1.{self._service}/{name}", reply), request)
+        except Unsupported:
+            raise VersionSkew("the audit log of metadata nodes", "level 8", "an older one") from None
+
+
+def _set_filter(query: pb.AuditQuery, name: str, value: object) -> None:
+    if name not in Filters.__optional_keys__:
+        known = ", ".join(sorted(Filters.__optional_keys__))
+        raise InvalidArgument(f"{name!r} is not a filter of the audit log: use {known}")
+    if value is None:
+        return
+    if name.endswith("_ms"):
+        check_integer(name, value, 0, _UINT64_MAX)
+    else:
+        check_text(name, value)
+    setattr(query, name, value)

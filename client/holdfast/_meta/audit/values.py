@@ -1,0 +1,109 @@
+"""The results of reading and verifying the audit log."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from typing import Any, TypeVar
+
+_Value = TypeVar("_Value", "AuditRecord", "AuditRetention", "AuditUsage")
+
+
+@dataclass(frozen=True, slots=True)
+class AuditRecord:
+    """One act, or a number of equal refusals. What does not apply is empty or 0."""
+
+    position: int
+    """Orders all records of the cluster. It has gaps."""
+    sequence: int
+    """Its number in the log of its tenant and category."""
+    time_ms: int
+    tenant: str
+    category: str
+    """One of operator, admin, write, read, refusal and authentication."""
+    actor: str
+    """Such as `tenant:NAME`, `key:ID`, `admin-token:ID`, `cluster` or `unauthenticated`."""
+    key: str
+    """The id of the key or token that was presented."""
+    action: str
+    volume: str
+    path: str
+    target: str
+    """The object of an administrative act, such as `name=datasets`."""
+    detail: str
+    """Further arguments, or the reason for a refusal."""
+    outcome: str
+    """One of done, failed and denied."""
+    code: str
+    """The `code` of the error."""
+    protocol: str
+    """The caller's own statement, unless `gateway` or `node` is set."""
+    address: str
+    """The caller's IP address, as a daemon or an authenticated gateway observed it."""
+    claimed_address: str
+    """For whom the caller said it acts. Nothing verifies it."""
+    gateway: str
+    """The address of the authenticated gateway that relayed the call."""
+    node: int
+    """The data node that refused the request."""
+    count: int
+    """How many refusals the record stands for."""
+    first_seen_ms: int
+    last_seen_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class AuditPage:
+    """The result of `AuditLog.page`."""
+
+    records: list[AuditRecord]
+    cursor: int
+    """Pass it to get the next page."""
+    more: bool
+    """Whether the search continues. It can, even after an empty page."""
+
+
+@dataclass(frozen=True, slots=True)
+class AuditRetention:
+    """For how long, and up to what size, records are kept."""
+
+    max_age_s: int
+    max_log_bytes: int
+    """Of one log: the records of one tenant and category."""
+    max_total_bytes: int
+    """Beyond it, logs that have more than an equal share of it stop growing."""
+
+
+@dataclass(frozen=True, slots=True)
+class AuditUsage:
+    """What one log holds, and what it has dropped."""
+
+    tenant_number: int
+    tenant: str
+    category: str
+    last_sequence: int
+    used_bytes: int
+    expired: int
+    """Records that were dropped because of their age."""
+    evicted: int
+    """Records that were dropped early, for lack of room."""
+    evicted_until_ms: int
+    """The time of the newest of those."""
+
+
+@dataclass(frozen=True, slots=True)
+class AuditReport:
+    """The result of `AuditLog.verify`."""
+
+    records: int
+    logs: list[AuditUsage]
+    problems: list[str]
+    """Each changed, missing or added record. It is empty if the logs are intact."""
+    warnings: list[str]
+    """Records that were evicted early, and parts of the checkpoint that are too old to check."""
+    checkpoint: str
+    """The heads of the logs as JSON. Keep it outside the cluster, for the next verification."""
+
+
+def value_of(kind: type[_Value], message: Any) -> _Value:
+    """Returns the fields of a message as the dataclass `kind`."""
+    return kind(*(getattr(message, field.name) for field in fields(kind)))

@@ -1,0 +1,56 @@
+"""Definitions that the writers and the readers of the audit log share."""
+
+from __future__ import annotations
+
+import hashlib
+from enum import StrEnum
+from urllib.parse import unquote
+
+from holdfast_kvstore.errors import InvalidArgument
+
+PROTOCOL_HEADER = "holdfast-protocol"
+CLIENT_ADDRESS_HEADER = "holdfast-client-address"
+GATEWAY_HEADER = "holdfast-gateway"
+"""A gateway token beside a tenant's key. It vouches for the two headers above."""
+PROTOCOL_PATTERN = r"[a-z0-9-]{1,16}"
+ADDRESS_PATTERN = r"[0-9a-fA-F:.]{2,45}"
+OUTCOMES = ("done", "failed", "denied")
+PAGE_RECORDS_MAX = 1000
+REPORTED_MAX = 256
+"""Refusals in one report of a gateway or a data node."""
+
+
+class Category(StrEnum):
+    """Each tenant has one log for each category, so that noise in one cannot displace another.
+
+    The index of a category is part of stored keys: add new ones at the end.
+    """
+
+    OPERATOR = "operator"
+    """Acts of operators and daemons."""
+    ADMIN = "admin"
+    """A tenant's changes to its volumes, spaces and keys."""
+    WRITE = "write"
+    """Changes to the files of audited volumes."""
+    READ = "read"
+    """Reads of volumes whose audit level is "all"."""
+    REFUSAL = "refusal"
+    """Denied requests and failed administrative acts of authenticated callers."""
+    AUTHENTICATION = "authentication"
+    """Refused credentials, and gateways' lookups of keys. Strangers can cause them."""
+
+
+def check_choice(what: str, value: str, choices: tuple[str, ...]) -> None:
+    """Raises InvalidArgument unless `value` is one of `choices`."""
+    if value not in choices:
+        raise InvalidArgument(f"{what} is {value!r:.70}, it must be one of: {', '.join(choices)}")
+
+
+def chain_hash(previous: bytes, record: bytes) -> bytes:
+    """Returns the hash of a serialised record. `previous` is empty for the first of a log."""
+    return hashlib.sha256(previous + record).digest()
+
+
+def host_of_peer(peer: str) -> str:
+    """Returns the IP address in a gRPC peer such as `ipv4:10.0.0.1:4711`."""
+    return unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")

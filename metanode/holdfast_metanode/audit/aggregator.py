@@ -1,0 +1,73 @@
+"""Counts repeated refusals, and bounds the memory and the records that a flood can cause."""
+
+from __future__ import annotations
+
+from holdfast_metanode.clock import Clock
+from holdfast_proto import audit_pb2 as audit
+
+DETAILED_MAX = 64
+"""Waiting records of one log that name their object. Later ones name only the caller."""
+CALLERS_MAX = 96
+"""Waiting records of one log. Further refusals are only counted, in one more record."""
+BURST_RECORDS = 256
+RECORD_INTERVAL_MS = 1000
+"""After a burst, a log gets one record in this time on average, from each metadata node."""
+_WAITING_MAX = 8192
+"""In all logs. Beyond it, each log has only its counting record."""
+_BATCH_RECORDS = 128
+_OBJECT = ("volume", "path", "target", "claimed_address")
+_CALLER = ("actor", "key", "action", "code", "protocol", "address", "gateway", "node")
+_Log = tuple[int, str]
+
+
+class Aggregator:
+    """Holds refusals until the rate limit of their log lets them be stored. Not thread-safe."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._waiting: dict[_Log, dict[tuple[object, ...], audit.AuditRecord]] = {}
+        self._waiting_count = 0
+        self._due_ms: dict[_Log, int] = {}
+        """When each log may get its next records. A time in the past is credit for a burst."""
+
+    def add(self, record: audit.AuditRecord) -> None:
+        """Counts a refusal, or `record.count` of them. It may change and keep `record`."""
+        count = record.count or 1
+        waiting = self._waiting.setdefault((record.tenant_number, record.category), {})
+        taken = len(waiting) if self._waiting_count < _WAITING_MAX else CALLERS_MAX
+        if taken >= DETAILED_MAX and _identity(record) not in waiting:
+            record = _summary(record, _CALLER, "on various objects")
+            if taken >= CALLERS_MAX and _identity(record) not in waiting:
+                record = _summary(record, (), "too many different refusals to list")
+        found = waiting.setdefault(_identity(record), record)
+        found.last_seen_ms = self._clock.unix_ms()
+        if found is record:
+            found.count, found.first_seen_ms = count, found.last_seen_ms
+            self._waiting_count += 1
+        else:
+            found.count += count
+
+    def take(self, *, only_due: bool = True) -> list[audit.AuditRecord]:
+        """Removes and returns as many records as fit into one command, oldest log first."""
+        now_ms = self._clock.monotonic_ms()
+        rested_ms = now_ms - BURST_RECORDS * RECORD_INTERVAL_MS
+        taken: list[audit.AuditRecord] = []
+        for log in list(self._waiting):
+            due_ms = max(self._due_ms.get(log, rested_ms), rested_ms)
+            if due_ms <= now_ms or not only_due:
+                waiting = self._waiting.pop(log)
+                self._due_ms[log] = due_ms + len(waiting) * RECORD_INTERVAL_MS
+                taken += waiting.values()
+            if len(taken) >= _BATCH_RECORDS:
+                break
+        self._waiting_count -= len(taken)
+        return taken
+
+
+def _identity(record: audit.AuditRecord) -> tuple[object, ...]:
+    return tuple(getattr(record, field) for field in (*_CALLER, *_OBJECT, "outcome"))
+
+
+def _summary(record: audit.AuditRecord, kept: tuple[str, ...], detail: str) -> audit.AuditRecord:
+    fields = (*kept, "tenant_number", "tenant", "category", "outcome")
+    return audit.AuditRecord(detail=detail, **{field: getattr(record, field) for field in fields})

@@ -1,0 +1,106 @@
+"""Who makes the present call and from where, as its audit records state it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+
+from holdfast_kvstore.audit import (
+    ADDRESS_PATTERN,
+    CLIENT_ADDRESS_HEADER,
+    PROTOCOL_HEADER,
+    PROTOCOL_PATTERN,
+    host_of_peer,
+)
+from holdfast_metanode.audit.text import cleaned
+from holdfast_proto import audit_pb2 as audit
+from holdfast_proto import command_pb2 as records
+
+_ADDRESS = re.compile(ADDRESS_PATTERN)
+_PROTOCOL = re.compile(PROTOCOL_PATTERN)
+
+
+class AuditCall:
+    """The interceptor creates one for each call, and authentication fills in the caller."""
+
+    def __init__(self, metadata: Mapping[str, object], peer: Callable[[], str]) -> None:
+        self._metadata = metadata
+        self._peer = peer
+        self.actor = ""
+        """Empty until the caller is authenticated."""
+        self.key = ""
+        self.tenant: records.TenantRecord | None = None
+        self.is_from_gateway = False
+        """Whether the call has a valid gateway token, which vouches for its client's address."""
+        self.act: audit.AuditRecord | None = None
+        """What an audited call does. It is stored by the commands that the call proposes."""
+        self.is_in_command = False
+        """Whether a command has carried `act`. Otherwise it is queued like a refusal."""
+
+    def caller(self) -> audit.AuditRecord:
+        """Returns a record of the caller and its connection. A batch may have many clients."""
+        protocol = str(self._metadata.get(PROTOCOL_HEADER, ""))
+        address = host_of_peer(self._peer())
+        record = audit.AuditRecord(
+            actor=self.actor,
+            key=self.key,
+            protocol=protocol if _PROTOCOL.fullmatch(protocol) else "native",
+            address=address,
+            gateway=address if self.is_from_gateway else "",
+        )
+        if self.tenant is not None:
+            record.tenant_number, record.tenant = self.tenant.number, self.tenant.name
+        return record
+
+    def record(self) -> audit.AuditRecord:
+        """Returns a record of the whole call, without an outcome."""
+        record = self.caller()
+        set_client_address(record, str(self._metadata.get(CLIENT_ADDRESS_HEADER, "")))
+        if self.act is not None:
+            record.MergeFrom(self.act)
+        return record
+
+
+CALL: ContextVar[AuditCall] = ContextVar("audit_call")
+
+
+def set_client_address(record: audit.AuditRecord, address: str) -> None:
+    """Notes for whom the caller says it acts. Only an authenticated gateway is believed."""
+    if _ADDRESS.fullmatch(address):
+        if record.gateway:
+            record.address = address
+        else:
+            record.claimed_address = address
+
+
+def attach_act(command: records.Command) -> None:
+    """Makes `command` carry the record of the present call, if that is audited."""
+    call = CALL.get(None)
+    if call is not None and call.act is not None:
+        command.audit.CopyFrom(call.record())
+        call.is_in_command = True
+
+
+def omit_act() -> None:
+    """Leaves no record of the present call, which has found nothing to change."""
+    CALL.get().act = None
+
+
+def note_in_act(detail: str) -> None:
+    """Adds to the record of the present call what its request does not say, such as a new id."""
+    act = CALL.get().act
+    assert act is not None, "the call is audited"
+    act.detail = cleaned(f"{detail} {act.detail}".strip())
+
+
+def file_record(
+    caller: audit.AuditRecord, kind: str, volume: str, path: str, client_address: str
+) -> audit.AuditRecord:
+    """Returns the record of one operation of a batch. `kind` is a name such as "PUT_PART"."""
+    record = audit.AuditRecord(
+        action=kind.title().replace("_", ""), volume=volume, path=cleaned(path), outcome="done"
+    )
+    record.MergeFrom(caller)
+    set_client_address(record, client_address)
+    return record

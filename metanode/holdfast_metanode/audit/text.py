@@ -1,0 +1,24 @@
+"""Makes callers' text fit for an audit record: bounded, and without credentials."""
+
+from __future__ import annotations
+
+import re
+
+from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
+
+_TEXT_BYTES_MAX = PATH_BYTES_MAX + 64
+_CREDENTIAL = re.compile(
+    r"(hfk_HF[A-Z2-7]{18}_)[a-z2-7]{40}"
+    r"|(hf[a-z]{1,16}_[0-9]{1,18}_[0-9a-f]{16}_)[0-9a-f]{64}"
+    r"|(?<![A-Za-z0-9_-])(hf_)[A-Za-z0-9_-]{43}(?![A-Za-z0-9_-])"
+)
+"""Only exact forms match, so that ordinary names stay readable. The groups are not secret."""
+
+
+def cleaned(text: str) -> str:
+    """Returns `text` with the secret part of any key or token masked, cut to about 1 KiB."""
+    if "hf" in text:
+        text = _CREDENTIAL.sub(r"\1\2\3***", text[: 2 * _TEXT_BYTES_MAX])
+    if len(text) <= _TEXT_BYTES_MAX // 4:
+        return text
+    return text.encode()[:_TEXT_BYTES_MAX].decode(errors="ignore")

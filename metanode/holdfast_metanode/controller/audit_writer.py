@@ -1,0 +1,96 @@
+"""Stores the refusals that this member has counted. On the leader, it also expires records."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+
+import grpc.aio
+import structlog
+
+from holdfast_kvstore.errors import HoldfastError, NotLeader
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.audit.logs import has_expired_records, read_state
+from holdfast_proto import audit_pb2 as audit
+from holdfast_proto import command_pb2 as records
+from holdfast_proto.audit_pb2_grpc import MemberAuditStub
+
+_LOG = structlog.get_logger("controller")
+_APPEND = "/holdfast.v1.MemberAudit/AppendRecords"
+_INTERVAL_S = 0.25
+_CALL_DEADLINE_S = 5.0
+_EXPIRY_SLACK_MS = 60_000
+"""Records expire in groups, instead of with one command each."""
+
+
+class AuditWriter:
+    """A batch is sent again under the same number until it is stored, so it is stored once."""
+
+    def __init__(self, member: MemberContext, channels: Channels) -> None:
+        self._member = member
+        self._channels = channels
+        self._batch = audit.AuditAppendRequest(client_id=os.urandom(16))
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        while True:
+            await asyncio.sleep(_INTERVAL_S)
+            try:
+                await self._store_batch(only_due=True)
+                await self.maintain()
+            except HoldfastError as error:
+                _LOG.debug("failed to update the audit log; retrying", error=error.message)
+
+    async def drain(self, deadline_s: float) -> None:
+        """Tries to store all waiting refusals, before the member stops."""
+        with suppress(HoldfastError, TimeoutError):
+            async with asyncio.timeout(deadline_s):
+                while await self._store_batch(only_due=False):
+                    pass
+
+    async def maintain(self) -> None:
+        """On the leader: drops expired records, and notes whether the logs may grow."""
+        member = self._member
+        if not member.host.role_status.leads or not member.has_level(levels.VOLUMES):
+            return
+        is_full = member.is_store_full()
+        with member.machine.view() as view:
+            is_due = read_state(view.reader).is_store_full != is_full or has_expired_records(
+                view.reader, member.clock.unix_ms() - _EXPIRY_SLACK_MS
+            )
+        if is_due:
+            step = records.AppendAudit(is_store_full=is_full)
+            await member.proposer.propose(records.Command(append_audit=step))
+
+    async def _store_batch(self, *, only_due: bool) -> bool:
+        member, batch = self._member, self._batch
+        if not member.has_level(levels.VOLUMES):
+            return False
+        if not batch.records:
+            batch.records.extend(member.refusals.take(only_due=only_due))
+            if not batch.records:
+                return False
+            batch.sequence += 1
+        if member.host.role_status.leads:
+            command = records.Command(append_audit=records.AppendAudit(records=batch.records))
+            await member.proposer.propose(command, batch.client_id, batch.sequence)
+        else:
+            await self._send_to_leader()
+        batch.ClearField("records")
+        return True
+
+    async def _send_to_leader(self) -> None:
+        address = self._member.leader_address()
+        if address is None:
+            raise NotLeader(None)
+        metadata = self._channels.signed(_APPEND, self._batch.SerializeToString())
+        async with self._channels.open_async(address) as channel:
+            try:
+                await MemberAuditStub(channel).AppendRecords(
+                    self._batch, metadata=metadata, timeout=_CALL_DEADLINE_S
+                )
+            except grpc.aio.AioRpcError as error:
+                raise error_of(error) from error

@@ -1,0 +1,129 @@
+"""Reads the audit logs in pages of bounded work. `tenant_number` None stands for an operator."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+from functools import cache
+from itertools import islice
+
+from google.protobuf.message import DecodeError
+
+from holdfast_kvstore.audit import OUTCOMES, PAGE_RECORDS_MAX, check_choice
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.audit.logs import (
+    CATEGORIES,
+    HASH_BYTES,
+    POSITION_MAX,
+    POSITIONS_PER_MS,
+    log_id,
+    read_head,
+    read_state,
+)
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto import audit_pb2 as audit
+
+_SEARCHED_MAX = 4000
+"""Rows that one page looks at, because Raft's messages share the event loop."""
+_Row = tuple[int, bytes | None]
+"""A position, and the stored value unless the record is known not to match."""
+
+
+def list_records(
+    reader: Reader, tenant_number: int | None, query: audit.AuditQuery
+) -> audit.AuditPage:
+    """Returns the next records that match. A damaged one is left out; verification reports it."""
+    if query.category:
+        check_choice("category", query.category, CATEGORIES)
+    if query.outcome:
+        check_choice("outcome", query.outcome, OUTCOMES)
+    if tenant_number is None:
+        rows = _rows_of_all(reader, query)
+    else:
+        rows = _rows_of_tenant(reader, tenant_number, query)
+    page = audit.AuditPage(cursor=query.cursor)
+    limit = min(query.limit or PAGE_RECORDS_MAX, PAGE_RECORDS_MAX)
+    for searched, (position, value) in enumerate(rows):
+        if query.newest_first and position < query.since_ms * POSITIONS_PER_MS:
+            break
+        if searched == _SEARCHED_MAX or len(page.records) == limit:
+            page.more = True
+            break
+        page.cursor = position
+        try:
+            record = audit.AuditRecord.FromString(value[HASH_BYTES:]) if value else None
+        except DecodeError:
+            continue
+        if record is not None and _matches(record, query):
+            page.records.append(record)
+    return page
+
+
+def _rows_of_tenant(reader: Reader, tenant_number: int, query: audit.AuditQuery) -> Iterator[_Row]:
+    categories = [query.category] if query.category else CATEGORIES
+    prefixes = (tables.AUDIT_RECORDS + log_id(tenant_number, each) for each in categories)
+    scans = [_scan(reader, prefix, query) for prefix in prefixes]
+    yield from heapq.merge(*scans, reverse=query.newest_first)
+
+
+def _rows_of_all(reader: Reader, query: audit.AuditQuery) -> Iterator[_Row]:
+    @cache
+    def is_wanted(log: bytes) -> bool:
+        head = read_head(reader, log)
+        return query.tenant in ("", head.tenant) and query.category in ("", head.category)
+
+    for position, log in _scan(reader, tables.AUDIT_ORDER, query):
+        key = tables.u64_key(tables.AUDIT_RECORDS + log, position)
+        yield position, reader.get(key) if is_wanted(log) else None
+
+
+def _scan(reader: Reader, prefix: bytes, query: audit.AuditQuery) -> Iterator[tuple[int, bytes]]:
+    if query.newest_first:
+        rows = reader.scan_backwards(prefix, (query.cursor or POSITION_MAX).to_bytes(8, "big"))
+    else:
+        first = min(max(query.cursor + 1, query.since_ms * POSITIONS_PER_MS), POSITION_MAX)
+        rows = reader.scan(prefix, first.to_bytes(8, "big"))
+    return ((int.from_bytes(key[-8:], "big"), value) for key, value in rows)
+
+
+def _matches(record: audit.AuditRecord, query: audit.AuditQuery) -> bool:
+    return (
+        query.since_ms <= record.time_ms < (query.until_ms or POSITION_MAX)
+        and query.tenant in ("", record.tenant)
+        and query.actor in ("", record.actor)
+        and query.key in ("", record.key)
+        and query.action.lower() in ("", record.action.lower())
+        and query.volume in ("", record.volume, record.volume.partition("@")[0])
+        and query.outcome in ("", record.outcome)
+        and record.path.startswith(query.prefix)
+    )
+
+
+def list_logs(reader: Reader, tenant_number: int | None, cursor: bytes) -> audit.AuditLogsReply:
+    """Returns the heads of the logs behind `cursor`, and the retention."""
+    prefix = tables.AUDIT_HEADS
+    if tenant_number is not None:
+        prefix = tables.u32_key(prefix, tenant_number)
+    rows = list(islice(reader.scan(prefix, cursor[:6]), PAGE_RECORDS_MAX))
+    return audit.AuditLogsReply(
+        logs=[audit.AuditLogHead.FromString(value) for _, value in rows],
+        cursor=rows[-1][0][len(prefix) :] + b"\0" if len(rows) == PAGE_RECORDS_MAX else b"",
+        retention=read_state(reader).retention,
+    )
+
+
+def read_log(reader: Reader, tenant_number: int, category: str, after: int) -> audit.AuditReadReply:
+    """Returns the stored bytes of one log's records behind the position `after`."""
+    check_choice("category", category, CATEGORIES)
+    log = log_id(tenant_number, category)
+    rows = reader.scan(tables.AUDIT_RECORDS + log, after.to_bytes(8, "big") + b"\0")
+    reply = audit.AuditReadReply(head=read_head(reader, log))
+    for key, value in islice(rows, PAGE_RECORDS_MAX):
+        reply.entries.add(
+            position=int.from_bytes(key[-8:], "big"),
+            hash=value[:HASH_BYTES],
+            record=value[HASH_BYTES:],
+            is_indexed=reader.get(tables.AUDIT_ORDER + key[-8:]) == log,
+        )
+    reply.more = next(rows, None) is not None
+    return reply
