@@ -13,7 +13,10 @@ from hypothesis import HealthCheck, settings
 from tests.rounds import FULL
 
 WORKERS_MAX = 8
-SESSION_CLUSTERS = {"client": ("local", "flash_cluster", "served", "audited_cluster"), "engines": ("engine_cluster",)}
+SESSION_CLUSTERS = {
+    "client": ("local", "flash_cluster", "served", "audited_cluster"),
+    "engines": ("engine_cluster",),
+}
 """By top folder, the fixtures whose cluster several files share."""
 
 # No test multiplies large matrices, and numpy would start spinning threads in every process.

@@ -41,7 +41,13 @@ from holdfast._memory.segments import Segments
 from holdfast._meta.admin import AdminClient
 from holdfast._meta.audit.log import AuditLog
 from holdfast._meta.audit.origin import on_behalf_of
-from holdfast._meta.audit.values import AuditPage, AuditRecord, AuditReport, AuditRetention, AuditUsage
+from holdfast._meta.audit.values import (
+    AuditPage,
+    AuditRecord,
+    AuditReport,
+    AuditRetention,
+    AuditUsage,
+)
 from holdfast._meta.fault_tolerance import FaultTolerance, Survival
 from holdfast._meta.gateway_client import GatewayClient
 from holdfast._meta.tls import Tls

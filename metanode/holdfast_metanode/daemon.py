@@ -87,7 +87,9 @@ class Metanode:
         self._refusals = Aggregator(self._clock)
         self._audit_writer: AuditWriter | None = None
         self._server = grpc.aio.server(
-            interceptors=[AuthInterceptor(self._secret, self._clock, self._machine, self._refusals)],
+            interceptors=[
+                AuthInterceptor(self._secret, self._clock, self._machine, self._refusals)
+            ],
             options=(*OPTIONS, _ADDRESS_IS_OURS),
         )
         self._metrics: MetricsServer | None = None

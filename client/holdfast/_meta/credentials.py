@@ -10,8 +10,8 @@ from typing import Protocol
 
 from holdfast._meta.audit.origin import CLIENT_ADDRESS
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.bearer import AUTHORIZATION
 from holdfast_kvstore.audit import CLIENT_ADDRESS_HEADER, PROTOCOL_HEADER, PROTOCOL_PATTERN
+from holdfast_kvstore.bearer import AUTHORIZATION
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.objects.access import ANY_TENANT
 from holdfast_kvstore.secret import NONCE_BYTES, Secret, body_digest, load_api_key, sign

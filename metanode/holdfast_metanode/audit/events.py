@@ -1,4 +1,4 @@
-"""Writes audit events to standard error: one JSON line for each audited call and each denied access."""
+"""Writes one JSON line to standard error for each audited call and each denied access."""
 
 from __future__ import annotations
 

@@ -61,7 +61,9 @@ REQUEST_BYTES_MAX = 1 << 20
 class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc,unused-ignore]
     """Checks credentials, audits, and turns errors into statuses."""
 
-    def __init__(self, secret: Secret, clock: Clock, machine: StateMachine, refusals: Aggregator) -> None:
+    def __init__(
+        self, secret: Secret, clock: Clock, machine: StateMachine, refusals: Aggregator
+    ) -> None:
         self._secret = secret
         self._clock = clock
         self._machine = machine

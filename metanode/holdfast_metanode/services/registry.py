@@ -13,13 +13,24 @@ from grpc_reflection.v1alpha import reflection
 from holdfast_metanode.audit.rules import check_declared
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.admin import AdminService
+from holdfast_metanode.services.audit import (
+    AdminAuditService,
+    MemberAuditService,
+    TenantAuditService,
+)
 from holdfast_metanode.services.gateway import GatewayService
-from holdfast_metanode.services.audit import AdminAuditService, MemberAuditService, TenantAuditService
 from holdfast_metanode.services.membership import MembershipService
 from holdfast_metanode.services.namespace import NamespaceService
 from holdfast_metanode.services.raft import RaftService
 from holdfast_metanode.services.tenancy import TenancyService
-from holdfast_proto import audit_pb2, audit_pb2_grpc, gateway_pb2, gateway_pb2_grpc, namespace_pb2, namespace_pb2_grpc
+from holdfast_proto import (
+    audit_pb2,
+    audit_pb2_grpc,
+    gateway_pb2,
+    gateway_pb2_grpc,
+    namespace_pb2,
+    namespace_pb2_grpc,
+)
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import meta_pb2_grpc as stubs
 

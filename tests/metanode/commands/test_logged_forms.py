@@ -10,8 +10,8 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from holdfast_metanode.commands.registry import OPERATIONS
-from holdfast_proto import command_pb2 as records
 from holdfast_proto import audit_pb2, meta_pb2, namespace_pb2
+from holdfast_proto import command_pb2 as records
 
 GOLDEN = Path(__file__).resolve().parents[2] / "golden" / "commands_v1.json"
 FORMS: dict[str, type[Message]] = {

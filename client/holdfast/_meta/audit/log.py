@@ -185,7 +185,9 @@ class AuditLog:
         try:
             return self._send(Method(f"/holdfast.v1.{self._service}/{name}", reply), request)
         except Unsupported:
-            raise VersionSkew("the audit log of metadata nodes", "level 8", "an older one") from None
+            raise VersionSkew(
+                "the audit log of metadata nodes", "level 8", "an older one"
+            ) from None
 
 
 def _set_filter(query: pb.AuditQuery, name: str, value: object) -> None:

@@ -110,9 +110,16 @@ def list_records(
     """
     with _audit_log(context) as (log, tenant), until_pipe_closes():
         filters: dict[str, Any] = {
-            **{"tenant": tenant, "category": category, "outcome": outcome, "action": action},
-            **{"actor": actor, "key": key_id, "volume": volume, "prefix": prefix},
-            **{"since_ms": since, "until_ms": until},
+            "tenant": tenant,
+            "category": category,
+            "outcome": outcome,
+            "action": action,
+            "actor": actor,
+            "key": key_id,
+            "volume": volume,
+            "prefix": prefix,
+            "since_ms": since,
+            "until_ms": until,
         }
         log.page(limit=1, **filters)  # A wrong filter is reported before anything is printed.
         _warn_of_evictions(log, tenant, category, since or 0)
