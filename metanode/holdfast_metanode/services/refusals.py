@@ -58,9 +58,10 @@ def count_reported(
             code=(PermissionDenied if refusal.is_authenticated else Unauthenticated).code,
             count=min(refusal.count, 2**32),
             detail=refusal.reason,
-            **{name: cleaned(getattr(refusal, name))[:100] for name in _REPORTED_NAMES},
             path=cleaned(refusal.path),
         )
+        for name in _REPORTED_NAMES:
+            setattr(record, name, cleaned(getattr(refusal, name))[: LIMITS.name_bytes_max])
         record.MergeFrom(reporter)
         claim(record, refusal.tenant, refusal.key_id)
         if refusal.is_authenticated:

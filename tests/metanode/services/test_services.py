@@ -315,11 +315,12 @@ def test_what_is_too_large_is_refused_and_never_logged(
 ) -> None:
     """An entry that the log does not take once ended the member, and the next one, and so on."""
     tenant.open_space("before", 4096)
-    logged = one.status_of(one.members[0]).applied_index
     with pytest.raises(InvalidArgument):
         tenant.open_space(name, 4096, fingerprint=fingerprint)
-    assert one.status_of(one.members[0]).applied_index == logged
     tenant.open_space("after", 4096)
+    logged = b"".join(path.read_bytes() for path in (one.members[0].data / "raft").iterdir())
+    assert b"after" in logged
+    assert (fingerprint or name)[:2_000].encode() not in logged
 
 
 def test_tenants_do_not_see_each_other(operator: MetadataClient, tenant: MetadataClient) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from functools import partial
-from typing import Protocol, TypedDict, Unpack
+from typing import Any, Protocol, TypedDict, Unpack
 
 from google.protobuf.message import Message
 
@@ -83,7 +83,7 @@ class AuditLog:
         """
         check_integer("limit", limit, 1, PAGE_RECORDS_MAX)
         check_integer("cursor", cursor or 0, 0, _UINT64_MAX)
-        query = pb.AuditQuery(cursor=cursor, newest_first=bool(newest_first), limit=limit)
+        query = pb.AuditQuery(cursor=cursor or 0, newest_first=bool(newest_first), limit=limit)
         for name, value in filters.items():
             _set_filter(query, name, value)
         reply = self._call("ListRecords", pb.AuditPage, query)
@@ -190,7 +190,7 @@ class AuditLog:
             ) from None
 
 
-def _set_filter(query: pb.AuditQuery, name: str, value: object) -> None:
+def _set_filter(query: pb.AuditQuery, name: str, value: Any) -> None:
     if name not in Filters.__optional_keys__:
         known = ", ".join(sorted(Filters.__optional_keys__))
         raise InvalidArgument(f"{name!r} is not a filter of the audit log: use {known}")

@@ -9,6 +9,7 @@ from contextvars import ContextVar
 
 from holdfast.errors import InvalidArgument
 from holdfast_kvstore.audit import ADDRESS_PATTERN
+from holdfast_kvstore.checks import check_text
 
 _ADDRESS = re.compile(ADDRESS_PATTERN)
 CLIENT_ADDRESS: ContextVar[str] = ContextVar("client_address", default="")
@@ -26,7 +27,8 @@ def on_behalf_of(address: str) -> Iterator[None]:
     Args:
         address: An IP address without a port, or "" for none.
     """
-    plain = address.partition("%")[0] if isinstance(address, str) else "?"
+    check_text("address", address)
+    plain = address.partition("%")[0]
     if plain and not _ADDRESS.fullmatch(plain):
         raise InvalidArgument(f"address is {address!r}, it must be an IP address without a port")
     previous = CLIENT_ADDRESS.get()
