@@ -55,8 +55,26 @@ from holdfast._session import Transport
 from holdfast._volumes.access_keys import AccessKeys
 from holdfast._volumes.aio import VolumeAio
 from holdfast._volumes.batch import VolumeBatch
+from holdfast._volumes.data.pinned import PinnedFile
+from holdfast._volumes.objects.copying import CopySource
+from holdfast._volumes.objects.objects import Objects
+from holdfast._volumes.objects.uploads import ObjectUploads
+from holdfast._volumes.objects.values import (
+    LifecycleRule,
+    ObjectDelete,
+    ObjectInfo,
+    ObjectPage,
+    ObjectPut,
+    ObjectSettings,
+    PartInfo,
+    UploadInfo,
+)
+from holdfast._volumes.objects.writer import ObjectWriter
 from holdfast._volumes.open_files import ReadableFile, WritableFile
 from holdfast._volumes.operations import Attributes
+from holdfast._volumes.posix.locks import FileLock, LockSession
+from holdfast._volumes.posix.posix import Posix
+from holdfast._volumes.posix.values import FileRef, FileStat, FileWrite, NameRef, StagedData
 from holdfast._volumes.uploads import Upload
 from holdfast._volumes.values import (
     AccessKey,
@@ -126,6 +144,7 @@ __all__ = [
     "ConditionFailed",
     "ConfigInvalid",
     "Context",
+    "CopySource",
     "Corrupt",
     "DaemonProcess",
     "DeadlineExceeded",
@@ -135,6 +154,10 @@ __all__ = [
     "Expired",
     "FailedPrecondition",
     "FaultTolerance",
+    "FileLock",
+    "FileRef",
+    "FileStat",
+    "FileWrite",
     "ForkedError",
     "GatewayClient",
     "GetResult",
@@ -144,21 +167,35 @@ __all__ = [
     "IsADirectory",
     "KeyResults",
     "Keys",
+    "LifecycleRule",
     "Limits",
     "ListPage",
     "LocalCluster",
     "LocalLayout",
+    "LockSession",
+    "NameRef",
     "NotADirectory",
     "NotEmpty",
     "NotFound",
     "NotLeader",
+    "ObjectDelete",
+    "ObjectInfo",
+    "ObjectPage",
+    "ObjectPut",
+    "ObjectSettings",
+    "ObjectUploads",
+    "ObjectWriter",
+    "Objects",
     "OutcomeUnknown",
     "PackedKeys",
     "Part",
+    "PartInfo",
     "Pending",
     "PermissionDenied",
     "PinResult",
+    "PinnedFile",
     "Plane",
+    "Posix",
     "PutResult",
     "QuotaExceeded",
     "ReadableFile",
@@ -168,6 +205,7 @@ __all__ = [
     "SpaceAio",
     "SpaceFutures",
     "SpaceMismatch",
+    "StagedData",
     "StaleEpoch",
     "StatResult",
     "Status",
@@ -180,6 +218,7 @@ __all__ = [
     "Unavailable",
     "Unsupported",
     "Upload",
+    "UploadInfo",
     "VersionSkew",
     "Volume",
     "VolumeAio",

@@ -7,7 +7,7 @@ from typing import Any, Unpack
 
 from holdfast._volumes.batcher import Outcome
 from holdfast._volumes.data.memory import Memory
-from holdfast._volumes.data.reading import Layout, Range, Reader, release_all
+from holdfast._volumes.data.reading import Layout, Reader, release_all
 from holdfast._volumes.data.writing import Writer
 from holdfast._volumes.operations import Attributes, checked_paths, write_operation
 from holdfast._volumes.values import Entry, entry_of
@@ -73,7 +73,7 @@ class VolumeBatch:
         found: list[bytes | HoldfastError] = []
         try:
             for group in _groups(sizes):
-                found += self._get_together(files[group], sizes[group])
+                found += self._get_together(files[group])
         finally:
             release_all(files)
         return _finished(found, return_exceptions)
@@ -99,39 +99,10 @@ class VolumeBatch:
         errors = [each if isinstance(each, HoldfastError) else None for each in outcomes]
         return _finished(errors, return_exceptions)
 
-    def _get_together(
-        self, files: Sequence[Layout | HoldfastError], sizes: Sequence[int]
-    ) -> list[bytes | HoldfastError]:
-        if len(files) == 1:
-            return [self._get_alone(files[0])]
-        ranges, target = {}, 0
-        for index, file in enumerate(files):
-            if isinstance(file, Layout):
-                ranges[index] = Range(file, 0, file.size, target)
-                target += file.size
-        with Memory(bytearray(sum(sizes))) as memory:
-            try:
-                self._reader.read(list(ranges.values()), memory)
-            except HoldfastError as error:
-                if error.retryable:
-                    return [file if isinstance(file, HoldfastError) else error for file in files]
-                return [self._get_alone(file) for file in files]  # finds the damaged ones
-            return [
-                file
-                if isinstance(file, HoldfastError)
-                else bytes(memory.view[ranges[index].target :][: file.size])
-                for index, file in enumerate(files)
-            ]
-
-    def _get_alone(self, file: Layout | HoldfastError) -> bytes | HoldfastError:
-        try:
-            return (
-                file
-                if isinstance(file, HoldfastError)
-                else self._reader.read_bytes(file, 0, file.size)
-            )
-        except HoldfastError as error:
-            return error
+    def _get_together(self, files: Sequence[Layout | HoldfastError]) -> list[bytes | HoldfastError]:
+        wanted = [(file, 0, file.size) for file in files if isinstance(file, Layout)]
+        found = iter(self._reader.read_each(wanted))
+        return [next(found) if isinstance(file, Layout) else file for file in files]
 
 
 def _within(

@@ -9,7 +9,8 @@ from itertools import islice
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Range, Reader, release_all
 from holdfast._volumes.values import CheckReport, Entry, VolumeInfo
-from holdfast.errors import Corrupt, HoldfastError, IsADirectory, NotFound, Unavailable
+from holdfast.errors import Corrupt, HoldfastError, NotFound, Unavailable
+from holdfast_proto import namespace_pb2 as ns
 
 _FILES_AT_ONCE = 256
 _BUFFER_BYTES = 32 << 20
@@ -19,15 +20,19 @@ _PROBLEMS_MAX = 1000
 def check_volume(
     reader: Reader,
     listing: Callable[[], Iterator[Entry]],
+    archived: Callable[[], Iterator[ns.NamedInode]],
     info: Callable[[], VolumeInfo],
     progress: Callable[[int, int], None] | None,
 ) -> CheckReport:
-    """Checks the files that `listing` yields, and the usage that `info` reports."""
+    """Checks the files, the archived versions of objects, and the usage that `info` reports."""
     before, entries, check = info(), listing(), _Check(reader)
     while group := list(islice(entries, _FILES_AT_ONCE)):
         check.add(group)
         if progress is not None:
             progress(check.files, check.checked_bytes)
+    versions = archived()
+    while page := list(islice(versions, _FILES_AT_ONCE)):
+        check.add_versions(page)
     after = info()
     if before == after and not after.is_deleting:
         check.compare(after)
@@ -45,7 +50,7 @@ class _Check:
         self.problems: list[tuple[str, str]] = []
 
     def add(self, entries: list[Entry]) -> None:
-        paths = []
+        queries = []
         for entry in entries:
             self.files += 1
             if entry.links > 1:
@@ -53,16 +58,30 @@ class _Check:
                 if self._linked.setdefault(entry.inode, entry) is not entry:
                     continue
             self._used_bytes += entry.size
-            if entry.is_file:
-                paths.append(entry.path)
+            if entry.size and entry.kind != "symlink":
+                queries.append(self._query(entry.path))
+        self._verify(queries)
+
+    def add_versions(self, versions: list[ns.NamedInode]) -> None:
+        self.files += len(versions)
+        self._used_bytes += sum(each.inode.size for each in versions)
+        self._verify([self._query(each.path, each.inode.version) for each in versions])
+
+    def _query(self, path: str, version: int | None = None) -> ns.ReadOperation:
+        kind, volume = ns.ReadOperation.VERIFY, self._reader.volume_id
+        return ns.ReadOperation(
+            kind=kind, volume=volume, path=path, as_object=True, version=version
+        )
+
+    def _verify(self, queries: list[ns.ReadOperation]) -> None:
         ranges: list[Range] = []
-        files = self._reader.open_all(paths, verify=True)
-        for path, file in zip(paths, files, strict=True):
+        files = self._reader.open_each(queries)
+        for query, file in zip(queries, files, strict=True):
             if isinstance(file, Layout):
                 self.checked_bytes += file.size
                 ranges += _stored_ranges(file)
-            elif not isinstance(file, NotFound | IsADirectory):  # it was deleted meanwhile
-                self._note(path, file)
+            elif not isinstance(file, NotFound):  # it was deleted meanwhile
+                self._note(query.path, file)
         try:
             self._read(ranges)
         finally:

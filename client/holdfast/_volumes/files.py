@@ -21,6 +21,7 @@ from holdfast._volumes.values import Entry, entry_of
 from holdfast.errors import InvalidArgument, NotFound, Unsupported
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
+from holdfast_kvstore.objects.names import encode_literal
 from holdfast_proto import namespace_pb2 as ns
 
 _Kind = ns.WriteOperation
@@ -150,7 +151,7 @@ class Files:
                 is streamed from its position to its end.
             if_absent: Only create the file.
             if_match: Only replace the file that has this ETag.
-            attributes: `metadata`, `mode`, `uid`, `gid`, `mtime_ns` and `atime_ns`.
+            attributes: `metadata`, `mode`, `uid`, `gid`, `mtime_ns`, `atime_ns`, `tags`, `xattrs`.
 
         Raises:
             AlreadyExists, ConditionFailed: `if_absent` or `if_match` does not hold.
@@ -207,7 +208,8 @@ class Files:
         """Creates a symbolic link at `path`. A relative `target` starts at the link's directory."""
         operation = write_operation(_Kind.SYMLINK, self._id, path, False, None, attributes)
         check_text("target", target)
-        operation.source = target[: PATH_BYTES_MAX + 1]
+        encode_literal(target, PATH_BYTES_MAX)
+        operation.source = target
         return self._apply(operation)
 
     def link(self, source: str, path: str) -> Entry:

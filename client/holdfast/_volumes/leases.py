@@ -14,7 +14,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 _LOG = logging.getLogger("holdfast")
 _RENEWED_AT_ONCE = 4096
-_RENEW_AT = 0.25
+RENEW_AT = 0.25
 """The share of the grace period after which a lease is renewed."""
 
 
@@ -65,14 +65,14 @@ class Leases:
     def _run(self) -> None:
         pause = Event()
         while self._renew_due():
-            pause.wait(min(1.0, self.grace_s * _RENEW_AT / 2))
+            pause.wait(min(1.0, self.grace_s * RENEW_AT / 2))
 
     def _renew_due(self) -> bool:
         with self._lock:
             held = list(self._held)
             self._is_running = bool(held)
         began_s = now_s()
-        due = [each for each in held if began_s - each.renewed_at_s > self.grace_s * _RENEW_AT]
+        due = [each for each in held if began_s - each.renewed_at_s > self.grace_s * RENEW_AT]
         slices = list({slice_id for lease in due for slice_id in list(lease.slices)})
         operations = [
             ns.WriteOperation(kind=ns.WriteOperation.RENEW, slices=slices[at:][:_RENEWED_AT_ONCE])

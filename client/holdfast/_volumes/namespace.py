@@ -13,6 +13,7 @@ from holdfast._meta import metadata_methods as methods
 from holdfast._meta.metadata_methods import Method, Reply
 from holdfast._session import Session
 from holdfast._volumes.batcher import Batcher, Outcome, checked
+from holdfast._volumes.data.spares import Spares
 from holdfast._volumes.leases import Leases
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unsupported, VersionSkew
 from holdfast_kvstore.checks import check_integer
@@ -32,6 +33,7 @@ class Namespace:
         self._reads = Batcher(self._send_reads, wait_s)
         self._spaces: dict[int, Space] = {}
         self.leases = Leases(self._writes.run)
+        self.spares = Spares()
 
     @cached_property
     def executor(self) -> ThreadPoolExecutor:

@@ -7,11 +7,10 @@ from typing import TypedDict
 
 from holdfast.errors import InvalidArgument
 from holdfast_kvstore.checks import check_integer, check_text
-from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
+from holdfast_kvstore.objects.limits import ETAG_CHARACTERS_MAX, FILE_BYTES_MAX, XATTR_BYTES_MAX
 from holdfast_kvstore.objects.names import check_metadata, encode_path
 from holdfast_proto import namespace_pb2 as ns
 
-_ETAG_CHARACTERS_MAX = 256
 _RANGES = {
     "mode": (0, 0o7777),
     "uid": (0, 2**32 - 1),
@@ -19,6 +18,7 @@ _RANGES = {
     "mtime_ns": (-(2**63), 2**63 - 1),
     "atime_ns": (-(2**63), 2**63 - 1),
 }
+_ATTRIBUTE_NAMES = {"metadata", "tags", "xattrs", *_RANGES}
 
 
 class Attributes(TypedDict, total=False):
@@ -31,6 +31,10 @@ class Attributes(TypedDict, total=False):
     gid: int | None
     mtime_ns: int | None
     atime_ns: int | None
+    tags: Mapping[str, str] | None
+    """S3's tags, up to 8 KiB. They replace all that were there."""
+    xattrs: Mapping[str, bytes | None] | None
+    """Extended attributes to set, or with None to remove. The others stay."""
 
 
 def write_operation(
@@ -42,13 +46,26 @@ def write_operation(
     attributes: Attributes | None = None,
 ) -> ns.WriteOperation:
     """Returns an operation with the fields that most kinds share. Raises InvalidArgument."""
-    encode_path(path)
-    operation = ns.WriteOperation(kind=kind, volume=volume, path=path)
+    return configured(
+        ns.WriteOperation(kind=kind, volume=volume, path=checked_path(path)),
+        if_absent,
+        if_match,
+        attributes,
+    )
+
+
+def configured(
+    operation: ns.WriteOperation,
+    if_absent: bool = False,
+    if_match: str | None = None,
+    attributes: Attributes | None = None,
+) -> ns.WriteOperation:
+    """Adds conditions and attributes to `operation`, and returns it. Raises InvalidArgument."""
     if if_absent:
         operation.if_absent = True
     if if_match is not None:
         check_text("if_match", if_match)
-        if if_absent or not 0 < len(if_match) <= _ETAG_CHARACTERS_MAX:
+        if if_absent or not 0 < len(if_match) <= ETAG_CHARACTERS_MAX:
             raise InvalidArgument("if_match must be an ETag, and cannot be combined with if_absent")
         operation.if_match = if_match
     if attributes:
@@ -57,16 +74,35 @@ def write_operation(
 
 
 def _set_attributes(update: ns.AttributeUpdate, attributes: Attributes) -> None:
-    if unknown := attributes.keys() - {"metadata", *_RANGES}:
+    if unknown := attributes.keys() - _ATTRIBUTE_NAMES:
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
     if (metadata := attributes.get("metadata")) is not None:
         check_metadata(metadata)
         update.set_metadata = True
         update.metadata.update(metadata)
+    if (tags := attributes.get("tags")) is not None:
+        check_metadata(tags, "the set of tags")
+        update.set_tags = True
+        update.tags.update(tags)
+    if xattrs := attributes.get("xattrs"):
+        _set_xattrs(update, xattrs)
     for name, (least, most) in _RANGES.items():
         if (value := attributes.get(name)) is not None:
             check_integer(name, value, least, most)  # type: ignore[arg-type]
             setattr(update, name, value)
+
+
+def _set_xattrs(update: ns.AttributeUpdate, xattrs: Mapping[str, bytes | None]) -> None:
+    try:
+        for name, value in xattrs.items():
+            if value is None:
+                update.removed_xattrs.append(name)
+            else:
+                update.xattrs[name] = value
+    except (AttributeError, TypeError, ValueError):
+        raise InvalidArgument("xattrs must map str, in valid Unicode, to bytes or None") from None
+    if sum(len(name) + len(value or b"") for name, value in xattrs.items()) > XATTR_BYTES_MAX:
+        raise InvalidArgument(f"extended attributes have at most {XATTR_BYTES_MAX} bytes together")
 
 
 def checked_path(path: str) -> str:

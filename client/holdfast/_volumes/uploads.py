@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from holdfast._volumes.data.writing import Writer
+from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.operations import checked_path, write_operation
 from holdfast._volumes.values import Entry, Part, entry_of
 from holdfast.errors import InvalidArgument
@@ -48,19 +49,8 @@ class Upload:
 
     def parts(self) -> list[Part]:
         """Returns the stored parts by number."""
-        query = ns.ReadOperation(
-            kind=ns.ReadOperation.PARTS,
-            volume=self._writer.volume.id,
-            path=self.path,
-            upload=self.id,
-        )
-        parts: list[Part] = []
-        while True:
-            result = self._writer.namespace.read(query)
-            parts += map(_part, result.entries)
-            if not result.more:
-                return parts
-            query.position = result.position
+        _, parts = read_parts(self._writer.namespace, self._writer.volume.id, self.path, self.id)
+        return [_part(entry) for entry in parts]
 
     def complete(
         self,
@@ -79,15 +69,9 @@ class Upload:
             InvalidArgument: A part is missing, out of order, or was replaced since.
         """
         operation = self._operation(ns.WriteOperation.COMPLETE_UPLOAD, if_absent, if_match)
-        for part in parts or ():
-            number, etag = (part.number, part.etag) if isinstance(part, Part) else (part, "")
-            check_integer("a part number", number, 1, PARTS_MAX)
-            check_lookup_name("a part's ETag", etag)
-            operation.parts.add(number=number, etag=etag)
-            if len(operation.parts) > PARTS_MAX:
-                raise InvalidArgument(f"an upload has at most {PARTS_MAX} parts")
-        if parts is not None and not operation.parts:
-            raise InvalidArgument("the list of parts is empty: leave it out to use all of them")
+        if parts is not None:
+            named = ((p.number, p.etag) if isinstance(p, Part) else (p, "") for p in parts)
+            add_parts(operation, named)
         return entry_of(self._writer.namespace.write(operation).entry)
 
     def abort(self) -> None:
@@ -110,3 +94,41 @@ class Upload:
 
 def _part(entry: ns.NamedInode) -> Part:
     return Part(entry.number, entry.inode.size, entry.inode.etag)
+
+
+def add_parts(operation: ns.WriteOperation, parts: Iterable[tuple[int, str]]) -> None:
+    """Names the parts that complete an upload, by number and ETag. Raises InvalidArgument."""
+    for number, etag in parts:
+        check_integer("a part number", number, 1, PARTS_MAX)
+        check_lookup_name("a part's ETag", etag)
+        operation.parts.add(number=number, etag=etag)
+        if len(operation.parts) > PARTS_MAX:
+            raise InvalidArgument(f"an upload has at most {PARTS_MAX} parts")
+    if not operation.parts:
+        raise InvalidArgument("the list of parts is empty: leave it out to use all of them")
+
+
+def read_parts(
+    namespace: Namespace, volume: int, path: str, upload: str, after: int = 0
+) -> tuple[ns.UploadRecord, list[ns.NamedInode]]:
+    """Returns an upload, and its parts behind the number `after`."""
+    kind = ns.ReadOperation.PARTS
+    query = ns.ReadOperation(kind=kind, volume=volume, path=path, upload=upload, position=after)
+    parts: list[ns.NamedInode] = []
+    while True:
+        result = namespace.read(query)
+        parts += result.entries
+        if not result.more:
+            return result.uploads[0], parts
+        query.position = result.position
+
+
+def scan_uploads(namespace: Namespace, volume: int, prefix: str) -> Iterator[ns.UploadRecord]:
+    """Yields the unfinished uploads whose paths start with `prefix`, by id."""
+    query = ns.ReadOperation(kind=ns.ReadOperation.UPLOADS, volume=volume, path=prefix)
+    while True:
+        result = namespace.read(query)
+        yield from result.uploads
+        if not result.HasField("cursor"):
+            return
+        query.cursor = result.cursor

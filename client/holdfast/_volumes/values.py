@@ -26,7 +26,7 @@ class Entry:
     """From the volume's root. That of a directory ends with "/", except for the root's."""
     kind: EntryKind
     size: int
-    """Bytes; 0 for a directory."""
+    """Bytes; 0 for a directory, unless S3 has put content into its key."""
     etag: str
     """Changes whenever the content does. A directory has none."""
     mode: int
@@ -67,7 +67,7 @@ def entry_of(named: ns.NamedInode) -> Entry:
     return Entry(
         named.path,
         kind,
-        0 if kind == "directory" else inode.size,
+        inode.content_bytes if kind == "directory" else inode.size,
         inode.etag,
         inode.mode,
         inode.uid,
@@ -106,6 +106,8 @@ class Change:
     etag: str
     size: int
     time_ms: int
+    inode: int
+    """The number of the file or directory that was changed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import builtins
 from collections.abc import Callable, Iterator
-from functools import cached_property
+from functools import cached_property, partial
 from threading import Event
 from typing import Any, Unpack
 
@@ -18,8 +18,11 @@ from holdfast._volumes.batch import VolumeBatch
 from holdfast._volumes.check import check_volume
 from holdfast._volumes.files import Files
 from holdfast._volumes.namespace import volume_request
+from holdfast._volumes.objects.listing import archived_versions
+from holdfast._volumes.objects.objects import Objects
 from holdfast._volumes.operations import Attributes, write_operation
-from holdfast._volumes.uploads import Upload
+from holdfast._volumes.posix.posix import Posix
+from holdfast._volumes.uploads import Upload, scan_uploads
 from holdfast._volumes.values import (
     POLL_S,
     Change,
@@ -89,6 +92,16 @@ class Volume(Files):
     def aio(self) -> VolumeAio:
         """The same calls for asyncio."""
         return VolumeAio(self, self._namespace.executor)
+
+    @cached_property
+    def objects(self) -> Objects:
+        """The same files as S3 sees them: any key, versions, tags and lifecycle rules."""
+        return Objects(self._reader, self._writer)
+
+    @cached_property
+    def posix(self) -> Posix:
+        """The same files as a mounted file system needs them: inodes, updates and locks."""
+        return Posix(self._reader, self._writer)
 
     def allocate(self, nbytes: int) -> Region:
         """Allocates shared memory for `read_into` and `put`. See `Space.allocate`."""
@@ -193,7 +206,7 @@ class Volume(Files):
             query.position = after
         result = self._namespace.read(query)
         changes = [
-            Change(c.position, c.kind, c.path, c.source, c.etag, c.size, c.time_ms)
+            Change(c.position, c.kind, c.path, c.source, c.etag, c.size, c.time_ms, c.inode)
             for c in result.changes
         ]
         return ChangePage(changes, result.position, result.more)
@@ -214,14 +227,8 @@ class Volume(Files):
     def uploads(self, prefix: str = "") -> Iterator[Upload]:
         """Yields the unfinished multipart uploads whose paths start with `prefix`, by id."""
         encode_prefix(prefix)
-        query = ns.ReadOperation(kind=ns.ReadOperation.UPLOADS, volume=self._id, path=prefix)
-        while True:
-            result = self._namespace.read(query)
-            for record in result.uploads:
-                yield Upload(self._writer, record.path, record.id, record.created_at_ms)
-            if not result.HasField("cursor"):
-                return
-            query.cursor = result.cursor
+        for record in scan_uploads(self._namespace, self._id, prefix):
+            yield Upload(self._writer, record.path, record.id, record.created_at_ms)
 
     # ------------------------------------------------------------------------ the whole volume
 
@@ -284,7 +291,9 @@ class Volume(Files):
         Args:
             progress: Is called with the files and bytes that were checked so far.
         """
-        return check_volume(self._reader, lambda: self.list(recursive=True), self.info, progress)
+        listing = partial(self.list, recursive=True)
+        archived = partial(archived_versions, self._namespace, self._id)
+        return check_volume(self._reader, listing, archived, self.info, progress)
 
     def _request(self, target: str = "", **settings: int | None) -> ns.VolumeRequest:
         request = volume_request(self.name, target, **settings)

@@ -65,10 +65,19 @@ def clip(extents: Sequence[Extent], start: int, end: int) -> list[Extent]:
     return found
 
 
-def splice(extents: Sequence[Extent], start: int, end: int, new: Sequence[Extent]) -> list[Extent]:
-    """Replaces what lies from `start` to `end` by `new`."""
-    last = extents[-1].end if extents else 0
-    return [*clip(extents, 0, start), *new, *clip(extents, end, last)]
+def splice(extents: list[Extent], start: int, end: int, new: Sequence[Extent]) -> list[Extent]:
+    """Replaces what lies from `start` to `end` by `new`, in place. Returns `extents`."""
+    first = bisect_right(extents, start, key=lambda extent: extent.end)
+    last = bisect_left(extents, end, first, key=lambda extent: extent.offset)
+    touched = extents[first:last]
+    behind = clip(touched, end, touched[-1].end) if touched else []
+    extents[first:last] = [*clip(touched, 0, start), *new, *behind]
+    return extents
+
+
+def moved(extents: Iterable[Extent], distance: int) -> list[Extent]:
+    """Returns the extents at offsets that are larger by `distance`."""
+    return [extent._replace(offset=extent.offset + distance) for extent in extents]
 
 
 def dead_bytes(extents: Sequence[Extent]) -> int:

@@ -1,11 +1,25 @@
 """Limits of volumes and files. The state machine applies them, so they are equal on all members."""
 
 PATH_BYTES_MAX = 1024
+STORED_PATH_BYTES_MAX = 5120
+"""A mount needs room for its prefix and for POSIX's longest path."""
+TARGET_BYTES_MAX = 4095
+"""The target of a symbolic link, through a mount."""
 FILE_BYTES_MAX = 1 << 40
 INLINE_BYTES_MAX = 1024
 """Files up to this size are stored in the metadata, without chunks."""
 METADATA_BYTES_MAX = 8192
 """Names and values of one file's user metadata, together."""
+XATTR_BYTES_MAX = 128 << 10
+"""Names and values of one file's extended attributes, together."""
+ETAG_CHARACTERS_MAX = 256
+RANGES_MAX = 4096
+"""Ranges of one update."""
+RETURNED_EXTENTS_MAX = 256
+"""The result of an update has the file's layout up to this size."""
+SETTINGS_BYTES_MAX = 256 << 10
+"""Properties and lifecycle rules of one volume, together."""
+LIFECYCLE_RULES_MAX = 1000
 EXTENTS_MAX = 32_768
 """Separately stored ranges of one file."""
 LINKS_MAX = 65_000

@@ -7,7 +7,11 @@ from collections.abc import Mapping
 
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.errors import InvalidArgument
-from holdfast_kvstore.objects.limits import METADATA_BYTES_MAX, PATH_BYTES_MAX
+from holdfast_kvstore.objects.limits import (
+    METADATA_BYTES_MAX,
+    PATH_BYTES_MAX,
+    STORED_PATH_BYTES_MAX,
+)
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z")
 _DOTS = re.compile(rb"(?:\A|/)\.\.?(?:/|\Z)")
@@ -32,21 +36,31 @@ def split_volume_name(name: str) -> tuple[str, str]:
     return volume, snapshot
 
 
-def encode_prefix(prefix: str) -> bytes:
-    """Returns the UTF-8 bytes of the beginning of a path. Raises InvalidArgument."""
+def encode_literal(path: str, bytes_max: int = STORED_PATH_BYTES_MAX) -> bytes:
+    """Returns the UTF-8 bytes of any path that a volume can hold. Raises InvalidArgument.
+
+    No name has a meaning there: S3 keys may start with "/", and have "." or ".." as components.
+    """
     try:
-        data = prefix.encode()
+        data = path.encode()
     except AttributeError:
-        raise InvalidArgument(f"a path must be a str, not {type(prefix).__name__}") from None
+        raise InvalidArgument(f"a path must be a str, not {type(path).__name__}") from None
     except UnicodeEncodeError:
-        raise InvalidArgument(f"path {shortened(prefix)} is not valid Unicode") from None
-    if len(data) > PATH_BYTES_MAX:
+        raise InvalidArgument(f"path {shortened(path)} is not valid Unicode") from None
+    if len(data) > bytes_max:
         raise InvalidArgument(
-            f"path {shortened(prefix)} is too long: it has {len(data)} bytes, and the limit is "
-            f"{PATH_BYTES_MAX}"
+            f"path {shortened(path)} is too long: it has {len(data)} bytes, and the limit is "
+            f"{bytes_max}",
+            reason="too_long",
         )
     if 0 in data:
-        raise InvalidArgument(f"path {shortened(prefix)} contains a NUL character")
+        raise InvalidArgument(f"path {shortened(path)} contains a NUL character")
+    return data
+
+
+def encode_prefix(prefix: str) -> bytes:
+    """Returns the UTF-8 bytes of the beginning of a path. Raises InvalidArgument."""
+    data = encode_literal(prefix, PATH_BYTES_MAX)
     if data[:1] == b"/":
         raise InvalidArgument(
             f"path {shortened(prefix)} starts with '/': paths are relative to the volume's root"
@@ -63,8 +77,8 @@ def encode_path(path: str) -> bytes:
 
 
 def encode_file_path(path: str) -> bytes:
-    """As `encode_path`, for a path that cannot be a directory's."""
-    data = encode_path(path)
+    """As `encode_literal`, for a path that cannot be a directory's."""
+    data = encode_literal(path)
     if not data or data[-1:] == b"/":
         raise InvalidArgument(
             f"path {shortened(path)} cannot name a file: it is empty or ends with '/'"
@@ -72,18 +86,21 @@ def encode_file_path(path: str) -> bytes:
     return data
 
 
-def check_metadata(metadata: Mapping[str, str]) -> None:
+def check_metadata(metadata: Mapping[str, str], what: str = "user metadata") -> None:
     """Raises InvalidArgument unless `metadata` is text within the size limit."""
     try:
         total = sum(len(name.encode()) + len(value.encode()) for name, value in metadata.items())
     except (AttributeError, UnicodeEncodeError):
-        raise InvalidArgument("user metadata must map str to str, in valid Unicode") from None
+        raise InvalidArgument(f"{what} must map str to str, in valid Unicode") from None
     if "" in metadata:
-        raise InvalidArgument("user metadata has an empty name")
+        raise InvalidArgument(f"{what} has an empty name")
     if total > METADATA_BYTES_MAX:
-        raise InvalidArgument(
-            f"user metadata has {total} bytes, and the limit is {METADATA_BYTES_MAX}"
-        )
+        raise InvalidArgument(f"{what} has {total} bytes, and the limit is {METADATA_BYTES_MAX}")
+
+
+def version_id(number: int) -> str:
+    """Returns the id by which callers know a version of an object."""
+    return f"{number:016x}" if number else "null"
 
 
 def shortened(text: object) -> str:

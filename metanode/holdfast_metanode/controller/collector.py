@@ -1,4 +1,4 @@
-"""The leader's garbage collection: rows, chunks, and files that no volume can see any more."""
+"""The leader's garbage collection: rows, chunks, hidden files and expired objects."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from holdfast_metanode.commands.volumes.collect_garbage import has_work
 from holdfast_metanode.controller.chunk_deleter import Garbage, delete_chunks
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.hidden_rows import HiddenRowScan
+from holdfast_metanode.state.namespace.lifecycle import LifecycleScan
 from holdfast_metanode.state.namespace.slices import due_slices, find_slice
 from holdfast_metanode.state.view import StateView
 from holdfast_native import NativeError
@@ -27,16 +28,23 @@ _CHUNKS_PER_STEP = 2048
 
 
 class Collector:
-    """Runs three loops while this member leads. Each step reads its work from the state."""
+    """Runs four loops while this member leads. Each step reads its work from the state."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._hidden = HiddenRowScan()
+        self._grace_ms = member.config.volumes.gc_grace_s * 1000
+        self._lifecycle = LifecycleScan(self._grace_ms)
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            for step in (self._sweep_rows, self._delete_slices, self._drop_hidden_rows):
+            for step in (
+                self._sweep_rows,
+                self._delete_slices,
+                self._drop_hidden_rows,
+                self._expire,
+            ):
                 tasks.create_task(self._repeat(step))
 
     async def _repeat(self, step: Callable[[], Awaitable[bool]]) -> None:
@@ -49,7 +57,7 @@ class Collector:
             await asyncio.sleep(_BUSY_S if is_busy else _IDLE_S)
 
     async def _propose(self, step: records.CollectGarbage) -> None:
-        step.grace_ms = self._member.config.volumes.gc_grace_s * 1000
+        step.grace_ms = self._grace_ms
         await self._member.proposer.propose(records.Command(collect_garbage=step))
 
     async def _sweep_rows(self) -> bool:
@@ -65,6 +73,20 @@ class Collector:
         if rows:
             await self._propose(records.CollectGarbage(hidden_rows=rows))
         return bool(rows)
+
+    async def _expire(self) -> bool:
+        with self._member.machine.view() as view:
+            tenant_number, operations = self._lifecycle.step(
+                view.reader, self._member.clock.unix_ms()
+            )
+        if operations:
+            batch = records.WriteFiles(
+                principal=records.Principal(tenant_number=tenant_number),
+                operations=operations,
+                grace_ms=self._grace_ms,
+            )
+            await self._member.proposer.propose(records.Command(write_files=batch))
+        return bool(operations)
 
     async def _delete_slices(self) -> bool:
         with self._member.machine.view() as view:

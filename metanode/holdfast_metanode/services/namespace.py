@@ -13,7 +13,8 @@ from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.commands.files.batch import STORE_FULL, set_error
+from holdfast_metanode.commands.files.batch import set_error
+from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.services.callers import authenticate, authenticate_writer
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.node_versions import require_ticket_rights
@@ -23,6 +24,7 @@ from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import ORPHAN, Rows
+from holdfast_metanode.state.namespace.settings import settings_of
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.namespace_pb2_grpc import NamespaceServicer
@@ -102,6 +104,7 @@ class NamespaceService(NamespaceServicer):
             volume = catalog.get_volume(view.reader, caller.tenant_number, request.name, request.id)
             orphans = Rows(view.reader, stack_of(view.reader, volume.layer)).scan(ORPHAN)
             volume.is_deleting = any(value for _, value in orphans)
+            volume.settings.CopyFrom(settings_of(view.reader, volume))
             return volume
 
     @not_audited

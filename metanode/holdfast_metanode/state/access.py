@@ -126,11 +126,11 @@ class Caller:
             raise self._denied("use this volume")
         return volume
 
-    def require_path(self, path: str, *actions: Action) -> str:
+    def require_path(self, path: str, *actions: Action, exact: bool = False) -> str:
         """Returns `path` if the key permits all `actions` on it. Raises PermissionDenied.
 
         For a key with the prefix "a/", the path "a" can only mean the directory, so "a/" is
-        returned.
+        returned, unless `exact` is set.
         """
         if self.key is None:
             return path
@@ -139,7 +139,7 @@ class Caller:
                 raise self._denied(f"{action} {shortened(path)}")
         if self.covers_path(path):
             return path
-        if path and self.covers_path(path + "/"):
+        if path and not exact and self.covers_path(path + "/"):
             return path + "/"
         raise self._denied(f"{actions[0]} {shortened(path)}")
 

@@ -19,6 +19,7 @@ from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.hidden_rows import HiddenRowScan
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import extents_in
+from holdfast_metanode.state.namespace.settings import settings_of
 from holdfast_metanode.state.namespace.slices import due_slices, find_slice
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -82,13 +83,16 @@ class InProcess(Namespace):
     def _manage(self, verb, request):
         if verb == "Describe":
             with self.rig.store.read() as reader:
-                return catalog.get_volume(reader, self.principal.tenant_number, request.name)
+                volume = catalog.get_volume(reader, self.principal.tenant_number, request.name)
+                volume.settings.CopyFrom(settings_of(reader, volume))
+                return volume
         command = records.VolumeCommand(principal=self.principal, request=request)
         return self.rig.apply(**{f"{verb.lower()}_volume": command}).volume
 
     def collect(self):
         """Lets every lease end and takes one step. Returns whether there was anything to do."""
         self.rig.now_ms += 2 * GRACE_MS
+        self.spares.clear()  # the client does not see this clock
         with self.rig.store.read() as reader:
             due = list(due_slices(reader, self.rig.now_ms))
             for slice_id in due:

@@ -78,13 +78,11 @@ class Reader:
     def __init__(self, namespace: Namespace, volume: ns.VolumeRecord) -> None:
         self._namespace = namespace
         self._volume = volume
+        self.volume_id = volume.id
 
-    def open_all(
-        self, paths: Sequence[str], *, verify: bool = False
-    ) -> list[Layout | HoldfastError]:
+    def open_all(self, paths: Sequence[str]) -> list[Layout | HoldfastError]:
         """Returns the layout of each file, following symbolic links, or why there is none."""
-        kind = ns.ReadOperation.VERIFY if verify else ns.ReadOperation.OPEN
-        began_s = now_s()
+        kind, began_s = ns.ReadOperation.OPEN, now_s()
         operations = [ns.ReadOperation(kind=kind, volume=self._volume.id, path=p) for p in paths]
         outcomes = self._namespace.read_all(operations)
         return [self._layout(*pair, began_s) for pair in zip(operations, outcomes, strict=True)]
@@ -95,6 +93,22 @@ class Reader:
         if isinstance(found, HoldfastError):
             raise found
         return found
+
+    def open_each(self, operations: Sequence[ns.ReadOperation]) -> list[Layout | HoldfastError]:
+        """Returns the layout of whatever each operation finds, or why there is none."""
+        began_s = now_s()
+        return [
+            each if isinstance(each, HoldfastError) else self.layout_of(each.entry, began_s)
+            for each in self._namespace.read_all(operations)
+        ]
+
+    def layout_of(self, entry: ns.NamedInode, began_s: float) -> Layout:
+        """Leases the content of an entry from a call that began at the time `began_s`."""
+        extents = layout.unpack(entry.inode.extents)
+        slices = {extent.slice_id for extent in extents}
+        return Layout(
+            entry, extents, self._namespace.leases.hold(slices, began_s) if slices else None
+        )
 
     def _layout(
         self, operation: ns.ReadOperation, outcome: Outcome, began_s: float
@@ -107,10 +121,7 @@ class Reader:
             if entry.inode.kind == ns.INODE_KIND_DIRECTORY:
                 return IsADirectory(f"{shortened(path)} is a directory")
             if entry.inode.kind == ns.INODE_KIND_FILE:
-                extents = layout.unpack(entry.inode.extents)
-                slices = {extent.slice_id for extent in extents}
-                lease = self._namespace.leases.hold(slices, began_s) if slices else None
-                return Layout(entry, extents, lease)
+                return self.layout_of(entry, began_s)
             target = posixpath.join(posixpath.dirname(entry.path), entry.inode.target)
             operation.path = posixpath.normpath(target)
             if operation.path.split("/")[0] in ("", ".", ".."):
@@ -132,6 +143,26 @@ class Reader:
         with result.getbuffer() as buffer, Memory(buffer) as memory:
             self.read([Range(file, start, end, 0)], memory)
         return result.getvalue()
+
+    def read_each(self, wanted: Sequence[tuple[Layout, int, int]]) -> list[bytes | HoldfastError]:
+        """Reads (file, start, end) together, and returns the bytes of each, or why it failed."""
+        if len(wanted) == 1:
+            try:
+                return [self.read_bytes(*wanted[0])]
+            except HoldfastError as error:
+                return [error]
+        ranges, total = [], 0
+        for file, start, end in wanted:
+            ranges.append(Range(file, start, end, total))
+            total += end - start
+        with Memory(bytearray(total)) as memory:
+            try:
+                self.read(ranges, memory)
+            except HoldfastError as error:
+                if error.retryable:
+                    return [error] * len(wanted)
+                return [self.read_each([each])[0] for each in wanted]  # finds the damaged ones
+            return [bytes(memory.view[at : at + end - start]) for _, start, end, at in ranges]
 
     def read(self, ranges: Sequence[Range], memory: Memory) -> None:
         """Fills `memory`. Whole large chunks go straight into it."""

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from holdfast._volumes.data.memory import Memory
+from holdfast._volumes.data.spares import SPARE_BYTES_MAX, Shape
 from holdfast._volumes.data.transfer import Transfer
 from holdfast_kvstore.objects.slices import (
     CHUNK_BYTES,
@@ -33,6 +34,13 @@ class Slicing:
         ]
         return [*lengths, nbytes - whole] if nbytes > whole else lengths
 
+    def spare_shape(self, volume: int, nbytes: int) -> Shape | None:
+        """Returns the shape of a spare slice for data that is small and in one piece, or None."""
+        if nbytes > min(SPARE_BYTES_MAX, self.chunk_bytes):
+            return None
+        size_class = size_class_for(nbytes, self.classes)
+        return Shape(volume, size_class, 1 << (chunks_for(nbytes, size_class) - 1).bit_length())
+
     def allocation(
         self, operation: ns.WriteOperation, lengths: list[int], size: int
     ) -> ns.WriteOperation:
@@ -41,7 +49,7 @@ class Slicing:
             kind=ns.WriteOperation.ALLOCATE, volume=operation.volume, path=operation.path
         )
         if operation.kind == ns.WriteOperation.PUT:
-            request.size = size
+            request.size, request.as_object = size, operation.as_object
             request.if_absent, request.if_match = operation.if_absent, operation.if_match
         for length in lengths:
             size_class = size_class_for(length, self.classes)

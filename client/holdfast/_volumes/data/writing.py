@@ -8,8 +8,9 @@ from typing import Any
 from holdfast._volumes.batcher import Outcome, checked
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.slicing import Slicing
+from holdfast._volumes.data.spares import refill
 from holdfast._volumes.data.transfer import Transfer
-from holdfast._volumes.leases import now_s
+from holdfast._volumes.leases import RENEW_AT, Lease, now_s
 from holdfast._volumes.namespace import Namespace
 from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX, INLINE_BYTES_MAX
@@ -57,36 +58,75 @@ class Writer:
             for memory in large.values():
                 memory.close()
 
+    def stage(self, operation: ns.WriteOperation, data: Any) -> Lease:
+        """Stores data, and adds its pieces to `operation`. The lease keeps it until the commit."""
+        with Memory(data) as memory:
+            _check_size(len(memory.view))
+            lease = self.namespace.leases.hold((), now_s())
+            if memory.view and (failed := self._store([operation], {0: memory}, lease)):
+                lease.slices = []
+                raise failed[0]
+        return lease
+
     def _store_and_commit(
         self, operations: list[ns.WriteOperation], large: dict[int, Memory]
     ) -> list[Outcome]:
-        lease = self.namespace.leases.hold((), now_s())
+        began_s, spares = now_s(), self.namespace.spares
+        lease = self.namespace.leases.hold((), began_s)
+        try:
+            failed = self._store(operations, large, lease)
+            ready = [operation for index, operation in enumerate(operations) if index not in failed]
+            sizes = [len(memory.view) for index, memory in large.items() if index not in failed]
+            shapes = [s for n in sizes if (s := self.slicing.spare_shape(self.volume.id, n))]
+            asked_s = now_s()
+            if shapes and spares.is_run(began_s, asked_s):
+                *outcomes, refilled = self.namespace.write_all([*ready, refill(shapes, ready[0])])
+                if not isinstance(refilled, HoldfastError):
+                    spares.add(shapes, refilled.slices, asked_s)
+            else:
+                outcomes = self.namespace.write_all(ready)
+        finally:
+            lease.slices = []
+        committed = iter(outcomes)
+        return [failed[i] if i in failed else next(committed) for i in range(len(operations))]
+
+    def _store(
+        self, operations: list[ns.WriteOperation], large: dict[int, Memory], lease: Lease
+    ) -> dict[int, HoldfastError]:
+        """Puts each operation's data and adds its pieces. Returns the failures by index."""
         lengths = {
             index: self.slicing.piece_lengths(len(memory.view)) for index, memory in large.items()
         }
+        secrets = self._take_spares(large, lease)
+        missing = [index for index in large if index not in secrets]
         requests = [
-            self.slicing.allocation(operations[i], each, sum(each)) for i, each in lengths.items()
+            self.slicing.allocation(operations[i], lengths[i], sum(lengths[i])) for i in missing
         ]
-        failed: dict[int, Outcome] = {}
-        stored: list[tuple[Sequence[bytes], Memory]] = []
-        for index, outcome in zip(large, self.namespace.write_all(requests), strict=True):
+        failed: dict[int, HoldfastError] = {}
+        for index, outcome in zip(missing, self.namespace.write_all(requests), strict=True):
             if isinstance(outcome, HoldfastError):
                 failed[index] = outcome
-                continue
-            lease.slices += _add_pieces(operations[index], outcome.slices, lengths[index])
-            stored.append((outcome.slices, large[index]))
+            else:
+                secrets[index] = outcome.slices
+        for index, each in secrets.items():
+            lease.slices += _add_pieces(operations[index], each, lengths[index])
         try:
             with Transfer(self.namespace, self.volume.spaces, lease, is_put=True) as transfer:
-                self.slicing.put_pieces(transfer, stored)
+                self.slicing.put_pieces(transfer, [(each, large[i]) for i, each in secrets.items()])
                 transfer.finish()
         except HoldfastError as error:
             failed = {index: failed.get(index, error) for index in large}
-        try:
-            ready = [operation for index, operation in enumerate(operations) if index not in failed]
-            committed = iter(self.namespace.write_all(ready))
-        finally:
-            lease.slices = []
-        return [failed[i] if i in failed else next(committed) for i in range(len(operations))]
+        return failed
+
+    def _take_spares(self, large: dict[int, Memory], lease: Lease) -> dict[int, Sequence[bytes]]:
+        oldest_s = now_s() - self.namespace.leases.grace_s * RENEW_AT
+        secrets: dict[int, Sequence[bytes]] = {}
+        for index, memory in large.items():
+            shape = self.slicing.spare_shape(self.volume.id, len(memory.view))
+            if shape and (spare := self.namespace.spares.take(shape, oldest_s)):
+                secrets[index] = [spare[0]]
+                lease.renewed_at_s = min(lease.renewed_at_s, spare[1])
+        return secrets
 
     def _commit_stream(self, operation: ns.WriteOperation, source: Any) -> ns.OperationResult:
         stream = Stream(self, operation)

@@ -6,12 +6,14 @@ import struct
 
 import structlog
 
-from holdfast_kvstore.errors import HoldfastError, Internal, InvalidArgument, StorageFull, to_wire
+from holdfast_kvstore.errors import HoldfastError, Internal, InvalidArgument, to_wire
+from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files import (
     copy,
     delete,
     leases,
     link,
+    locks,
     mkdir,
     multipart,
     put,
@@ -29,15 +31,14 @@ from holdfast_proto import namespace_pb2 as ns
 _LOG = structlog.get_logger("state")
 _WORK_MAX = 10_000
 """Rows after which the rest of a batch is left to the next one, so that Raft keeps its pace."""
-STORE_FULL = (
-    "the metadata store is full: delete files, or raise raft.state_bytes_max on every metadata node"
-)
 FILE_OPERATIONS = {
     declared.kind: declared
     for declared in (
         leases.allocate,
         leases.renew,
         put.put,
+        put.create,
+        write.update,
         write.write,
         write.append,
         write.truncate,
@@ -53,6 +54,10 @@ FILE_OPERATIONS = {
         multipart.put_part,
         multipart.complete_upload,
         multipart.abort_upload,
+        multipart.copy_part,
+        locks.open_session,
+        locks.renew_session,
+        locks.lock,
     )
 }
 
@@ -75,11 +80,11 @@ def apply(change: Change, command: records.WriteFiles) -> records.Result:
 
 def _apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     outcome = records.Result(batch=ns.BatchResults(grace_ms=command.grace_ms))
-    add_result, store_full = outcome.batch.results.add, command.store_full
+    add_result = outcome.batch.results.add
     for operation in command.operations:
         result = add_result()
         try:
-            _apply_one(batch, operation, result, store_full)
+            _apply_one(batch, operation, result)
         except HoldfastError as error:
             set_error(result, error)
         if batch.work > _WORK_MAX:
@@ -88,19 +93,25 @@ def _apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     return outcome
 
 
-def _apply_one(
-    batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult, store_full: bool
-) -> None:
+def _apply_one(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     declared = FILE_OPERATIONS.get(operation.kind)
     if declared is None:
         raise InvalidArgument(f"file operation {operation.kind} is not known")
-    if store_full and declared.grows:
-        raise StorageFull(STORE_FULL)
+    if declared.grows:
+        batch.check_room()
     caller = batch.caller
     if caller.key is not None and declared.needs:
-        operation.path = caller.require_path(operation.path, *declared.needs)
-        if declared.source_needs:
-            operation.source = caller.require_path(operation.source, *declared.source_needs)
+        exact = operation.as_object
+        if operation.by_number:
+            caller.require_path("", *declared.needs)
+        operation.path = caller.require_path(operation.path, *declared.needs, exact=exact)
+        if source_needs := declared.source_needs:
+            operation.source = caller.require_path(operation.source, *source_needs, exact=exact)
+    if operation.session:
+        batch.locks(operation.volume).session(operation.session)
+    if operation.parent and declared.needs:
+        tree = batch.editor(operation.volume).tree
+        tree.check_parent(encode_literal(operation.path), operation.parent)
     declared.handler(batch, operation, result)
 
 

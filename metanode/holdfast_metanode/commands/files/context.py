@@ -6,12 +6,13 @@ import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.errors import FailedPrecondition, StorageFull
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.editor import Editor
 from holdfast_metanode.state.namespace.layers import stack_of
+from holdfast_metanode.state.namespace.locks import Locks
 from holdfast_metanode.state.namespace.rows import Rows
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.state.namespace.tree import Tree
@@ -19,6 +20,10 @@ from holdfast_metanode.state.namespace.uploads import WritableUploads
 from holdfast_metanode.store.interface import Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
+
+STORE_FULL = (
+    "the metadata store is full: delete files, or raise raft.state_bytes_max on every metadata node"
+)
 
 
 class Batch:
@@ -33,6 +38,8 @@ class Batch:
         """Work that neither the trees nor the slice table count."""
         self._seed = command.seed
         self._ids = 0
+        self._is_store_full = command.store_full
+        self._locks: dict[int, Locks] = {}
         self._usage = catalog.usage_of(writer, self.caller.tenant_number)
         self._editors: dict[int, Editor] = {}
         self._snapshots: dict[int, Tree] = {}
@@ -43,7 +50,14 @@ class Batch:
         work = self.other_work + self.slices.touched
         for editor in self._editors.values():
             work += editor.tree.lookups * (1 + editor.tree.rows.depth // 8)
+        for locks in self._locks.values():
+            work += locks.work
         return work
+
+    def check_room(self) -> None:
+        """Raises StorageFull if the metadata store must not grow."""
+        if self._is_store_full:
+            raise StorageFull(STORE_FULL)
 
     def new_id(self) -> bytes:
         """Returns 16 unguessable bytes, the same on every member."""
@@ -80,6 +94,12 @@ class Batch:
     def uploads(self, volume_id: int) -> WritableUploads:
         """Returns the multipart uploads of a volume."""
         return WritableUploads(self.writer, self.editor(volume_id).volume, self._usage, self.slices)
+
+    def locks(self, volume_id: int) -> Locks:
+        """Returns the file locks of a volume."""
+        if volume_id not in self._locks:
+            self._locks[volume_id] = Locks(self.writer, self.editor(volume_id).volume, self.now_ms)
+        return self._locks[volume_id]
 
     def save(self) -> None:
         """Writes what was held back."""

@@ -2,31 +2,51 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import Unsupported
+from holdfast_kvstore.errors import ConditionFailed, Unsupported
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.names import encode_path
+from holdfast_kvstore.objects.names import encode_literal, shortened
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.state.namespace.editor import new_inode
+from holdfast_metanode.state.namespace.objects import as_file
+from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_proto import namespace_pb2 as ns
 
 
 @declare(ns.WriteOperation.COPY, needs=(Action.WRITE,), source_needs=(Action.READ,))
 def copy(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
-    """The source may be in a snapshot, or in another volume of the same redundancy."""
-    editor = batch.editor(operation.volume)
-    tree = batch.tree(operation.source_volume or operation.volume)
-    source = tree.find_file(encode_path(operation.source)).inode
-    if source.extents and tree.volume.redundancy != editor.volume.redundancy:
-        raise Unsupported(
-            f"volumes of redundancy {tree.volume.redundancy} and {editor.volume.redundancy} cannot "
-            "share data: read the file and write it again"
-        )
-    path, replaced = rules.find_replaced(editor, operation)
+    """The copy of an object has only the attributes that the operation gives it."""
+    editor, source = batch.editor(operation.volume), find_source(batch, operation)
+    _, replaced = rules.find_replaced(editor, operation)
     inode = new_inode(source.kind, batch.now_ms)
-    for field in ("size", "mode", "uid", "gid", "target", "inline", "extents"):
+    for field in ("size", "target", "inline", "extents"):
         setattr(inode, field, getattr(source, field))
-    inode.metadata.update(source.metadata)
+    if not operation.as_object:
+        inode.mode, inode.uid, inode.gid = source.mode, source.uid, source.gid
+        for field in ("metadata", "tags", "xattrs"):
+            getattr(inode, field).update(getattr(source, field))
     rules.set_attributes(inode, operation.attributes)
-    editor.charge(*rules.growth(inode.size, replaced))
-    rules.store_file(editor, path, inode, replaced, result)
+    rules.store_file(editor, operation, inode, replaced, result)
+
+
+def find_source(batch: Batch, operation: ns.WriteOperation) -> ns.Inode:
+    """The source may be in a snapshot, or in another volume of the same redundancy."""
+    redundancy = batch.editor(operation.volume).volume.redundancy
+    tree = batch.tree(operation.source_volume or operation.volume)
+    path = encode_literal(operation.source)
+    if operation.as_object:
+        source = as_file(find_version(tree, path, rules.version_of(operation)).inode)
+    else:
+        source = tree.find_file(path).inode
+    if operation.source_etag not in ("", source.etag):
+        raise ConditionFailed(
+            f"the source {shortened(operation.source)} has changed",
+            reason="source",
+            etag=source.etag,
+        )
+    if source.extents and tree.volume.redundancy != redundancy:
+        raise Unsupported(
+            f"volumes of redundancy {tree.volume.redundancy} and {redundancy} cannot share data: "
+            "read the file and write it again"
+        )
+    return source

@@ -1,14 +1,15 @@
-"""Deletes a file, a directory or a whole tree."""
+"""Deletes a file, a directory, a whole tree, or a version of an object."""
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import InvalidArgument, NotEmpty
+from holdfast_kvstore.errors import ConditionFailed, InvalidArgument, IsADirectory, NotEmpty
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.names import encode_path
+from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
-from holdfast_metanode.state.namespace.editor import bytes_freed
-from holdfast_metanode.state.namespace.tree import DIRECTORY
+from holdfast_metanode.state.namespace import objects, versions
+from holdfast_metanode.state.namespace.editor import Editor, bytes_freed
+from holdfast_metanode.state.namespace.tree import DIRECTORY, Node
 from holdfast_proto import namespace_pb2 as ns
 
 _SWEPT_AT_ONCE = 1000
@@ -17,18 +18,82 @@ _SWEPT_AT_ONCE = 1000
 @declare(ns.WriteOperation.DELETE, needs=(Action.DELETE,), grows=False)
 def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """A tree disappears at once. Garbage collection then removes the rows of a large one."""
-    editor = batch.editor(operation.volume)
-    if not operation.path:
+    editor, path = batch.editor(operation.volume), encode_literal(operation.path)
+    if not path:
         raise InvalidArgument("the root directory cannot be deleted: delete the volume instead")
-    node = editor.tree.find(encode_path(operation.path))
+    if operation.as_object:
+        remove = _delete_version if operation.HasField("version") else _delete_object
+        remove(batch, operation, result)
+        return
+    node = editor.tree.find_guarded(path, operation.inode)
     rules.check_conditions(operation, node)
     inode = node.inode
+    if operation.parent and node.path != path:
+        raise IsADirectory(f"{node.quoted} is a directory")
     is_tree = inode.kind == DIRECTORY and inode.size > 0
     if is_tree and not operation.recursive:
         raise NotEmpty(f"directory {node.quoted} is not empty: delete it recursively")
-    editor.charge(-bytes_freed(inode), -(not inode.implicit))
-    editor.detach(node.path)
+    if editor.volume.versioning and inode.etag:
+        versions.add_delete_marker(editor, node.path, node)
+    editor.count(-bytes_freed(inode), -(not inode.implicit))
+    editor.detach(node.path, keep_parent=operation.parent != 0)
+    remaining = inode.links - 1
     editor.unlink(node.number, inode)
-    editor.log.append("delete", node.path.decode())
+    editor.log.append("delete", node)
+    node.describe(result.entry)
+    result.entry.inode.links = remaining
     if is_tree:
         batch.other_work += editor.sweep_orphans(_SWEPT_AT_ONCE)
+
+
+def _delete_object(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+    """A missing object is no error, and meets every condition. The result is the delete marker."""
+    editor, key = batch.editor(operation.volume), operation.path.encode()
+    node = objects.find_object(editor.tree, key)
+    if node is not None:
+        _check_conditions(operation, node)
+    elif operation.if_ctime_ns:
+        raise ConditionFailed("the object was deleted meanwhile")
+    if editor.volume.versioning:
+        if node is None:
+            batch.check_room()
+            rules.check_growth(editor, 0, None)
+        versions.add_delete_marker(editor, key, node).describe(result.entry)
+    if node is not None:
+        _remove(editor, node)
+
+
+def _delete_version(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+    """The result is the version that was deleted, if it existed."""
+    editor, key = batch.editor(operation.volume), operation.path.encode()
+    current = objects.find_object(editor.tree, key)
+    if current is not None and current.inode.version == operation.version:
+        if operation.if_noncurrent:
+            raise ConditionFailed(f"this version of {current.quoted} is the current one")
+        _check_conditions(operation, current)
+        rules.describe(editor.tree, operation, current, result)
+        _remove(editor, current)
+    elif archived := versions.find_archived(editor.tree, key, operation.version):
+        _check_conditions(operation, archived.node)
+        rules.describe(editor.tree, operation, archived.node, result)
+        versions.drop_archived(editor, archived)
+    if result.entry.is_latest and (restored := versions.restore_newest(editor, key)):
+        editor.log.append("put", restored)
+
+
+def _remove(editor: Editor, node: Node) -> None:
+    # In the change log, the delete of a path with a final "/" stands for the whole tree.
+    stays = node.inode.kind == DIRECTORY and node.inode.size > 0
+    objects.remove_object(editor, node)
+    editor.log.append("attributes" if stays else "delete", node)
+
+
+def _check_conditions(operation: ns.WriteOperation, node: Node) -> None:
+    rules.check_conditions(operation, node)
+    file = objects.as_file(node.inode)
+    if (
+        (operation.HasField("if_size") and operation.if_size != file.size)
+        or (operation.HasField("if_mtime_s") and operation.if_mtime_s != file.mtime_ns // 10**9)
+        or operation.if_ctime_ns not in (0, file.ctime_ns)
+    ):
+        raise ConditionFailed(f"{node.quoted} has another size or time", etag=file.etag)

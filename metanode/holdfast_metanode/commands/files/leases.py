@@ -6,7 +6,7 @@ from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, WRITE_SECRET_BYTES, slice_id_of
 from holdfast_metanode.commands.files.context import Batch, declare
-from holdfast_metanode.commands.files.rules import find_replaced, growth
+from holdfast_metanode.commands.files.rules import check_growth, find_replaced
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slices import check_file_size
 from holdfast_proto import namespace_pb2 as ns
@@ -33,7 +33,7 @@ def allocate(batch: Batch, operation: ns.WriteOperation, result: ns.OperationRes
     if operation.size or not shapes:
         check_file_size(operation.size)
         _, replaced = find_replaced(editor, operation)
-        catalog.check_quotas(volume, editor.usage, *growth(operation.size, replaced))
+        check_growth(editor, operation.size, replaced)
     for shape in shapes:
         secret = batch.new_id()[:WRITE_SECRET_BYTES]
         result.slices.append(secret)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import AlreadyExists, InvalidArgument, QuotaExceeded
+from holdfast_kvstore.errors import InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.limits import LINKS_MAX, PATH_BYTES_MAX
-from holdfast_kvstore.objects.names import encode_file_path, encode_path
+from holdfast_kvstore.objects.limits import LINKS_MAX, TARGET_BYTES_MAX
+from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
-from holdfast_metanode.state.namespace.editor import Editor, new_inode
+from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.tree import SYMLINK, Node
 from holdfast_proto import namespace_pb2 as ns
 
@@ -18,8 +18,10 @@ from holdfast_proto import namespace_pb2 as ns
 def link(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Gives a file another name."""
     editor = batch.editor(operation.volume)
-    source = editor.tree.find_file(encode_path(operation.source))
-    path, inode = _free_path(editor, operation), source.inode
+    if operation.inode:
+        editor.tree.find_guarded(encode_literal(operation.source), operation.inode)
+    source = editor.tree.find_file(encode_literal(operation.source))
+    path, inode = rules.free_path(editor, operation), source.inode
     if inode.links >= LINKS_MAX:
         raise QuotaExceeded(f"{source.quoted} has {LINKS_MAX} hard links, which is the limit")
     editor.charge(0, 1)
@@ -28,28 +30,22 @@ def link(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult)
     editor.update(source.number, inode)
     editor.attach(path, source.number)
     editor.tree.lookups += len(inode.extents) >> 12
-    Node(path, source.number, inode).describe(result.entry)
-    editor.log.append("put", operation.path, "", inode.etag, inode.size)
+    node = Node(path, source.number, inode)
+    node.describe(result.entry)
+    editor.log.append("put", node)
 
 
 @declare(ns.WriteOperation.SYMLINK, needs=(Action.WRITE,))
 def symlink(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """The target is only text. Whoever follows the link needs access to the target."""
     editor = batch.editor(operation.volume)
-    path, target = _free_path(editor, operation), operation.source.encode()
-    if not 0 < len(target) <= PATH_BYTES_MAX or 0 in target:
+    rules.free_path(editor, operation)
+    target = operation.source.encode()
+    if not 0 < len(target) <= TARGET_BYTES_MAX or 0 in target:
         raise InvalidArgument(
-            f"the target of a symbolic link must have 1 to {PATH_BYTES_MAX} bytes, none of them NUL"
+            f"a symbolic link's target must have 1 to {TARGET_BYTES_MAX} bytes, none of them NUL"
         )
     inode = new_inode(SYMLINK, batch.now_ms)
     inode.target, inode.size = operation.source, len(target)
     rules.set_attributes(inode, operation.attributes)
-    editor.charge(inode.size, 1)
-    rules.store_file(editor, path, inode, None, result)
-
-
-def _free_path(editor: Editor, operation: ns.WriteOperation) -> bytes:
-    path = encode_file_path(operation.path)
-    if found := editor.tree.exact(path) or editor.tree.exact(path + b"/"):
-        raise AlreadyExists(f"{found.quoted} already exists")
-    return path
+    rules.store_file(editor, operation, inode, None, result)

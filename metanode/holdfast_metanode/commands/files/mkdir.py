@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast_kvstore.errors import AlreadyExists
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.names import encode_path
+from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.state.namespace.editor import new_inode
@@ -19,11 +19,11 @@ def mkdir(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult
     A path without the final "/" is refused if a file has it.
     """
     editor = batch.editor(operation.volume)
-    path = encode_path(operation.path)
+    path = encode_literal(operation.path)
     if not is_directory_path(path):
         if (file := editor.tree.exact(path)) is not None:
             raise AlreadyExists(f"{file.quoted} already exists, and is not a directory")
-        path = encode_path(operation.path + "/")
+        path = encode_literal(operation.path + "/")
     node = editor.tree.exact(path)
     rules.check_conditions(operation, node)
     if node is None:
@@ -33,10 +33,10 @@ def mkdir(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult
         editor.charge(0, path.count(b"/", len(existing)))
         editor.make_directories(split(path)[0], implicit=False)
         node = editor.create(path, inode)
-        editor.log.append("mkdir", path.decode())
+        editor.log.append("mkdir", node)
     elif node.inode.implicit:
         editor.charge(0, 1)
         node.inode.implicit = False
         editor.update(node.number, node.inode)
-        editor.log.append("mkdir", path.decode())
+        editor.log.append("mkdir", node)
     node.describe(result.entry)

@@ -2,26 +2,28 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.errors import InvalidArgument, Unsupported
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import PARTS_MAX
-from holdfast_kvstore.objects.names import encode_file_path
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
-from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.commands.files.copy import find_source
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.slices import check_file_size
 from holdfast_metanode.state.namespace.tree import FILE, Node
 from holdfast_proto import namespace_pb2 as ns
+
+_UPLOAD_BYTES_MAX = 48 << 10
+_PART_XATTR_BYTES_MAX = 512
 
 
 @declare(ns.WriteOperation.CREATE_UPLOAD, needs=(Action.WRITE,))
 def create_upload(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Starts an upload, and notes the attributes of the future file."""
     uploads = batch.uploads(operation.volume)
-    encode_file_path(operation.path)
+    rules.new_path(operation)
     rules.set_attributes(ns.Inode(), operation.attributes)
     upload = ns.UploadRecord(
         id=batch.new_id().hex(),
@@ -31,7 +33,11 @@ def create_upload(batch: Batch, operation: ns.WriteOperation, result: ns.Operati
     )
     if not upload.attributes.set_metadata:
         upload.attributes.metadata.clear()
+    if not upload.attributes.set_tags:
+        upload.attributes.tags.clear()
     upload.attributes.DiscardUnknownFields()
+    if upload.ByteSize() > _UPLOAD_BYTES_MAX:
+        raise InvalidArgument(f"the attributes of an upload exceed {_UPLOAD_BYTES_MAX} bytes")
     uploads.create(upload)
     result.uploads.append(upload)
 
@@ -39,14 +45,41 @@ def create_upload(batch: Batch, operation: ns.WriteOperation, result: ns.Operati
 @declare(ns.WriteOperation.PUT_PART, needs=(Action.WRITE,))
 def put_part(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Adds a part, or replaces the one of the same number."""
+    batch.uploads(operation.volume).get(operation.upload, operation.path)
+    extents = batch.slices.extents_of(operation.pieces, operation.volume, 0)
+    _store_part(batch, operation, extents, extents[-1].end if extents else 0, result)
+
+
+@declare(ns.WriteOperation.COPY_PART, needs=(Action.WRITE,), source_needs=(Action.READ,))
+def copy_part(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+    """As `put_part`, with a range of another file, whose data is shared."""
+    source, start = find_source(batch, operation), operation.offset
+    if start + operation.size > source.size:
+        raise InvalidArgument(f"the range ends beyond the source's {source.size} bytes")
+    if start < len(source.inline) or source.kind != FILE:
+        raise Unsupported("a part cannot share inline data: read the range and write it again")
+    extents = layout.clip(layout.unpack(source.extents), start, start + operation.size)
+    batch.other_work += len(source.extents) >> 7
+    _store_part(batch, operation, layout.moved(extents, -start), operation.size, result)
+
+
+def _store_part(
+    batch: Batch,
+    operation: ns.WriteOperation,
+    extents: list[Extent],
+    size: int,
+    result: ns.OperationResult,
+) -> None:
     uploads = batch.uploads(operation.volume)
     upload = uploads.get(operation.upload, operation.path)
     if not 1 <= operation.part <= PARTS_MAX:
         raise InvalidArgument(f"the part number is {operation.part}, and must be 1 to {PARTS_MAX}")
-    extents = batch.slices.extents_of(operation.pieces, operation.volume, 0)
+    if operation.attributes.ByteSize() > _PART_XATTR_BYTES_MAX:
+        raise InvalidArgument(f"the attributes of a part exceed {_PART_XATTR_BYTES_MAX} bytes")
     part = new_inode(FILE, batch.now_ms)
-    part.extents, part.size = rules.packed(extents), extents[-1].end if extents else 0
-    part.etag = batch.new_id().hex()
+    part.extents, part.size = rules.packed(extents), size
+    part.etag = rules.checked_etag(operation) or batch.new_id().hex()
+    part.xattrs.update(operation.attributes.xattrs)
     uploads.put_part(upload, operation.part, part)
     Node(upload.path.encode(), operation.part, part).describe(result.entry)
 
@@ -56,27 +89,24 @@ def complete_upload(batch: Batch, operation: ns.WriteOperation, result: ns.Opera
     """Joins the named parts, or all of them if none is named. The others are dropped."""
     editor, uploads = batch.editor(operation.volume), batch.uploads(operation.volume)
     upload = uploads.get(operation.upload, operation.path)
-    path, replaced = rules.find_replaced(editor, operation)
+    _, replaced = rules.find_replaced(editor, operation)
     stored = dict(uploads.parts(upload))
     batch.other_work += len(stored)
     extents: list[Extent] = []
     size = 0
     for part in _chosen(operation, stored):
-        extents += [
-            extent._replace(offset=size + extent.offset) for extent in layout.unpack(part.extents)
-        ]
+        extents += layout.moved(layout.unpack(part.extents), size)
+        rules.check_extent_count(len(extents))
         size += part.size
         check_file_size(size)
     inode = new_inode(FILE, batch.now_ms)
     inode.extents, inode.size = rules.packed(extents), size
     rules.set_attributes(inode, upload.attributes)
-    nbytes, files = rules.growth(size, replaced)
+    rules.set_attributes(inode, operation.attributes)
     released = sum(part.size for part in stored.values())
-    catalog.check_quotas(editor.volume, editor.usage, nbytes - released, files)
     # The file takes its references before the parts give up theirs.
-    rules.store_file(editor, path, inode, replaced, result)
+    rules.store_file(editor, operation, inode, replaced, result, released)
     uploads.remove(upload)
-    catalog.count_usage(editor.volume, editor.usage, nbytes, files)
 
 
 def _chosen(operation: ns.WriteOperation, stored: dict[int, ns.Inode]) -> list[ns.Inode]:
@@ -86,7 +116,9 @@ def _chosen(operation: ns.WriteOperation, stored: dict[int, ns.Inode]) -> list[n
             raise InvalidArgument("the parts of an upload must be named in ascending order")
         last = wanted.number
         if last not in stored or wanted.etag not in ("", stored[last].etag):
-            raise InvalidArgument(f"part {last} was not uploaded, or has another ETag")
+            raise InvalidArgument(
+                f"part {last} was not uploaded, or has another ETag", reason="no_part"
+            )
     return [stored[wanted.number] for wanted in operation.parts] or list(stored.values())
 
 

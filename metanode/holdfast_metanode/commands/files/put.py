@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import stat
+
+from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
@@ -14,7 +17,7 @@ from holdfast_proto import namespace_pb2 as ns
 def put(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """The file gets a new inode, so other hard links keep the old content."""
     editor = batch.editor(operation.volume)
-    path, replaced = rules.find_replaced(editor, operation)
+    _, replaced = rules.find_replaced(editor, operation)
     inode = new_inode(FILE, batch.now_ms)
     if operation.HasField("attributes"):
         rules.set_attributes(inode, operation.attributes)
@@ -24,5 +27,17 @@ def put(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) 
     elif operation.pieces:
         extents = batch.slices.extents_of(operation.pieces, operation.volume, 0)
         inode.extents, inode.size = rules.packed(extents), extents[-1].end
-    editor.charge(*rules.growth(inode.size, replaced))
-    rules.store_file(editor, path, inode, replaced, result)
+    rules.store_file(editor, operation, inode, replaced, result)
+
+
+@declare(ns.WriteOperation.CREATE, needs=(Action.WRITE,))
+def create(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+    """Creates an empty or special file, unless a file or directory has its name."""
+    editor = batch.editor(operation.volume)
+    rules.free_path(editor, operation)
+    if operation.special not in (0, stat.S_IFIFO, stat.S_IFSOCK, stat.S_IFCHR, stat.S_IFBLK):
+        raise InvalidArgument(f"{operation.special:#o} is not the type of a special file")
+    inode = new_inode(FILE, batch.now_ms)
+    inode.special, inode.device, inode.edited = operation.special, operation.device, True
+    rules.set_attributes(inode, operation.attributes)
+    rules.store_file(editor, operation, inode, None, result)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from holdfast_kvstore.errors import InvalidArgument, IsADirectory, NotADirectory, NotEmpty
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.names import encode_file_path, encode_path
+from holdfast_kvstore.objects.names import encode_file_path, encode_literal
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.state.namespace.editor import bytes_freed
 from holdfast_metanode.state.namespace.tree import DIRECTORY, Node, Tree
+from holdfast_metanode.state.namespace.versions import begin_version
 from holdfast_proto import namespace_pb2 as ns
 
 
@@ -18,22 +19,33 @@ def rename(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
     editor = batch.editor(operation.volume)
     if not operation.source or not operation.path:
         raise InvalidArgument("the root directory cannot be renamed or replaced")
-    source = editor.tree.find(encode_path(operation.source))
+    editor.tree.check_parent(encode_literal(operation.source), operation.source_parent)
+    source = editor.tree.find_guarded(operation.source.encode(), operation.inode)
     is_directory = source.inode.kind == DIRECTORY
     find = _directory_target if is_directory else _file_target
     path, replaced = find(editor.tree, operation.path)
     rules.check_conditions(operation, replaced)
-    if path != source.path:
-        if is_directory and path.startswith(source.path):
-            raise InvalidArgument(f"directory {source.quoted} cannot be moved into itself")
-        if replaced is not None:
-            if is_directory and replaced.inode.size:
-                raise NotEmpty(f"directory {replaced.quoted} exists and is not empty")
-            editor.charge(-bytes_freed(replaced.inode), -1)
-        editor.attach(path, source.number, replaced)
-        editor.detach(source.path)
-        editor.log.append("rename", path.decode(), source.path.decode(), source.inode.etag)
-    Node(path, source.number, editor.tree.inode(source.number)).describe(result.entry)
+    is_posix = operation.parent != 0
+    # POSIX leaves two links to one file as they are.
+    if path == source.path or (is_posix and replaced and replaced.number == source.number):
+        source._replace(path=path).describe(result.entry)
+        return
+    if is_directory and path.startswith(source.path):
+        raise InvalidArgument(f"directory {source.quoted} cannot be moved into itself")
+    if replaced is not None:
+        if is_directory and replaced.inode.size:
+            raise NotEmpty(f"directory {replaced.quoted} exists and is not empty")
+        if replaced.inode.etag:
+            begin_version(editor, path, replaced)
+        editor.count(-bytes_freed(replaced.inode), -1)
+    editor.attach(path, source.number, replaced)
+    editor.detach(source.path, keep_parent=is_posix)
+    node = Node(path, source.number, editor.tree.inode(source.number))
+    if is_posix:
+        node.inode.ctime_ns = batch.now_ms * 1_000_000
+        editor.update(node.number, node.inode)
+    editor.log.append("rename", node, source.path.decode())
+    node.describe(result.entry)
 
 
 def _file_target(tree: Tree, text: str) -> tuple[bytes, Node | None]:
@@ -45,7 +57,7 @@ def _file_target(tree: Tree, text: str) -> tuple[bytes, Node | None]:
 
 
 def _directory_target(tree: Tree, text: str) -> tuple[bytes, Node | None]:
-    path = encode_path(text if text.endswith("/") else text + "/")
+    path = encode_literal(text if text.endswith("/") else text + "/")
     replaced = tree.exact(path)
     if replaced is None and not text.endswith("/") and (file := tree.exact(path[:-1])):
         raise NotADirectory(f"a directory cannot replace the file {file.quoted}")

@@ -2,64 +2,162 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.errors import AlreadyExists, ConditionFailed, InvalidArgument
+from holdfast_kvstore.errors import (
+    AlreadyExists,
+    ConditionFailed,
+    InvalidArgument,
+    IsADirectory,
+    NotFound,
+)
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import Extent
-from holdfast_kvstore.objects.limits import EXTENTS_MAX, INLINE_BYTES_MAX
-from holdfast_kvstore.objects.names import check_metadata, encode_file_path, encode_path, shortened
+from holdfast_kvstore.objects.limits import (
+    ETAG_CHARACTERS_MAX,
+    EXTENTS_MAX,
+    INLINE_BYTES_MAX,
+    XATTR_BYTES_MAX,
+)
+from holdfast_kvstore.objects.names import (
+    check_metadata,
+    encode_file_path,
+    encode_literal,
+    shortened,
+)
+from holdfast_metanode.state.namespace import catalog, objects, versions
 from holdfast_metanode.state.namespace.editor import Editor, bytes_freed
-from holdfast_metanode.state.namespace.tree import FILE, Node
+from holdfast_metanode.state.namespace.listing import describe_object
+from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, Node, Tree
 from holdfast_proto import namespace_pb2 as ns
 
 _MODE_MAX = 0o7777
 
+# ---------------------------------------------------------------------------- finding
+
 
 def check_conditions(operation: ns.WriteOperation, found: Node | None) -> None:
-    """Raises AlreadyExists or ConditionFailed unless `if_absent` and `if_match` hold."""
+    """Raises AlreadyExists or ConditionFailed unless `if_absent` and `if_match` hold.
+
+    The ETag "*" matches whatever exists.
+    """
     if found is not None and operation.if_absent:
         raise AlreadyExists(f"{found.quoted} already exists")
-    if (wanted := operation.if_match) and (found is None or found.inode.etag != wanted):
-        actual = "it does not exist" if found is None else f"its ETag is {found.inode.etag!r}"
+    if not (wanted := operation.if_match):
+        return
+    etag = "" if found is None else objects.as_file(found.inode).etag
+    if found is None or wanted not in (etag, "*"):
+        actual = "it does not exist" if found is None else f"its ETag is {etag!r}"
         raise ConditionFailed(
             f"{shortened(operation.path)} does not match the ETag {shortened(wanted)}: {actual}",
-            etag="" if found is None else found.inode.etag,
+            etag=etag,
         )
+
+
+def new_path(operation: ns.WriteOperation) -> bytes:
+    """Returns the path of a new file or object. Raises InvalidArgument."""
+    is_key = operation.as_object and operation.path
+    return encode_literal(operation.path) if is_key else encode_file_path(operation.path)
 
 
 def find_replaced(editor: Editor, operation: ns.WriteOperation) -> tuple[bytes, Node | None]:
     """Returns the path of a new file and what it replaces, if the conditions hold."""
-    path = encode_file_path(operation.path)
-    replaced = editor.tree.exact(path)
+    path = new_path(operation)
+    replaced = objects.find_object(editor.tree, path)
     if replaced is not None or operation.if_match:
         check_conditions(operation, replaced)
     return path, replaced
 
 
-def find_regular_file(editor: Editor, operation: ns.WriteOperation) -> Node:
-    """Returns the file that an operation changes in place, if the conditions hold."""
-    node = editor.tree.find_file(encode_path(operation.path))
-    if node.inode.kind != FILE:
-        raise InvalidArgument(f"{node.quoted} is a symbolic link, not a regular file")
+def free_path(editor: Editor, operation: ns.WriteOperation) -> bytes:
+    """Returns the path of a new file. Raises AlreadyExists, also for a directory of that name."""
+    path = encode_file_path(operation.path)
+    if found := editor.tree.exact(path) or editor.tree.exact(path + b"/"):
+        raise AlreadyExists(f"{found.quoted} already exists")
+    return path
+
+
+def find_target(tree: Tree, operation: ns.WriteOperation) -> Node:
+    """Returns what an operation changes, if its guard and conditions hold."""
+    path = encode_literal(operation.path)
+    if operation.as_object:
+        node = versions.find_version(tree, path, version_of(operation))
+    else:
+        node = tree.find_guarded(path, operation.inode, operation.by_number)
     check_conditions(operation, node)
     return node
 
 
-def growth(size: int, replaced: Node | None) -> tuple[int, int]:
-    """Returns the bytes and files that a new file adds to the usage."""
-    return (size, 1) if replaced is None else (size - bytes_freed(replaced.inode), 0)
+def find_regular_file(editor: Editor, operation: ns.WriteOperation) -> Node:
+    """Returns the file that an operation changes in place, if its guard and conditions hold."""
+    path = encode_literal(operation.path)
+    node = editor.tree.find_guarded(path, operation.inode, operation.by_number)
+    if node.inode.kind == DIRECTORY:
+        raise IsADirectory(f"{node.quoted} is a directory")
+    if node.inode.kind != FILE or node.inode.special:
+        what = "special file" if node.inode.special else "symbolic link"
+        raise InvalidArgument(f"{node.quoted} is a {what}, not a regular file")
+    check_conditions(operation, node)
+    return node
+
+
+def version_of(operation: ns.WriteOperation) -> int | None:
+    """Returns the version that an operation names, if any."""
+    return operation.version if operation.HasField("version") else None
+
+
+# ---------------------------------------------------------------------------- checking
 
 
 def set_attributes(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
-    """Copies the fields that are present. Raises InvalidArgument before it changes `inode`."""
+    """Copies the fields that are present. Raises before it changes `inode`."""
     if update.mode > _MODE_MAX:
         raise InvalidArgument(f"mode {update.mode:#o} is not valid: the limit is {_MODE_MAX:#o}")
     if update.set_metadata:
         check_metadata(update.metadata)
+    if update.set_tags:
+        check_metadata(update.tags, "the set of tags")
+    if update.xattrs or update.removed_xattrs:
+        _set_xattrs(inode, update)
+    if update.set_metadata:
         inode.metadata.clear()
         inode.metadata.update(update.metadata)
+    if update.set_tags:
+        inode.tags.clear()
+        inode.tags.update(update.tags)
     for field in ("mode", "uid", "gid", "mtime_ns", "atime_ns"):
         if update.HasField(field):
             setattr(inode, field, getattr(update, field))
+
+
+def _set_xattrs(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
+    xattrs, removed = dict(inode.xattrs), set(update.removed_xattrs)
+    if update.xattrs_must_be_new and (found := xattrs.keys() & set(update.xattrs)):
+        raise AlreadyExists(f"the extended attribute {shortened(min(found))} already exists")
+    if update.xattrs_must_exist and (missing := (removed | set(update.xattrs)) - xattrs.keys()):
+        raise NotFound(
+            f"the extended attribute {shortened(min(missing))} does not exist", reason="no_xattr"
+        )
+    xattrs = {name: xattrs[name] for name in xattrs.keys() - removed} | dict(update.xattrs)
+    total = sum(len(name.encode()) + len(value) for name, value in xattrs.items())
+    if total > XATTR_BYTES_MAX or "" in xattrs:
+        raise InvalidArgument(
+            f"extended attributes must have names, and at most {XATTR_BYTES_MAX} bytes together"
+        )
+    inode.xattrs.clear()
+    inode.xattrs.update(xattrs)
+
+
+def checked_etag(operation: ns.WriteOperation) -> str:
+    """Returns the ETag that the caller chose, which may be empty. Raises InvalidArgument."""
+    etag = operation.etag
+    if (
+        len(etag) > ETAG_CHARACTERS_MAX
+        or not (etag.isascii() and etag.isprintable())
+        or '"' in etag
+    ):
+        raise InvalidArgument(
+            f"an ETag has at most {ETAG_CHARACTERS_MAX} printable ASCII characters, and no quotes"
+        )
+    return etag
 
 
 def check_inline(operation: ns.WriteOperation, offset: int) -> None:
@@ -70,37 +168,94 @@ def check_inline(operation: ns.WriteOperation, offset: int) -> None:
         )
 
 
-def packed(extents: list[Extent]) -> bytes:
-    """Returns the stored form of a file's extents. Raises InvalidArgument if there are too many."""
-    if len(extents) > EXTENTS_MAX:
+def check_extent_count(count: int) -> None:
+    """Raises InvalidArgument if a file cannot have this many extents."""
+    if count > EXTENTS_MAX:
         raise InvalidArgument(
-            f"the file would consist of {len(extents)} separately written ranges, and the limit is "
+            f"the file would consist of {count} separately written ranges, and the limit is "
             f"{EXTENTS_MAX}: write larger ranges, or put the file as a whole"
         )
+
+
+def packed(extents: list[Extent]) -> bytes:
+    """Returns the stored form of a file's extents. Raises InvalidArgument if there are too many."""
+    check_extent_count(len(extents))
     return layout.pack(extents)
 
 
+def check_growth(editor: Editor, size: int, replaced: Node | None) -> None:
+    """Raises QuotaExceeded unless a new file of `size` bytes fits in place of `replaced`."""
+    if replaced is None or versions.is_retained(editor, replaced):
+        catalog.check_quotas(editor.volume, editor.usage, size, 1)
+    else:
+        catalog.check_quotas(editor.volume, editor.usage, size - bytes_freed(replaced.inode), 0)
+
+
+# ---------------------------------------------------------------------------- storing
+
+
 def store_file(
-    editor: Editor, path: bytes, inode: ns.Inode, replaced: Node | None, result: ns.OperationResult
+    editor: Editor,
+    operation: ns.WriteOperation,
+    inode: ns.Inode,
+    replaced: Node | None,
+    result: ns.OperationResult,
+    counted_bytes: int = 0,
 ) -> None:
-    """Creates or replaces a file whose usage was charged."""
-    etag = inode.etag = editor.log.next_etag()
-    editor.create(path, inode, replaced).describe(result.entry)
-    editor.log.append("put", result.entry.path, "", etag, inode.size)
+    """Creates or replaces the file at the operation's path. Raises before it changes anything.
+
+    `counted_bytes` are part of the usage now, and the caller is about to release them.
+    """
+    path, etag = operation.path.encode(), operation.etag and checked_etag(operation)
+    check_growth(editor, inode.size - counted_bytes, replaced)
+    inode.etag, inode.stored_at_ms = etag or editor.log.next_etag(), editor.now_ms
+    inode.version = versions.begin_version(editor, path, replaced)
+    node = objects.set_object(editor, path, inode, replaced)
+    describe(editor.tree, operation, node, result)
+    editor.log.append("put", node)
 
 
 def store_content(
-    editor: Editor, node: Node, extents: list[Extent], size: int, result: ns.OperationResult
+    editor: Editor,
+    node: Node,
+    extents: list[Extent],
+    size: int,
+    result: ns.OperationResult,
+    attributes: ns.AttributeUpdate | None = None,
+    is_rewritten: bool = False,
 ) -> None:
-    """Stores a file that was changed in place. Raises InvalidArgument, QuotaExceeded."""
+    """Stores a file that was changed in place. Raises before it changes anything.
+
+    With versioning, the old content stays if it was put as a whole, or if none of it is left.
+    """
     inode = node.inode
     inode.extents = packed(extents)
-    editor.charge(size - inode.size, 0)
-    inode.size = size
-    inode.etag = editor.log.next_etag()
     inode.mtime_ns = inode.ctime_ns = editor.now_ms * 1_000_000
+    if attributes is not None:
+        set_attributes(inode, attributes)
+    old = None
+    if editor.volume.versioning and (not inode.edited or (is_rewritten and inode.size)):
+        old = node._replace(inode=editor.tree.inode(node.number))
+    retained = versions.is_retained(editor, old)
+    catalog.check_quotas(
+        editor.volume, editor.usage, size - (0 if retained else inode.size), retained
+    )
+    editor.count(size - inode.size, 0)
+    inode.version = versions.begin_version(editor, node.path, old)
+    inode.size, inode.edited = size, True
+    inode.etag, inode.stored_at_ms = editor.log.next_etag(), editor.now_ms
     editor.update(node.number, inode)
     node.describe(result.entry)
     result.extent_count, result.dead_bytes = len(extents), layout.dead_bytes(extents)
     editor.tree.lookups += len(extents) // 4
-    editor.log.append("write", result.entry.path, "", inode.etag, size)
+    editor.log.append("write", node)
+
+
+def describe(
+    tree: Tree, operation: ns.WriteOperation, node: Node, result: ns.OperationResult
+) -> None:
+    """Fills in the result's entry, as an object if the operation asks for that."""
+    if operation.as_object:
+        describe_object(tree, node, result.entry)
+    else:
+        node.describe(result.entry)

@@ -1,9 +1,8 @@
-"""Changes the mode, owner, times or user metadata of a file or directory."""
+"""Changes the mode, owner, times, metadata, tags or extended attributes of a file or directory."""
 
 from __future__ import annotations
 
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.names import encode_path
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_proto import namespace_pb2 as ns
@@ -13,12 +12,12 @@ from holdfast_proto import namespace_pb2 as ns
 def set_attributes(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """The ETag stays, because it identifies the content."""
     editor = batch.editor(operation.volume)
-    node = editor.tree.find(encode_path(operation.path))
-    rules.check_conditions(operation, node)
+    node = rules.find_target(editor.tree, operation)
     inode = node.inode
     rules.set_attributes(inode, operation.attributes)
     inode.ctime_ns = batch.now_ms * 1_000_000
     editor.update(node.number, inode)
     editor.tree.lookups += len(inode.extents) >> 12
-    node.describe(result.entry)
-    editor.log.append("attributes", result.entry.path, "", inode.etag, inode.size)
+    rules.describe(editor.tree, operation, node, result)
+    if not inode.archived_at_ms:
+        editor.log.append("attributes", node)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from holdfast_kvstore.errors import ConditionFailed, InvalidArgument
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.limits import RANGES_MAX, RETURNED_EXTENTS_MAX
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.state.namespace.slices import check_file_size
@@ -36,8 +38,7 @@ def _write_at(
     if operation.inline:
         rules.check_inline(operation, offset)
         end = offset + len(operation.inline)
-        before, after = inode.inline[:offset].ljust(offset, b"\0"), inode.inline[end:]
-        inode.inline = before + operation.inline + after
+        _write_inline(inode, offset, operation.inline)
     elif new:
         end = new[-1].end
     else:
@@ -47,15 +48,79 @@ def _write_at(
     rules.store_content(batch.editor(operation.volume), node, extents, max(inode.size, end), result)
 
 
+def _write_inline(inode: ns.Inode, offset: int, data: bytes) -> None:
+    before = inode.inline[:offset].ljust(offset, b"\0")
+    inode.inline = before + data + inode.inline[offset + len(data) :]
+
+
+def _cut(inode: ns.Inode, extents: list[Extent], size: int) -> list[Extent]:
+    inode.inline = inode.inline[:size]
+    return layout.clip(extents, 0, size)
+
+
+@declare(ns.WriteOperation.UPDATE, needs=(Action.WRITE,))
+def update(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+    """Cuts the file, writes ranges in order, and sets its size and attributes, all at once.
+
+    The result has the new layout, unless that is large.
+    """
+    editor = batch.editor(operation.volume)
+    node = rules.find_regular_file(editor, operation)
+    if len(operation.ranges) > RANGES_MAX:
+        raise InvalidArgument(f"an update can write at most {RANGES_MAX} ranges")
+    inode = node.inode
+    extents, size = layout.unpack(inode.extents), inode.size
+    if operation.HasField("kept_bytes"):
+        size = min(size, operation.kept_bytes)
+        extents = _cut(inode, extents, size)
+    is_rewritten = size == 0
+    if operation.inline:
+        rules.check_inline(operation, operation.offset)
+        _write_inline(inode, operation.offset, operation.inline)
+        end = operation.offset + len(operation.inline)
+        layout.splice(extents, operation.offset, end, [])
+        size = max(size, end)
+    size = _write_ranges(batch, operation, inode, extents, size)
+    if operation.HasField("new_size"):
+        check_file_size(size := operation.new_size)
+        extents = _cut(inode, extents, size)
+    rules.store_content(editor, node, extents, size, result, operation.attributes, is_rewritten)
+    if result.extent_count <= RETURNED_EXTENTS_MAX:
+        node.describe(result.entry, with_content=True)
+
+
+def _write_ranges(
+    batch: Batch, operation: ns.WriteOperation, inode: ns.Inode, extents: list[Extent], size: int
+) -> int:
+    """Changes `extents` in place, and returns the new size. A hole does not extend the file."""
+    data, added = batch.slices.extents_of(operation.pieces, operation.volume, 0), 0
+    batch.other_work += len(operation.ranges)
+    for written in operation.ranges:
+        start = size if written.at_end else written.offset
+        check_file_size(end := start + written.length)
+        if written.is_hole:
+            if covered := len(inode.inline[start:end]):
+                _write_inline(inode, start, bytes(covered))
+            layout.splice(extents, start, end, [])
+        elif written.length:
+            first = written.data_offset
+            if not data or first + written.length > data[-1].end:
+                raise InvalidArgument("a range of the update lies beyond its data")
+            new = layout.moved(layout.clip(data, first, first + written.length), start - first)
+            rules.check_extent_count(added := added + len(new))
+            layout.splice(extents, start, end, new)
+            size = max(size, end)
+    return size
+
+
 @declare(ns.WriteOperation.TRUNCATE, needs=(Action.WRITE,), grows=False)
 def truncate(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Sets the size. What is added reads as zeros."""
     editor = batch.editor(operation.volume)
     node = rules.find_regular_file(editor, operation)
     check_file_size(operation.size)
-    node.inode.inline = node.inode.inline[: operation.size]
-    extents = layout.clip(layout.unpack(node.inode.extents), 0, operation.size)
-    rules.store_content(editor, node, extents, operation.size, result)
+    extents = _cut(node.inode, layout.unpack(node.inode.extents), operation.size)
+    rules.store_content(editor, node, extents, operation.size, result, None, not operation.size)
 
 
 @declare(ns.WriteOperation.COMPACT, needs=(Action.WRITE, Action.READ))

@@ -25,7 +25,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     catalog.put_volume(writer, source)
     clone.origin, clone.redundancy = request.name, source.redundancy
     clone.spaces.extend(source.spaces)
-    clone.inode_last = source.inode_last
+    clone.inode_last, clone.versioning = source.inode_last, source.versioning
     clone.used_bytes, clone.files = source.used_bytes, source.files
     store_volume(change, clone, frozen)
     queue_orphans(writer, clone)

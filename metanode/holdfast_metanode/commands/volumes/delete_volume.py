@@ -7,7 +7,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
 from holdfast_metanode.commands.volumes.requests import caller_of
-from holdfast_metanode.state import levels
+from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.rows import Rows
@@ -31,7 +31,8 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
         _remove(writer, volume)
         return records.Result(volume=volume)
     root = Tree(Rows(writer, layers.stack_of(writer, volume.layer)), volume).inode(ROOT)
-    if (root.size or volume.snapshots) and not request.force:
+    has_versions = volume.versioning and volume.files
+    if (root.size or has_versions or volume.snapshots) and not request.force:
         raise NotEmpty(
             f"volume {volume.name!r} has {volume.files} files and {volume.snapshots} snapshots: "
             "delete them first, or delete the volume with force (--force)"
@@ -40,6 +41,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
         _remove(writer, snapshot)
     _remove(writer, volume)
     layers.add_reference(writer, volume.private_rows, -1)
+    writer.delete(tables.u64_key(tables.LIFECYCLE_VOLUMES, volume.id))
     usage = catalog.usage_of(writer, tenant_number)
     usage.volumes -= 1
     usage.used_bytes -= volume.used_bytes + volume.upload_bytes

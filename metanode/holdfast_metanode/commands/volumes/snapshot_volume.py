@@ -40,6 +40,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
         used_bytes=volume.used_bytes,
         files=volume.files,
         position=volume.position,
+        versioning=volume.versioning,
     )
     catalog.add_volume(writer, snapshot)
     volume.snapshots += 1

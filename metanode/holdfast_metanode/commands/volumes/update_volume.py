@@ -1,13 +1,16 @@
-"""Changes a volume's quotas or the retention of its change log."""
+"""Changes a volume's quotas, change log retention, versioning, properties or lifecycle rules."""
 
 from __future__ import annotations
 
+from holdfast_kvstore.errors import InvalidArgument
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes.requests import apply_settings, managed_volume
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.settings import update_settings
 from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
 
 
 @declare("update_volume", level=levels.VOLUMES)
@@ -15,5 +18,10 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     """A quota below the present usage is accepted, and then refuses growth."""
     volume = managed_volume(change, command)
     apply_settings(volume, command.request)
+    if versioning := command.request.versioning:
+        if versioning not in ns.Versioning.values():
+            raise InvalidArgument(f"versioning state {versioning} is not known")
+        volume.versioning = versioning
+    update_settings(change.writer, volume, command.request)
     catalog.put_volume(change.writer, volume)
     return records.Result(volume=volume)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from holdfast_kvstore.errors import Expired, InvalidArgument
 from holdfast_metanode.state.namespace.rows import CHANGE, rows_prefix
+from holdfast_metanode.state.namespace.tree import Node, size_of
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import namespace_pb2 as ns
 
@@ -23,14 +24,14 @@ class ChangeLog:
         """Returns the ETag of the content that the next change writes. It is never reused."""
         return f"{self._volume.id:x}-{self._volume.position + 1:x}"
 
-    def append(
-        self, kind: str, path: str = "", source: str = "", etag: str = "", size: int = 0
-    ) -> None:
-        """Records one change."""
+    def append(self, kind: str, node: Node | None = None, source: str = "") -> None:
+        """Records one change. `node` is as the change left it, or as a delete found it."""
         position = self._volume.position = self._volume.position + 1
-        record = ns.ChangeRecord(
-            kind=kind, path=path, source=source, etag=etag, size=size, time_ms=self._now_ms
-        )
+        record = ns.ChangeRecord(kind=kind, source=source, time_ms=self._now_ms)
+        if node is not None:
+            record.path, record.inode = node.path.decode(), node.number
+            if kind != "delete":
+                record.etag, record.size = node.inode.etag, size_of(node.inode)
         self._writer.put(self._prefix + position.to_bytes(8, "big"), record.SerializeToString())
 
     def trim(self, rows_max: int) -> None:

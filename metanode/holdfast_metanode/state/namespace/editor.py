@@ -15,7 +15,15 @@ from holdfast_metanode.state.namespace.entries import delete_entry, put_entry, s
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.rows import ORPHAN, WritableRows
 from holdfast_metanode.state.namespace.slices import Slices
-from holdfast_metanode.state.namespace.tree import DIRECTORY, ROOT, Node, Tree, inode_key, split
+from holdfast_metanode.state.namespace.tree import (
+    DIRECTORY,
+    ROOT,
+    Node,
+    Tree,
+    inode_key,
+    size_of,
+    split,
+)
 from holdfast_metanode.store.interface import Writer
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
@@ -34,7 +42,7 @@ def new_inode(kind: ns.InodeKind.ValueType, now_ms: int) -> ns.Inode:
 
 def bytes_freed(inode: ns.Inode) -> int:
     """Returns by how much usage falls when one name of `inode` is removed."""
-    return inode.size if inode.kind != DIRECTORY and inode.links == 1 else 0
+    return size_of(inode) if inode.links == 1 else 0
 
 
 class Editor:
@@ -50,21 +58,33 @@ class Editor:
     ) -> None:
         self._writer = writer
         self._slices = slices
-        self._rows = WritableRows(writer, stack_of(writer, volume.layer), slices)
+        self.rows = WritableRows(writer, stack_of(writer, volume.layer), slices)
         self.volume = volume
         self.usage = usage
         self.now_ms = now_ms
-        self.tree = Tree(self._rows, volume)
+        self.tree = Tree(self.rows, volume)
         self.log = ChangeLog(writer, volume, now_ms)
 
     def charge(self, nbytes: int, files: int) -> None:
         """Adds to the usage of the volume and its tenant, or raises QuotaExceeded."""
         catalog.charge(self.volume, self.usage, nbytes, files)
 
+    def count(self, nbytes: int, files: int) -> None:
+        """Adds to the usage of the volume and its tenant, whatever their quotas."""
+        catalog.count_usage(self.volume, self.usage, nbytes, files)
+
+    def next_number(self) -> int:
+        """Returns a new number for an inode or a version. Clones continue the sequence."""
+        self.volume.inode_last += 1
+        return self.volume.inode_last
+
     def save(self) -> None:
         """Writes what was held back, except for the tenant's usage."""
         for number, inode in self.tree.unsaved.items():
-            self._rows.put(inode_key(number), inode.SerializeToString(deterministic=True))
+            if inode.extents:
+                self.rows.put_inode(inode_key(number), inode)
+            else:
+                self.rows.put(inode_key(number), inode.SerializeToString(deterministic=True))
         self.tree.unsaved.clear()
         self.log.trim(_TRIMMED_CHANGES_MAX)
         catalog.put_volume(self._writer, self.volume)
@@ -73,17 +93,15 @@ class Editor:
 
     def create(self, path: bytes, inode: ns.Inode, replaced: Node | None = None) -> Node:
         """Gives a new inode its first name. `replaced` is what has that name now."""
-        number = self.volume.inode_last = self.volume.inode_last + 1
-        self._rows.put_inode(inode_key(number), inode, is_new=True)
+        number = self.next_number()
+        self.rows.put_inode(inode_key(number), inode, is_new=True)
         self.attach(path, number, replaced)
         return Node(path, number, inode)
 
     def update(self, number: int, inode: ns.Inode) -> None:
         """Stores a changed inode."""
-        if inode.kind == DIRECTORY:
-            self.tree.unsaved[number] = inode
-        else:
-            self._rows.put_inode(inode_key(number), inode)
+        self.tree.unsaved.pop(number, None)
+        self.rows.put_inode(inode_key(number), inode)
 
     def unlink(self, number: int, inode: ns.Inode) -> None:
         """Counts one name less for an inode, and removes it with the last one.
@@ -96,9 +114,9 @@ class Editor:
             self.update(number, inode)
             return
         self.tree.unsaved.pop(number, None)
-        self._rows.delete(inode_key(number))
+        self.rows.delete(inode_key(number))
         if inode.kind == DIRECTORY and inode.size:
-            self._rows.put(ORPHAN + number.to_bytes(8, "big"), b"/")
+            self.rows.put(ORPHAN + number.to_bytes(8, "big"), b"/")
             queue_orphans(self._writer, self.volume)
 
     # ------------------------------------------------------------------------ names
@@ -107,24 +125,32 @@ class Editor:
         """Points `path` at an inode, and creates the missing parents as implicit directories."""
         parent_path, name = split(path)
         parent = self.make_directories(parent_path, implicit=True)
-        put_entry(self._rows, parent, name, number, replaced is None)
-        self._count_entries(parent, replaced is None)
+        put_entry(self.rows, parent, name, number, replaced is None)
+        self._count_entries(parent, name, replaced is None)
         if replaced is not None:
             self.unlink(replaced.number, replaced.inode)
             if replaced.inode.kind == DIRECTORY:
                 self.tree.known_directories = {b"": ROOT}
 
-    def detach(self, path: bytes) -> None:
-        """Removes a name, and the implicit directories that this leaves empty."""
+    def detach(self, path: bytes, *, keep_parent: bool = False) -> None:
+        """Removes a name, and the implicit directories that this leaves empty.
+
+        With `keep_parent`, such a directory stops being implicit instead, as POSIX expects.
+        """
         while True:
             parent_path, name = split(path)
             parent = self.tree.directory(parent_path)
             assert parent is not None, "a name that exists has a parent"
-            delete_entry(self._rows, parent, name)
-            inode = self._count_entries(parent, -1)
+            delete_entry(self.rows, parent, name)
+            inode = self._count_entries(parent, name, -1)
             if name.endswith(b"/"):
                 self.tree.known_directories = {b"": ROOT, parent_path: parent}
             if inode.size or not inode.implicit:
+                return
+            if keep_parent:
+                inode.implicit = False
+                self.count(0, 1)
+                self.log.append("mkdir", Node(parent_path, parent, inode))
                 return
             self.unlink(parent, inode)
             path = parent_path
@@ -140,9 +166,11 @@ class Editor:
             self.tree.lookups += 4
         return number
 
-    def _count_entries(self, directory: int, change: int) -> ns.Inode:
+    def _count_entries(self, directory: int, name: bytes, change: int) -> ns.Inode:
         inode = self.tree.unsaved[directory] = self.tree.inode(directory)
         inode.size += change
+        if name.endswith(b"/"):
+            inode.subdirectories += change
         inode.mtime_ns = inode.ctime_ns = self.now_ms * 1_000_000
         return inode
 
@@ -155,14 +183,14 @@ class Editor:
         so the volume's row in the queue holds the orphan to continue at.
         """
         queue_key = tables.u64_key(tables.ORPHAN_QUEUE, self.volume.id)
-        weight = 2 + self._rows.depth // 8
+        weight = 2 + self.rows.depth // 8
         done, touched = 0, self._slices.touched
         while done + self._slices.touched - touched < budget:
             start = self._writer.get(queue_key)
             if start is None:
                 break
-            key, value = next(self._rows.scan(ORPHAN, start), (b"", b""))
-            done += self._rows.depth
+            key, value = next(self.rows.scan(ORPHAN, start), (b"", b""))
+            done += self.rows.depth
             if not key:
                 self._writer.delete(queue_key)
             elif not value:
@@ -174,18 +202,18 @@ class Editor:
 
     def _sweep_directory(self, key: bytes, start: bytes, count: int) -> int:
         directory = int.from_bytes(key, "big")
-        entries = list(islice(scan_entries(self._rows, directory, start), count + 1))
+        entries = list(islice(scan_entries(self.rows, directory, start), count + 1))
         touched_max = self._slices.touched + 4 * count
         for done, (name, number) in enumerate(entries):
             if done == count or self._slices.touched > touched_max:
-                self._rows.put(ORPHAN + key, b"/" + name)
+                self.rows.put(ORPHAN + key, b"/" + name)
                 return done
             if number:
                 inode = self.tree.inode(number)
                 self.charge(-bytes_freed(inode), -(not inode.implicit))
-                delete_entry(self._rows, directory, name)
+                delete_entry(self.rows, directory, name)
                 self.unlink(number, inode)
-        self._rows.delete(ORPHAN + key)
+        self.rows.delete(ORPHAN + key)
         return len(entries)
 
 

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterator
+from itertools import chain
 
+from holdfast_metanode.state.namespace import versions
 from holdfast_metanode.state.namespace.entries import scan_entries
-from holdfast_metanode.state.namespace.tree import Node, Tree
+from holdfast_metanode.state.namespace.objects import as_file, find_object
+from holdfast_metanode.state.namespace.tree import FILE, Node, Tree
 from holdfast_proto import namespace_pb2 as ns
 
 _VISITED_MAX = 5000
@@ -13,27 +17,71 @@ _VISITED_MAX = 5000
 _PAGE_BYTES_MAX = 2 << 20
 
 
-def list_page(
-    tree: Tree, prefix: bytes, recursive: bool, after: bytes, limit: int, result: ns.OperationResult
-) -> None:
-    """Adds the entries whose paths start with `prefix` and sort behind `after` to `result`.
+def list_page(tree: Tree, query: ns.ReadOperation, limit: int, result: ns.OperationResult) -> None:
+    """Adds the entries whose paths start with `query.path` and sort behind its cursor to `result`.
 
     A recursive listing leaves out implicit directories. `result.cursor` is set if there may be
     more.
     """
+    prefix, after = query.path.encode(), query.cursor
+    is_versions = query.kind == ns.ReadOperation.VERSIONS
+    recursive, as_object = query.recursive or is_versions, query.as_object or is_versions
+    if is_versions and query.HasField("version"):
+        after = _behind_version(tree, after, query.version)
+    names = _walk(tree, prefix, recursive, after)
+    if (
+        as_object
+        and prefix > after
+        and prefix.endswith(b"/")
+        and (top := find_object(tree, prefix))
+    ):
+        names = chain([(prefix, top.number)], names)
+    if is_versions:
+        names = heapq.merge(names, _archived(tree, prefix, after))
     last, nbytes, lookups_max = after, 0, tree.lookups + _VISITED_MAX
-    for path, number in _walk(tree, prefix, recursive, after):
+    for name, number in names:
         is_full = len(result.entries) >= limit or nbytes > _PAGE_BYTES_MAX
         if (is_full and number) or (tree.lookups > lookups_max and last != after):
             result.cursor = last
             return
         tree.lookups += 1
-        last = path
+        last = name
         if number and not ((inode := tree.inode(number)).implicit and recursive):
             entry = result.entries.add()
-            Node(path, number, inode).describe(entry)
+            node = Node(name[:-9] if inode.archived_at_ms else name, number, inode)
+            describe_object(tree, node, entry) if as_object else node.describe(entry)
             nbytes += entry.ByteSize()
             tree.lookups += len(inode.extents) >> 14
+
+
+def describe_object(
+    tree: Tree, node: Node, entry: ns.NamedInode, *, with_content: bool = False
+) -> None:
+    """Fills in `entry` with a version of an object, as a regular file."""
+    file = node if node.inode.kind == FILE else node._replace(inode=as_file(node.inode))
+    file.describe(entry, with_content=with_content)
+    entry.is_latest = versions.is_latest(tree, node)
+
+
+def _behind_version(tree: Tree, key: bytes, version: int) -> bytes:
+    """Returns the cursor behind a version, which may have been deleted since it was listed."""
+    current = find_object(tree, key)
+    if current is not None and current.inode.version == version:
+        return key
+    is_gone = versions.find_archived(tree, key, version) is None
+    if current is not None and is_gone and not 0 < version < current.inode.version:
+        # An older version may have become the current one, so the key is listed again.
+        return key[:-1] + bytes([key[-1] - 1]) + b"\xff" * 10
+    rank = versions.rank_of(tree, key, version)
+    return versions.archive_name(key, rank) if rank else key
+
+
+def _archived(tree: Tree, prefix: bytes, after: bytes) -> Iterator[tuple[bytes, int]]:
+    for name, number in versions.scan_archive(tree, max(prefix, after)):
+        if not name.startswith(prefix):
+            return
+        if name > after:
+            yield name, number
 
 
 def _walk(tree: Tree, prefix: bytes, recursive: bool, after: bytes) -> Iterator[tuple[bytes, int]]:

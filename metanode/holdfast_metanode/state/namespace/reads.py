@@ -9,19 +9,21 @@ from holdfast_kvstore.errors import Corrupt, FailedPrecondition, InvalidArgument
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import PAGE_MAX, PARTS_MAX
-from holdfast_kvstore.objects.names import encode_path, encode_prefix
+from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.change_log import changes_after, dropped_position
 from holdfast_metanode.state.namespace.layers import stack_of
-from holdfast_metanode.state.namespace.listing import list_page
+from holdfast_metanode.state.namespace.listing import describe_object, list_page
 from holdfast_metanode.state.namespace.rows import Rows
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.namespace.tree import Node, Tree
 from holdfast_metanode.state.namespace.uploads import Uploads
+from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
-_UPLOADS_PAGE_MAX = 256
+_UPLOADS_PAGE_MAX = 64
+_PAGE_BYTES_MAX = 2 << 20
 _Handler = Callable[[Tree, ns.ReadOperation, ns.OperationResult], None]
 
 
@@ -37,6 +39,7 @@ class Reads:
             ns.ReadOperation.OPEN: self._open,
             ns.ReadOperation.VERIFY: self._verify,
             ns.ReadOperation.LIST: self._list,
+            ns.ReadOperation.VERSIONS: self._list,
             ns.ReadOperation.CHANGES: self._changes,
             ns.ReadOperation.UPLOADS: self._uploads,
             ns.ReadOperation.PARTS: self._parts,
@@ -62,17 +65,36 @@ class Reads:
             tree = self._trees[volume.id] = Tree(rows, volume)
         handler(tree, operation, result)
 
-    def _find(self, tree: Tree, path: str, action: Action) -> Node:
-        return tree.find(encode_path(self._caller.require_path(path, action)))
+    def _describe(
+        self,
+        tree: Tree,
+        operation: ns.ReadOperation,
+        entry: ns.NamedInode,
+        action: Action,
+        *,
+        with_content: bool,
+    ) -> None:
+        caller = self._caller
+        if operation.by_number:
+            caller.require_path("", action)
+        path = encode_literal(
+            caller.require_path(operation.path, action, exact=operation.as_object)
+        )
+        if operation.as_object:
+            version = operation.version if operation.HasField("version") else None
+            node = find_version(tree, path, version)
+            describe_object(tree, node, entry, with_content=with_content)
+        else:
+            node = tree.find_guarded(path, operation.inode, operation.by_number)
+            node.describe(entry, with_content=with_content)
+        tree.lookups += len(node.inode.extents) >> 14
 
     def _stat(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         action = Action.LIST if self._caller.may(Action.LIST) else Action.READ
-        node = self._find(tree, operation.path, action)
-        tree.lookups += len(node.inode.extents) >> 14
-        node.describe(result.entry)
+        self._describe(tree, operation, result.entry, action, with_content=False)
 
     def _open(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        self._find(tree, operation.path, Action.READ).describe(result.entry, with_content=True)
+        self._describe(tree, operation, result.entry, Action.READ, with_content=True)
 
     def _verify(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         self._open(tree, operation, result)
@@ -90,8 +112,11 @@ class Reads:
             raise Corrupt(f"data lies beyond the file's size of {inode.size} bytes")
 
     def _list(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        prefix = encode_prefix(self._caller.require_path(operation.path, Action.LIST))
-        list_page(tree, prefix, operation.recursive, operation.cursor, _limit(operation), result)
+        operation.path = self._caller.require_path(operation.path, Action.LIST)
+        encode_literal(operation.path)
+        list_page(tree, operation, _limit(operation), result)
+        if operation.inode:
+            tree.find_guarded(operation.path.encode(), operation.inode)
 
     def _changes(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         """A key with prefixes sees only its own paths."""
@@ -116,6 +141,7 @@ class Reads:
                     kind="delete",
                     path=change.source,
                     time_ms=change.time_ms,
+                    inode=change.inode,
                 )
         result.more = result.position < volume.position
 
@@ -132,11 +158,16 @@ class Reads:
         path = self._caller.require_path(operation.path, Action.WRITE)
         uploads = Uploads(self._reader, tree.volume)
         first = min(operation.position, PARTS_MAX) + 1
-        parts = uploads.parts(uploads.get(operation.upload, path), first)
+        result.uploads.append(uploads.get(operation.upload, path))
+        parts = uploads.parts(result.uploads[0], first)
+        nbytes = 0
         for number, part in islice(parts, _limit(operation)):
             tree.lookups += 1
             Node(path.encode(), number, part).describe(result.entries.add())
             result.position = number
+            nbytes += result.entries[-1].ByteSize()
+            if nbytes > _PAGE_BYTES_MAX:
+                break
         result.more = next(parts, None) is not None
 
 

@@ -20,6 +20,9 @@ INODE = b"i"
 ORPHAN = b"o"
 CHANGE = b"c"
 UPLOAD = b"u"
+SETTINGS = b"s"
+LOCKS = b"l"
+LOCK_SESSION = b"e"
 
 
 def rows_prefix(rows: int) -> bytes:

@@ -37,6 +37,11 @@ class Node(NamedTuple):
             inode.inline = inode.extents = b""
 
 
+def size_of(inode: ns.Inode) -> int:
+    """Returns the size of an inode's content."""
+    return inode.content_bytes if inode.kind == DIRECTORY else inode.size
+
+
 def inode_key(number: int) -> bytes:
     """Returns the key of an inode's row."""
     return INODE + number.to_bytes(8, "big")
@@ -115,6 +120,31 @@ class Tree:
             name = "@".join(filter(None, (self.volume.name, self.volume.snapshot)))
             raise NotFound(f"{shortened(path.decode())} does not exist in volume {name!r}")
         return node
+
+    def find_guarded(self, path: bytes, number: int, by_number: bool = False) -> Node:
+        """As `find`, if the path has the inode `number` or that is 0. Raises NotFound, "stale".
+
+        With `by_number`, the path is not looked at: the file may have other names by now.
+        """
+        if not number:
+            return self.find(path)
+        if by_number:
+            self.lookups += 1
+            inode = ns.Inode.FromString(self.rows.get(inode_key(number)) or b"")
+            if inode.kind == FILE and not inode.archived_at_ms:
+                return Node(path, number, inode)
+        else:
+            for candidate in (path,) if is_directory_path(path) else (path, path + b"/"):
+                if (node := self.exact(candidate)) is not None and node.number == number:
+                    return node
+        raise NotFound(f"{shortened(path.decode())} was moved, replaced or deleted", stale="true")
+
+    def check_parent(self, path: bytes, number: int) -> None:
+        """Raises NotFound, "stale", unless `path` lies directly in the directory `number`."""
+        if number and self.directory(split(path)[0]) != number:
+            raise NotFound(
+                f"the directory of {shortened(path.decode())} was moved or deleted", stale="true"
+            )
 
     def find_file(self, path: bytes) -> Node:
         """Returns a file or symbolic link. Raises NotFound, IsADirectory."""

@@ -36,7 +36,8 @@ class Uploads:
         if upload is None or upload.path != path:
             raise NotFound(
                 f"{shortened(path)} has no multipart upload {shortened(upload_id)}: it may have "
-                "been completed or aborted"
+                "been completed or aborted",
+                reason="no_upload",
             )
         return upload
 

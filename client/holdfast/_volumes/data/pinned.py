@@ -1,0 +1,60 @@
+"""One version of a file, held open for reads of any range."""
+
+from __future__ import annotations
+
+from typing import Any, Generic, Self, TypeVar
+
+from holdfast._volumes.data.memory import Memory
+from holdfast._volumes.data.reading import Layout, Range, Reader
+from holdfast._volumes.operations import clamped_range
+from holdfast.errors import InvalidArgument
+
+Info = TypeVar("Info")
+
+
+class PinnedFile(Generic[Info]):
+    """Stays readable until it is closed, whatever happens to the file. Thread-safe.
+
+    A read raises Expired if this process could not renew its lease, and the data is gone.
+    """
+
+    def __init__(self, reader: Reader, layout: Layout, info: Info) -> None:
+        self._reader = reader
+        self._layout = layout
+        self.info = info
+        """The attributes of this version."""
+
+    def read(self, offset: int = 0, length: int | None = None) -> bytes:
+        """Returns a range, which is cut short at the file's end."""
+        start, end = clamped_range(self._layout.size, offset, length)
+        return self._reader.read_bytes(self._layout, start, end)
+
+    def read_into(self, memory: Any, offset: int = 0) -> int:
+        """Fills writable memory from `offset` of the file on, and returns the bytes read."""
+        with Memory(memory) as target:
+            if target.view.readonly:
+                raise InvalidArgument("the memory to read into is read-only")
+            start, end = clamped_range(self._layout.size, offset, len(target.view))
+            self._reader.read([Range(self._layout, start, end, 0)], target)
+        return end - start
+
+    def stored_ranges(self) -> list[tuple[int, int]]:
+        """Returns the (start, end) of the ranges that are not holes, in order."""
+        inline = len(self._layout.entry.inode.inline)
+        ranges = [(0, inline)] if inline else []
+        for extent in self._layout.extents:
+            if ranges and extent.offset <= ranges[-1][1]:
+                ranges[-1] = (ranges[-1][0], max(ranges[-1][1], extent.end))
+            else:
+                ranges.append((extent.offset, extent.end))
+        return ranges
+
+    def close(self) -> None:
+        """Lets garbage collection have the data, if nothing else refers to it."""
+        self._layout.release()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.close()

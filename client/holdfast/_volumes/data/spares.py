@@ -1,0 +1,76 @@
+"""Slices that are allocated ahead, so that a run of small writes takes one round trip each.
+
+The commit of small writes asks for as many spare slices as they have used. The stock therefore
+grows to the number of writes in progress, and garbage collection takes what is left of it.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Sequence
+from threading import Lock
+from typing import NamedTuple
+
+from holdfast_proto import namespace_pb2 as ns
+
+SPARE_BYTES_MAX = 256 << 10
+"""A larger write allocates its own slices, which also refuses it before its upload."""
+_RUN_S = 0.25
+"""Small writes that are further apart than this get no spares."""
+_STOCK_MAX = 1024
+
+
+class Shape(NamedTuple):
+    """What a spare slice can be used for."""
+
+    volume: int
+    size_class: int
+    chunks: int
+
+
+class Spares:
+    """The stock of one client. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._stock: dict[Shape, deque[tuple[bytes, float]]] = defaultdict(deque)
+        """Write secrets and the times of their allocation, the oldest first."""
+        self._used_at_s = float("-inf")
+
+    def take(self, shape: Shape, oldest_s: float) -> tuple[bytes, float] | None:
+        """Returns a write secret that was allocated after `oldest_s`, and when, or None."""
+        with self._lock:
+            stock = self._stock.get(shape)
+            while stock:
+                if (spare := stock.popleft())[1] > oldest_s:
+                    return spare
+        return None
+
+    def is_run(self, began_s: float, now_s: float) -> bool:
+        """Notes a small write, and returns whether it closely follows another."""
+        is_close, self._used_at_s = began_s - self._used_at_s < _RUN_S, now_s
+        return is_close
+
+    def add(self, shapes: Sequence[Shape], secrets: Sequence[bytes], since_s: float) -> None:
+        """Stocks the slices of a `refill`."""
+        with self._lock:
+            if len(self._stock) > _STOCK_MAX:
+                self._stock.clear()
+            for shape, secret in zip(shapes, secrets, strict=True):
+                if len(stock := self._stock[shape]) < _STOCK_MAX:
+                    stock.append((secret, since_s))
+
+    def clear(self) -> None:
+        """Forgets the stock."""
+        with self._lock:
+            self._stock.clear()
+
+
+def refill(shapes: Sequence[Shape], like: ns.WriteOperation) -> ns.WriteOperation:
+    """Returns the request for spares. It names the path of `like`, for the key's permission."""
+    request = ns.WriteOperation(
+        kind=ns.WriteOperation.ALLOCATE, volume=like.volume, path=like.path, as_object=True
+    )
+    for shape in shapes:
+        request.shapes.add(size_class=shape.size_class, chunks=shape.chunks)
+    return request

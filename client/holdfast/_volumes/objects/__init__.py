@@ -1,0 +1,1 @@
+"""A volume's files as objects, with the semantics of S3."""

@@ -1,0 +1,289 @@
+"""The calls on a volume's objects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, TypeVar, Unpack
+
+from holdfast._meta import metadata_methods as methods
+from holdfast._volumes.data.pinned import PinnedFile
+from holdfast._volumes.data.reading import Reader
+from holdfast._volumes.data.writing import Writer
+from holdfast._volumes.objects.copying import CopySource, copy_from
+from holdfast._volumes.objects.listing import list_objects
+from holdfast._volumes.objects.settings import request_settings, settings_of
+from holdfast._volumes.objects.uploads import ObjectUploads
+from holdfast._volumes.objects.values import (
+    LifecycleRule,
+    ObjectDelete,
+    ObjectInfo,
+    ObjectPage,
+    ObjectPut,
+    ObjectSettings,
+    Versioning,
+    checked_key,
+    object_of,
+    version_number,
+)
+from holdfast._volumes.objects.writer import ObjectWriter, object_operation
+from holdfast._volumes.operations import Attributes, checked_offset, clamped_range, configured
+from holdfast._volumes.values import info_of
+from holdfast.errors import HoldfastError
+from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.objects.limits import PAGE_MAX, PATH_BYTES_MAX
+from holdfast_kvstore.objects.names import encode_literal
+from holdfast_proto import namespace_pb2 as ns
+
+_AFTER_BYTES_MAX = 64 << 10
+"""A mount, or the rename of a directory, can make paths that are longer than a key."""
+_Kind = ns.WriteOperation
+_Item = TypeVar("_Item")
+_Request = TypeVar("_Request")
+_Reply = TypeVar("_Reply")
+_Value = TypeVar("_Value")
+ObjectName = tuple[str, str | None]
+"""A key, and a version id or None for the current version."""
+
+
+class Objects:
+    """`volume.objects`: a volume's files with the semantics of S3. Thread-safe.
+
+        volume.objects.put("/any/../key/", b"bytes", etag=md5, tags={"team": "vision"})
+        with volume.objects.open("/any/../key/") as file:
+            file.read(0, 3)
+
+    A key is any text of 1 to 1,024 bytes without NUL. A directory from `mkdir` is an empty object,
+    and a symbolic link one that holds its target. The `_many` calls share round trips, and return
+    each failure in place of its value. Errors are those of `Volume`. If a delete marker was found
+    instead of an object, `details["delete_marker"]` of NotFound is its version id.
+    """
+
+    def __init__(self, reader: Reader, writer: Writer) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._namespace = writer.namespace
+        self._id = writer.volume.id
+        self.uploads = ObjectUploads(writer)
+
+    # ------------------------------------------------------------------------ reading
+
+    def stat(self, key: str, version: str | None = None) -> ObjectInfo:
+        """Returns the attributes of an object."""
+        return _only(self.stat_many([(key, version)]))
+
+    def stat_many(self, names: Iterable[ObjectName]) -> list[ObjectInfo | HoldfastError]:
+        """As `stat`, for each (key, version)."""
+        return _each(
+            names,
+            lambda name: self._query(ns.ReadOperation.STAT, *name),
+            self._namespace.read_all,
+            lambda result: object_of(result.entry),
+        )
+
+    def open(self, key: str, version: str | None = None) -> PinnedFile[ObjectInfo]:
+        """Returns one version of an object for reading. The caller must close it."""
+        return _only(self.open_many([(key, version)]))
+
+    def open_many(
+        self, names: Iterable[ObjectName]
+    ) -> list[PinnedFile[ObjectInfo] | HoldfastError]:
+        """As `open`, for each (key, version)."""
+        return _each(
+            names,
+            lambda name: self._query(ns.ReadOperation.OPEN, *name),
+            self._reader.open_each,
+            lambda layout: PinnedFile(self._reader, layout, object_of(layout.entry)),
+        )
+
+    def read_many(
+        self, ranges: Iterable[tuple[PinnedFile[ObjectInfo], int, int | None]]
+    ) -> list[bytes | HoldfastError]:
+        """As `file.read(offset, length)`, for each (file, offset, length) of this volume."""
+        return self._reader.read_each(
+            [(file._layout, *clamped_range(file.info.size, at, size)) for file, at, size in ranges]
+        )
+
+    def list_page(
+        self,
+        prefix: str = "",
+        *,
+        delimiter: str = "",
+        after: str = "",
+        limit: int = PAGE_MAX,
+        versions: bool = False,
+        after_version: str | None = None,
+    ) -> ObjectPage:
+        """Returns the objects whose keys start with `prefix`, in byte order.
+
+        Args:
+            prefix: Any text.
+            delimiter: Keys that have it behind the prefix are rolled up into common prefixes.
+            after: Leave out the keys and common prefixes up to and including this one.
+            limit: Objects and common prefixes together, from 0 to 1,000.
+            versions: List all versions and delete markers, the newest of each key first.
+            after_version: Continue behind this version of the key `after`.
+        """
+        encode_literal(prefix, PATH_BYTES_MAX)
+        encode_literal(delimiter, PATH_BYTES_MAX)
+        check_integer("limit", limit, 0, PAGE_MAX)
+        kind = ns.ReadOperation.VERSIONS if versions else ns.ReadOperation.LIST
+        query = ns.ReadOperation(kind=kind, volume=self._id, path=prefix, as_object=True)
+        query.cursor = encode_literal(after, _AFTER_BYTES_MAX)
+        if versions and (version := version_number(after_version)) is not None:
+            query.version = version
+        elif versions and after:
+            query.cursor += b"\0" + b"\xff" * 8  # behind every version of the key
+        return list_objects(self._namespace, query, delimiter, limit)
+
+    def _query(
+        self, kind: ns.ReadOperation.Kind.ValueType, key: str, version: str | None
+    ) -> ns.ReadOperation:
+        return ns.ReadOperation(
+            kind=kind,
+            volume=self._id,
+            path=checked_key(key),
+            as_object=True,
+            version=version_number(version),
+        )
+
+    # ------------------------------------------------------------------------ writing
+
+    def put(
+        self,
+        key: str,
+        data: Any,
+        *,
+        etag: str = "",
+        if_absent: bool = False,
+        if_match: str | None = None,
+        **attributes: Unpack[Attributes],
+    ) -> ObjectInfo:
+        """As `Volume.put`, from memory. `etag` takes the place of the cluster's own.
+
+        `if_match="*"` requires that the object exists. `details["etag"]` of ConditionFailed is
+        empty if it does not.
+        """
+        return _only(self.put_many([ObjectPut(key, data, etag, if_absent, if_match, attributes)]))
+
+    def put_many(self, puts: Iterable[ObjectPut]) -> list[ObjectInfo | HoldfastError]:
+        """As `put`, in order."""
+
+        def prepare(put: ObjectPut) -> tuple[ns.WriteOperation, Any]:
+            operation = object_operation(_Kind.PUT, self._id, put.key, put.etag)
+            return configured(operation, put.if_absent, put.if_match, put.attributes), put.data
+
+        return _each(puts, prepare, self._writer.commit_all, lambda result: object_of(result.entry))
+
+    def writer(
+        self, key: str, *, if_absent: bool = False, if_match: str | None = None
+    ) -> ObjectWriter[ObjectInfo]:
+        """Returns a writer for an object of any size. Nothing is sent yet."""
+        operation = configured(object_operation(_Kind.PUT, self._id, key), if_absent, if_match)
+        return ObjectWriter(self._writer, operation, object_of)
+
+    def copy(
+        self,
+        source: CopySource,
+        key: str,
+        *,
+        etag: str = "",
+        if_absent: bool = False,
+        if_match: str | None = None,
+        **attributes: Unpack[Attributes],
+    ) -> ObjectInfo:
+        """As `put`, with the content of `source`. None of the source's attributes are copied."""
+        operation = object_operation(_Kind.COPY, self._id, key, etag)
+        configured(operation, if_absent, if_match, attributes)
+        return object_of(copy_from(self._writer, operation, source))
+
+    def set_attributes(
+        self, key: str, version: str | None = None, **attributes: Unpack[Attributes]
+    ) -> ObjectInfo:
+        """Changes attributes, such as `tags`, without making a new version."""
+        operation = object_operation(_Kind.SET_ATTRIBUTES, self._id, key)
+        if (number := version_number(version)) is not None:
+            operation.version = number
+        return object_of(self._namespace.write(configured(operation, attributes=attributes)).entry)
+
+    def delete(self, key: str, version: str | None = None) -> ObjectInfo | None:
+        """Deletes an object, or one version of it for good. A missing one is no error.
+
+        Returns the delete marker that was added, or the version that was deleted, if any.
+        """
+        return _only(self.delete_many([ObjectDelete(key, version)]))
+
+    def delete_many(
+        self, deletes: Iterable[ObjectDelete]
+    ) -> list[ObjectInfo | HoldfastError | None]:
+        """As `delete`, in order, and with conditions."""
+
+        def prepare(delete: ObjectDelete) -> ns.WriteOperation:
+            operation = object_operation(_Kind.DELETE, self._id, delete.key)
+            if (number := version_number(delete.version)) is not None:
+                operation.version = number
+            if delete.if_size is not None:
+                operation.if_size = checked_offset("if_size", delete.if_size)
+            if delete.if_mtime_s is not None:
+                check_integer("if_mtime_s", delete.if_mtime_s, -(2**63), 2**63 - 1)
+                operation.if_mtime_s = delete.if_mtime_s
+            return configured(operation, if_match=delete.if_match)
+
+        return _each(
+            deletes,
+            prepare,
+            self._namespace.write_all,
+            lambda result: object_of(result.entry) if result.HasField("entry") else None,
+        )
+
+    # ------------------------------------------------------------------------ the whole volume
+
+    def settings(self) -> ObjectSettings:
+        """Returns the volume's versioning state, properties and lifecycle rules."""
+        return settings_of(self._namespace.call(methods.DESCRIBE_VOLUME, self._request()))
+
+    def configure(
+        self,
+        *,
+        versioning: Versioning | None = None,
+        properties: Mapping[str, str | None] | None = None,
+        lifecycle: Sequence[LifecycleRule] | None = None,
+    ) -> None:
+        """Changes the settings that are given, atomically. It needs the action `manage`.
+
+        Args:
+            versioning: "enabled" or "suspended". It applies to every protocol.
+            properties: Are merged into those that exist. None removes one.
+            lifecycle: Replaces all rules.
+        """
+        request = self._request()
+        request_settings(request, versioning, properties, lifecycle)
+        self._namespace.change(methods.UPDATE_VOLUME, request)
+
+    def _request(self) -> ns.VolumeRequest:
+        return ns.VolumeRequest(name=info_of(self._writer.volume).name, id=self._id)
+
+
+def _each(
+    items: Iterable[_Item],
+    prepare: Callable[[_Item], _Request],
+    send: Callable[[list[_Request]], Sequence[_Reply | HoldfastError]],
+    convert: Callable[[_Reply], _Value],
+) -> list[_Value | HoldfastError]:
+    """Sends the requests of the valid items together, and returns the outcome of every item."""
+    refused: list[HoldfastError | None] = []
+    requests = []
+    for item in items:
+        try:
+            requests.append(prepare(item))
+            refused.append(None)
+        except HoldfastError as error:
+            refused.append(error)
+    replies = iter(send(requests))
+    outcomes = [error or next(replies) for error in refused]
+    return [each if isinstance(each, HoldfastError) else convert(each) for each in outcomes]
+
+
+def _only(outcomes: list[_Value | HoldfastError]) -> _Value:
+    if isinstance(outcomes[0], HoldfastError):
+        raise outcomes[0]
+    return outcomes[0]

@@ -1,0 +1,156 @@
+"""The values that calls on objects take and return."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple
+
+from holdfast._volumes.operations import Attributes
+from holdfast.errors import InvalidArgument
+from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
+from holdfast_kvstore.objects.names import encode_literal, shortened, version_id
+from holdfast_proto import namespace_pb2 as ns
+
+Versioning = Literal["off", "enabled", "suspended"]
+_VERSION = re.compile(r"(?!0{16})[0-9a-f]{16}\Z")
+
+
+class ObjectInfo(NamedTuple):
+    """One version of an object."""
+
+    key: str
+    size: int
+    etag: str
+    mtime_ns: int
+    version: str
+    """ "null" unless it was written while versioning was enabled."""
+    is_latest: bool
+    is_delete_marker: bool
+    metadata: Mapping[str, str]
+    tags: Mapping[str, str]
+    xattrs: Mapping[str, bytes]
+
+
+def object_of(named: ns.NamedInode) -> ObjectInfo:
+    """Converts an entry of a response."""
+    inode = named.inode
+    return ObjectInfo(
+        named.path,
+        inode.size,
+        inode.etag,
+        inode.mtime_ns,
+        version_id(inode.version),
+        named.is_latest,
+        inode.delete_marker,
+        dict(inode.metadata),
+        dict(inode.tags),
+        dict(inode.xattrs),
+    )
+
+
+def version_number(version: str | None) -> int | None:
+    """The inverse of `version_id`. Raises InvalidArgument."""
+    if version is None:
+        return None
+    if version == "null":
+        return 0
+    if not _VERSION.match(version):
+        raise InvalidArgument(f"{shortened(version)} is not a version id", reason="version")
+    return int(version, 16)
+
+
+def checked_key(key: str) -> str:
+    """Returns a valid key. Raises InvalidArgument."""
+    if not encode_literal(key, PATH_BYTES_MAX):
+        raise InvalidArgument("the key of an object is empty")
+    return key
+
+
+class ObjectPut(NamedTuple):
+    """The arguments of `Objects.put`, for `put_many`."""
+
+    key: str
+    data: Any
+    etag: str = ""
+    if_absent: bool = False
+    if_match: str | None = None
+    attributes: Attributes | None = None
+
+
+class ObjectDelete(NamedTuple):
+    """What `Objects.delete_many` deletes. A missing object meets every condition."""
+
+    key: str
+    version: str | None = None
+    if_match: str | None = None
+    if_size: int | None = None
+    if_mtime_s: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectPage:
+    """A page of a listing. It is full unless it is the last."""
+
+    objects: list[ObjectInfo]
+    prefixes: list[str]
+    """What keys have in common up to the delimiter."""
+    more: bool
+    last_key: str
+    """The last object or prefix. Pass it as `after` to get the next page."""
+    last_version: str | None
+    """Of a listing of versions: pass it as `after_version`. None if the page ends in a prefix."""
+
+
+@dataclass(frozen=True, slots=True)
+class UploadInfo:
+    """An unfinished multipart upload."""
+
+    key: str
+    id: str
+    created_at_ms: int
+    xattrs: Mapping[str, bytes] = field(hash=False)
+
+
+class PartInfo(NamedTuple):
+    """One uploaded part."""
+
+    number: int
+    size: int
+    etag: str
+    mtime_ns: int
+    xattrs: Mapping[str, bytes]
+
+
+@dataclass(frozen=True, slots=True)
+class LifecycleRule:
+    """Selects objects, and says when the cluster deletes them. A time of 0 turns its action off."""
+
+    id: str = ""
+    disabled: bool = False
+    prefix: str = ""
+    tags: Mapping[str, str] = field(default_factory=dict, hash=False)
+    larger_than: int | None = None
+    smaller_than: int | None = None
+    expire_after_ms: int = 0
+    """Since the content was written. With versioning, this adds a delete marker."""
+    expire_at_ms: int = 0
+    """Since the Unix epoch."""
+    noncurrent_after_ms: int = 0
+    """Since the version was replaced."""
+    noncurrent_kept: int = 0
+    """The newest noncurrent versions, which stay whatever their age."""
+    expire_delete_markers: bool = False
+    """Removes a delete marker that is the only version of its key."""
+    abort_uploads_after_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectSettings:
+    """What S3 calls the configuration of a bucket."""
+
+    versioning: Versioning
+    properties: Mapping[str, str] = field(hash=False)
+    """Text that the cluster only stores, such as CORS rules."""
+    lifecycle: Sequence[LifecycleRule]

@@ -1,0 +1,63 @@
+"""Streams the data of an object or a part, whose checksums are known only at its end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Generic, Self, TypeVar, Unpack
+
+from holdfast._volumes.data.writing import Stream, Writer
+from holdfast._volumes.objects.values import checked_key
+from holdfast._volumes.operations import Attributes, configured
+from holdfast_kvstore.checks import check_text
+from holdfast_proto import namespace_pb2 as ns
+
+Stored = TypeVar("Stored")
+
+
+class ObjectWriter(Generic[Stored]):
+    """Stores nothing unless `commit` is called. One thread uses it at a time.
+
+    with volume.objects.writer("model.bin") as writer:
+        writer.write(data)
+        info = writer.commit(etag=md5.hexdigest())
+    """
+
+    def __init__(
+        self,
+        writer: Writer,
+        operation: ns.WriteOperation,
+        convert: Callable[[ns.NamedInode], Stored],
+    ) -> None:
+        self._operation = operation
+        self._convert = convert
+        self._stream = Stream(writer, operation)
+
+    def write(self, data: Any) -> int:
+        """Adds data, in bounded memory. `bytes` of exactly 8 MiB are sent without a copy."""
+        return self._stream.write(data)
+
+    def commit(self, *, etag: str = "", **attributes: Unpack[Attributes]) -> Stored:
+        """Commits the data, if the conditions hold. A part keeps only `xattrs`."""
+        check_text("etag", etag)
+        configured(self._operation, attributes=attributes).etag = etag
+        return self._convert(self._stream.commit().entry)
+
+    def close(self) -> None:
+        """Leaves what was not committed to garbage collection."""
+        self._stream.discard()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.close()
+
+
+def object_operation(
+    kind: ns.WriteOperation.Kind.ValueType, volume: int, key: str, etag: str = ""
+) -> ns.WriteOperation:
+    """Returns an operation on an object. Raises InvalidArgument."""
+    check_text("etag", etag)
+    return ns.WriteOperation(
+        kind=kind, volume=volume, path=checked_key(key), as_object=True, etag=etag
+    )

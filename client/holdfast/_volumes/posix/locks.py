@@ -1,0 +1,117 @@
+"""Advisory file locks that hold across clients."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from threading import Event, Thread
+from typing import Literal, NamedTuple, Self
+
+from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.posix.values import FileRef, FileStat, stat_of
+from holdfast.errors import HoldfastError, OutcomeUnknown
+from holdfast_proto import namespace_pb2 as ns
+
+_LOG = logging.getLogger("holdfast")
+_Kind = ns.WriteOperation
+_MODES = {"shared": ns.FileLock.SHARED, "exclusive": ns.FileLock.EXCLUSIVE}
+_RENEWALS_PER_LEASE = 5
+
+
+class FileLock(NamedTuple):
+    """A lock on the bytes from `start` up to `end`."""
+
+    mode: Literal["shared", "exclusive"]
+    owner: int = 0
+    """A number within the session. Locks of one owner replace each other instead of conflicting."""
+    start: int = 0
+    end: int = 2**64 - 1
+    is_flock: bool = False
+    """As on Linux, `flock` and `fcntl` locks do not conflict with each other."""
+    pid: int = 0
+    """Reported to others of the same session whom the lock is in the way of."""
+
+
+class LockSession:
+    """Holds one client's locks in a volume, and renews their lease until it is closed.
+
+    If the lease runs out and another client needs one of the locks, all of them are lost. Every
+    call, and every update that names the session, then raises Expired whose `details["reason"]` is
+    "locks_lost". A shared lock needs the action `read`, and an exclusive one `write` too.
+    """
+
+    def __init__(self, namespace: Namespace, volume: int, path: str, lease_s: float) -> None:
+        self._namespace = namespace
+        self._volume = volume
+        self._path = path
+        self._lease_ms = int(lease_s * 1000)
+        opening = _Kind(kind=_Kind.OPEN_SESSION, volume=volume, path=path, lease_ms=self._lease_ms)
+        self._id = namespace.write(opening).session
+        self._closed = Event()
+        Thread(target=self._renew, name="holdfast-locks", daemon=True).start()
+
+    def lock(
+        self, file: FileRef, lock: FileLock, *, test_only: bool = False
+    ) -> tuple[FileLock | None, FileStat]:
+        """Takes a lock without waiting. Returns the lock in its way or None, and the file's state.
+
+        After OutcomeUnknown, the same call can be repeated.
+        """
+        operation = self._operation(file.path, file.inode, lock)
+        operation.by_number = file.by_number
+        operation.lock.mode, operation.lock.test_only = _MODES[lock.mode], test_only
+        result = self._namespace.write(operation)
+        held, conflict = result.conflict, None
+        if result.HasField("conflict"):
+            mode: Literal["shared", "exclusive"] = (
+                "shared" if held.mode == ns.FileLock.SHARED else "exclusive"
+            )
+            conflict = FileLock(mode, 0, held.start, held.end, held.is_flock, held.pid)
+        return conflict, stat_of(result.entry)
+
+    def unlock(self, inode: int, lock: FileLock) -> None:
+        """Releases what the lock's owner holds in its range, also if the file is gone."""
+        self._namespace.write(self._operation(self._path, inode, lock))
+
+    def close(self) -> None:
+        """Releases all locks. If the cluster does not respond, their lease ends instead."""
+        if not self._closed.is_set():
+            self._closed.set()
+            with suppress(HoldfastError):
+                self._set_lease(0)
+
+    def _operation(self, path: str, inode: int, lock: FileLock) -> ns.WriteOperation:
+        wanted = ns.FileLock(
+            start=lock.start, end=lock.end, owner=lock.owner, pid=lock.pid, is_flock=lock.is_flock
+        )
+        return _Kind(
+            kind=_Kind.LOCK,
+            volume=self._volume,
+            path=path,
+            inode=inode,
+            session=self._id,
+            lock=wanted,
+        )
+
+    def _set_lease(self, lease_ms: int) -> None:
+        self._namespace.write(
+            _Kind(
+                kind=_Kind.RENEW_SESSION, volume=self._volume, session=self._id, lease_ms=lease_ms
+            )
+        )
+
+    def _renew(self) -> None:
+        while not self._closed.wait(self._lease_ms / 1000 / _RENEWALS_PER_LEASE):
+            try:
+                self._set_lease(self._lease_ms)
+            except HoldfastError as error:
+                if not self._closed.is_set():
+                    _LOG.warning("failed to renew the lease of file locks: %s", error)
+                if not error.retryable and not isinstance(error, OutcomeUnknown):
+                    return
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.close()

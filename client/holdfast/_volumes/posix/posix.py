@@ -1,0 +1,254 @@
+"""The calls that a mounted file system makes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Unpack
+
+from holdfast._volumes.data.compaction import compact_if_due
+from holdfast._volumes.data.memory import Memory
+from holdfast._volumes.data.pinned import PinnedFile
+from holdfast._volumes.data.reading import Layout, Reader
+from holdfast._volumes.data.writing import Writer
+from holdfast._volumes.leases import now_s
+from holdfast._volumes.operations import Attributes, checked_offset, configured
+from holdfast._volumes.posix.locks import LockSession
+from holdfast._volumes.posix.values import (
+    FileRef,
+    FileStat,
+    FileWrite,
+    NameRef,
+    StagedData,
+    stat_of,
+)
+from holdfast.errors import HoldfastError, InvalidArgument
+from holdfast_kvstore.objects.limits import INLINE_BYTES_MAX, RETURNED_EXTENTS_MAX, TARGET_BYTES_MAX
+from holdfast_kvstore.objects.names import encode_literal
+from holdfast_proto import namespace_pb2 as ns
+
+_Kind = ns.WriteOperation
+
+
+class Posix:
+    """`volume.posix`: a volume's files with the semantics of POSIX. Thread-safe.
+
+    A call names a path of up to 5,120 bytes, so that access keys and the change log apply as for
+    any other. It also names the inode that it expects there, or as the directory. If another client
+    has moved or replaced that, it raises NotFound with `details["stale"]`: read the change log, and
+    call again with the new path. Other errors are those of `Volume`.
+
+    No call follows a symbolic link, creates parents, or removes a parent that became empty.
+    """
+
+    def __init__(self, reader: Reader, writer: Writer) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._namespace = writer.namespace
+        self._id = writer.volume.id
+
+    # ------------------------------------------------------------------------ reading
+
+    def stat(self, file: FileRef) -> FileStat:
+        """Returns the file of a path, or else the directory."""
+        return stat_of(self._namespace.read(self._query(ns.ReadOperation.STAT, file)).entry)
+
+    def open(self, file: FileRef) -> PinnedFile[FileStat]:
+        """As `stat`, with the present content for reading. The caller must close it."""
+        found = self._reader.open_each([self._query(ns.ReadOperation.OPEN, file)])[0]
+        if isinstance(found, HoldfastError):
+            raise found
+        return self._pinned(found)
+
+    def list_page(
+        self, directory: FileRef, cursor: bytes = b""
+    ) -> tuple[list[FileStat], bytes | None]:
+        """Returns entries of a directory, whose path ends with "/" unless it is the root's.
+
+        The second value is the `cursor` of the next page, or None after the last.
+        """
+        query = self._query(ns.ReadOperation.LIST, directory)
+        query.cursor = cursor
+        result = self._namespace.read(query)
+        following = result.cursor if result.HasField("cursor") else None
+        return [stat_of(entry) for entry in result.entries], following
+
+    def _query(self, kind: ns.ReadOperation.Kind.ValueType, file: FileRef) -> ns.ReadOperation:
+        encode_literal(file.path)
+        return ns.ReadOperation(
+            kind=kind, volume=self._id, path=file.path, inode=file.inode, by_number=file.by_number
+        )
+
+    def _pinned(self, layout: Layout) -> PinnedFile[FileStat]:
+        return PinnedFile(self._reader, layout, stat_of(layout.entry))
+
+    # ------------------------------------------------------------------------ names
+
+    def create(
+        self, name: NameRef, *, special: int = 0, device: int = 0, **attributes: Unpack[Attributes]
+    ) -> PinnedFile[FileStat]:
+        """Creates an empty file, and opens it. Raises AlreadyExists.
+
+        `special` is `stat.S_IFIFO`, `S_IFSOCK`, `S_IFCHR` or `S_IFBLK` for such a file.
+        """
+        operation = self._on_name(_Kind.CREATE, name, attributes)
+        operation.special, operation.device = special, device
+        return self._pinned(Layout(self._namespace.write(operation).entry, [], None))
+
+    def mkdir(self, name: NameRef, **attributes: Unpack[Attributes]) -> FileStat:
+        """Creates a directory. Its path has no final "/". Raises AlreadyExists."""
+        operation = self._on_name(_Kind.MKDIR, name, attributes)
+        operation.if_absent = True
+        return self._apply(operation)
+
+    def symlink(self, target: str, name: NameRef, **attributes: Unpack[Attributes]) -> FileStat:
+        """Creates a symbolic link. Raises AlreadyExists."""
+        encode_literal(target, TARGET_BYTES_MAX)
+        operation = self._on_name(_Kind.SYMLINK, name, attributes)
+        operation.source = target
+        return self._apply(operation)
+
+    def link(self, file: FileRef, name: NameRef) -> FileStat:
+        """Gives a file another name. Raises AlreadyExists."""
+        encode_literal(file.path)
+        operation = self._on_name(_Kind.LINK, name)
+        operation.source, operation.inode = file.path, file.inode
+        return self._apply(operation)
+
+    def remove(self, name: NameRef, inode: int = 0) -> FileStat:
+        """Removes a file's name, or an empty directory if the path ends with "/".
+
+        Returns what was removed. The `links` of a file are its remaining names.
+        """
+        operation = self._on_name(_Kind.DELETE, name)
+        operation.inode = inode
+        return self._apply(operation)
+
+    def rename(
+        self, source: NameRef, name: NameRef, *, inode: int = 0, if_absent: bool = False
+    ) -> FileStat:
+        """As `Volume.rename`. `inode` is the one that `source` must have."""
+        encode_literal(source.path)
+        operation = self._on_name(_Kind.RENAME, name)
+        operation.source, operation.source_parent = source
+        operation.inode, operation.if_absent = inode, if_absent
+        return self._apply(operation)
+
+    def _on_name(
+        self, kind: _Kind.Kind.ValueType, name: NameRef, attributes: Attributes | None = None
+    ) -> ns.WriteOperation:
+        encode_literal(name.path)
+        operation = _Kind(kind=kind, volume=self._id, path=name.path, parent=name.parent)
+        return configured(operation, attributes=attributes)
+
+    def _apply(self, operation: ns.WriteOperation) -> FileStat:
+        return stat_of(self._namespace.write(operation).entry)
+
+    # ------------------------------------------------------------------------ changing
+
+    def set_attributes(
+        self, file: FileRef, *, xattrs_exist: bool | None = None, **attributes: Unpack[Attributes]
+    ) -> FileStat:
+        """Changes the attributes that are given.
+
+        If `xattrs_exist` is false, the named `xattrs` must be new, or this raises AlreadyExists.
+        If it is true they must exist, or it raises NotFound with the `reason` "no_xattr".
+        """
+        operation = self._on_file(_Kind.SET_ATTRIBUTES, file, attributes)
+        if xattrs_exist is not None:
+            operation.attributes.xattrs_must_exist = xattrs_exist
+            operation.attributes.xattrs_must_be_new = not xattrs_exist
+        return self._apply(operation)
+
+    def stage(self, path: str, data: Any) -> StagedData:
+        """Stores data for a later `update`. `path` only has to be one that the key may write."""
+        operation = self._on_file(_Kind.UPDATE, FileRef(path))
+        lease = self._writer.stage(operation, data)
+        return StagedData(list(operation.pieces), lease)
+
+    def update(
+        self,
+        file: FileRef,
+        writes: Sequence[FileWrite] = (),
+        *,
+        kept_bytes: int | None = None,
+        size: int | None = None,
+        session: LockSession | None = None,
+        **attributes: Unpack[Attributes],
+    ) -> PinnedFile[FileStat]:
+        """Changes a file atomically and durably, and opens the result. The caller must close it.
+
+        Args:
+            file: A regular file.
+            writes: Up to 4,096 ranges, applied in order.
+            kept_bytes: First drops what lies beyond this offset.
+            size: Afterwards cuts or extends the file to this size.
+            session: Refuses the update if this session has lost its locks.
+            attributes: Are set last. By default, `mtime_ns` is the cluster's time.
+        """
+        operation = self._on_file(_Kind.UPDATE, file, attributes)
+        if kept_bytes is not None:
+            operation.kept_bytes = checked_offset("kept_bytes", kept_bytes)
+        if size is not None:
+            operation.new_size = checked_offset("size", size)
+        if session is not None:
+            operation.session = session._id
+        data, began_s = _add_writes(operation, writes), now_s()
+        result = self._writer.commit(operation, data) if data else self._namespace.write(operation)
+        if result.extent_count > RETURNED_EXTENTS_MAX:
+            compact_if_due(self._reader, self._writer, result)
+            return self.open(file)
+        updated = self._pinned(self._reader.layout_of(result.entry, began_s))
+        compact_if_due(self._reader, self._writer, result)
+        return updated
+
+    def _on_file(
+        self, kind: _Kind.Kind.ValueType, file: FileRef, attributes: Attributes | None = None
+    ) -> ns.WriteOperation:
+        encode_literal(file.path)
+        operation = _Kind(
+            kind=kind, volume=self._id, path=file.path, inode=file.inode, by_number=file.by_number
+        )
+        return configured(operation, attributes=attributes)
+
+    # ------------------------------------------------------------------------ locks
+
+    def lock_session(self, path: str = "", lease_s: float = 15.0) -> LockSession:
+        """Starts a session for locks. `path` only has to be one that the key may read."""
+        encode_literal(path)
+        return LockSession(self._namespace, self._id, path, lease_s)
+
+
+def _add_writes(operation: ns.WriteOperation, writes: Sequence[FileWrite]) -> bytearray:
+    """Adds the ranges and staged pieces, and returns the data that must follow those pieces."""
+    starts: dict[StagedData, int] = {}
+    staged_bytes, data = 0, bytearray()
+    for write in writes:
+        if isinstance(write.data, StagedData) and write.data not in starts:
+            starts[write.data] = staged_bytes
+            staged_bytes += write.data.size
+            operation.pieces.extend(write.data._pieces)
+    for offset, source, length, skipped in writes:
+        written = operation.ranges.add(offset=checked_offset("offset", offset or 0))
+        written.at_end = offset is None
+        if source is None:
+            written.is_hole, written.length = True, checked_offset("length", length or 0)
+        elif isinstance(source, StagedData):
+            written.length = _length(source.size, length, skipped)
+            written.data_offset = starts[source] + skipped
+        else:
+            with Memory(source) as memory:
+                written.length = _length(len(memory.view), length, skipped)
+                written.data_offset = staged_bytes + len(data)
+                data += memory.view[skipped : skipped + written.length]
+    only = writes[0].offset if len(writes) == 1 and data else None
+    if only is not None and only + len(data) <= INLINE_BYTES_MAX:
+        operation.offset, operation.inline = only, bytes(data)
+        del operation.ranges[:], data[:]
+    return data
+
+
+def _length(size: int, length: int | None, skipped: int) -> int:
+    length = size - skipped if length is None else length
+    if min(length, skipped) < 0 or skipped + length > size:
+        raise InvalidArgument(f"a write's range lies outside its data of {size} bytes")
+    return length

@@ -1,0 +1,104 @@
+"""The values that POSIX calls take and return."""
+
+from __future__ import annotations
+
+import stat
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from holdfast._volumes.leases import Lease
+from holdfast_proto import namespace_pb2 as ns
+
+_TYPES = {
+    ns.INODE_KIND_FILE: stat.S_IFREG,
+    ns.INODE_KIND_DIRECTORY: stat.S_IFDIR,
+    ns.INODE_KIND_SYMLINK: stat.S_IFLNK,
+}
+_DIRECTORY_BYTES = 4096
+
+
+class FileStat(NamedTuple):
+    """What `stat` says of a file. Times are nanoseconds since the Unix epoch."""
+
+    path: str
+    """That of a directory ends with "/"."""
+    inode: int
+    """Never reused within a volume. The root's is 1."""
+    mode: int
+    """With the bits of the file's type."""
+    links: int
+    uid: int
+    gid: int
+    size: int
+    device: int
+    atime_ns: int
+    mtime_ns: int
+    ctime_ns: int
+    etag: str
+    """Together with `inode`, it identifies the content."""
+    target: str
+    xattrs: Mapping[str, bytes]
+
+
+def stat_of(named: ns.NamedInode) -> FileStat:
+    """Converts an entry of a response."""
+    inode = named.inode
+    is_directory = inode.kind == ns.INODE_KIND_DIRECTORY
+    return FileStat(
+        named.path,
+        named.number,
+        (inode.special or _TYPES[inode.kind]) | inode.mode,
+        2 + inode.subdirectories if is_directory else inode.links,
+        inode.uid,
+        inode.gid,
+        _DIRECTORY_BYTES if is_directory else inode.size,
+        inode.device,
+        inode.atime_ns,
+        inode.mtime_ns,
+        inode.ctime_ns,
+        inode.etag,
+        inode.target,
+        dict(inode.xattrs),
+    )
+
+
+class FileRef(NamedTuple):
+    """An existing file or directory: where it is thought to be, and its inode number."""
+
+    path: str
+    inode: int = 0
+    """0 accepts whatever has the path."""
+    by_number: bool = False
+    """Finds a regular file by its number alone, as when only hard links of unknown names are left.
+    It is refused for a key with prefixes, and the change log still shows `path`."""
+
+
+class NameRef(NamedTuple):
+    """A name in a directory: its whole path, and the inode number of the directory."""
+
+    path: str
+    parent: int
+
+
+class StagedData:
+    """Data that is stored, and not yet part of a file. `Posix.stage` returns it.
+
+    One update can use it. It is kept for as long as this object lives.
+    """
+
+    def __init__(self, pieces: list[ns.SlicePiece], lease: Lease) -> None:
+        self._pieces = pieces
+        self._lease = lease
+        self.size = sum(piece.length for piece in pieces)
+
+
+class FileWrite(NamedTuple):
+    """One range of an update."""
+
+    offset: int | None
+    """None appends, at the size that the file has when the update is applied."""
+    data: Any
+    """A buffer, a `StagedData`, or None for a hole, which never extends the file."""
+    length: int | None = None
+    """By default all of the data from `data_offset` on."""
+    data_offset: int = 0

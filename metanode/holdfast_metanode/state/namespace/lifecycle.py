@@ -1,0 +1,152 @@
+"""Finds what the lifecycle rules of volumes have expired. It only reads, and runs outside of Raft.
+
+Each operation that it returns has conditions, so an object that has changed meanwhile stays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import islice
+
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.namespace.catalog import volume_of_id
+from holdfast_metanode.state.namespace.layers import stack_of
+from holdfast_metanode.state.namespace.listing import list_page
+from holdfast_metanode.state.namespace.rows import Rows
+from holdfast_metanode.state.namespace.settings import settings_of
+from holdfast_metanode.state.namespace.tree import Tree
+from holdfast_metanode.state.namespace.uploads import Uploads
+from holdfast_metanode.state.namespace.versions import archived_versions
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto import namespace_pb2 as ns
+
+_PAGE_MAX = 400
+_UPLOADS_MAX = 64
+_MATCHES_MAX = 40_000
+"""Pairs of an object and a rule in one step."""
+Rules = Sequence[ns.LifecycleRule]
+
+
+@dataclass(slots=True)
+class _Position:
+    """Within one volume."""
+
+    cursor: bytes = b""
+    upload: bytes = b""
+    key: str = ""
+    noncurrent: int = 0
+    """The noncurrent versions of `key` that were passed."""
+    starts_at_ms: int = 0
+
+
+class LifecycleScan:
+    """Gives each volume that has rules a step in turn, and pauses it between its passes."""
+
+    def __init__(self, pause_ms: int) -> None:
+        self._pause_ms = pause_ms
+        self._volume = 0
+        self._positions: dict[int, _Position] = {}
+        self._next_positions: dict[int, _Position] = {}
+
+    def step(self, reader: Reader, now_ms: int) -> tuple[int, list[ns.WriteOperation]]:
+        """Returns a tenant's number, and operations that are due in one of its volumes."""
+        start = (self._volume + 1).to_bytes(8, "big")
+        rows = list(islice(reader.scan(tables.LIFECYCLE_VOLUMES, start), _PAGE_MAX))
+        if not rows:
+            self._volume, self._positions, self._next_positions = 0, self._next_positions, {}
+            rows = list(islice(reader.scan(tables.LIFECYCLE_VOLUMES), _PAGE_MAX))
+        for key, _ in rows:
+            self._volume = tables.u64_of(key)
+            position = self._positions.get(self._volume) or _Position()
+            self._next_positions[self._volume] = position
+            if position.starts_at_ms <= now_ms and (volume := volume_of_id(reader, self._volume)):
+                rules = [
+                    rule for rule in settings_of(reader, volume).lifecycle if not rule.disabled
+                ]
+                due = _abandoned_uploads(reader, volume, rules, position, now_ms)
+                due += _expired_objects(reader, volume, rules, position, now_ms)
+                if not position.cursor and not position.upload:
+                    position.starts_at_ms = now_ms + self._pause_ms
+                return volume.tenant_number, due
+        return 0, []
+
+
+def _abandoned_uploads(
+    reader: Reader, volume: ns.VolumeRecord, rules: Rules, position: _Position, now_ms: int
+) -> list[ns.WriteOperation]:
+    page = list(islice(Uploads(reader, volume).scan(position.upload), _UPLOADS_MAX))
+    position.upload = page[-1].id.encode() if len(page) == _UPLOADS_MAX else b""
+    kind = ns.WriteOperation.ABORT_UPLOAD
+    return [
+        ns.WriteOperation(kind=kind, volume=volume.id, path=upload.path, upload=upload.id)
+        for upload in page
+        if any(
+            upload.path.startswith(rule.prefix)
+            and 0 < rule.abort_uploads_after_ms <= now_ms - upload.created_at_ms
+            for rule in rules
+        )
+    ]
+
+
+def _expired_objects(
+    reader: Reader, volume: ns.VolumeRecord, rules: Rules, position: _Position, now_ms: int
+) -> list[ns.WriteOperation]:
+    tree, page = Tree(Rows(reader, stack_of(reader, volume.layer)), volume), ns.OperationResult()
+    if not position.cursor:
+        position.key = ""
+    query = ns.ReadOperation(kind=ns.ReadOperation.VERSIONS, cursor=position.cursor)
+    list_page(tree, query, min(_PAGE_MAX, _MATCHES_MAX // max(1, len(rules))), page)
+    position.cursor, due = page.cursor, []
+    for entry in page.entries:
+        if entry.path != position.key:
+            position.key, position.noncurrent = entry.path, 0
+        selecting = [rule for rule in rules if _selects(rule, entry)]
+        if _is_expired(tree, entry, selecting, position.noncurrent, now_ms):
+            due.append(_delete(volume, entry))
+        position.noncurrent += not entry.is_latest and not entry.inode.delete_marker
+    return due
+
+
+def _selects(rule: ns.LifecycleRule, entry: ns.NamedInode) -> bool:
+    inode = entry.inode
+    return (
+        entry.path.startswith(rule.prefix)
+        and all(inode.tags.get(name) == value for name, value in rule.tags.items())
+        and (not rule.HasField("larger_than") or inode.size > rule.larger_than)
+        and (not rule.HasField("smaller_than") or inode.size < rule.smaller_than)
+    )
+
+
+def _is_expired(tree: Tree, entry: ns.NamedInode, rules: Rules, newer: int, now_ms: int) -> bool:
+    """`newer` is the number of noncurrent versions of the key that are newer than `entry`."""
+    inode = entry.inode
+    if not entry.is_latest:
+        age_ms = now_ms - inode.archived_at_ms
+        return any(
+            0 < rule.noncurrent_after_ms <= age_ms and newer >= rule.noncurrent_kept
+            for rule in rules
+        )
+    age_ms = now_ms - (inode.stored_at_ms or inode.ctime_ns // 1_000_000)
+    is_old = any(
+        0 < rule.expire_after_ms <= age_ms or 0 < rule.expire_at_ms <= now_ms for rule in rules
+    )
+    if not inode.delete_marker:
+        return is_old
+    is_alone = len(list(islice(archived_versions(tree, entry.path.encode()), 2))) == 1
+    return is_alone and (is_old or any(rule.expire_delete_markers for rule in rules))
+
+
+def _delete(volume: ns.VolumeRecord, entry: ns.NamedInode) -> ns.WriteOperation:
+    inode = entry.inode
+    operation = ns.WriteOperation(
+        kind=ns.WriteOperation.DELETE,
+        volume=volume.id,
+        path=entry.path,
+        as_object=True,
+        if_ctime_ns=inode.ctime_ns,
+        if_match=inode.etag,
+    )
+    if inode.archived_at_ms:
+        operation.version, operation.if_noncurrent = inode.version, True
+    return operation

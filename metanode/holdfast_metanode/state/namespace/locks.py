@@ -1,0 +1,147 @@
+"""Advisory locks on files, which belong to leased sessions. They lie in a volume's private rows.
+
+A session whose lease has run out keeps its locks until another one needs them. A pause of the
+whole cluster therefore costs no lock that nobody waits for.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from holdfast_kvstore.errors import Expired, QuotaExceeded
+from holdfast_metanode.state.namespace.rows import LOCK_SESSION, LOCKS, rows_prefix
+from holdfast_metanode.store.interface import Writer
+from holdfast_proto import namespace_pb2 as ns
+
+_SESSION_BYTES = 16
+_LOCKS_MAX = 1024
+"""Locked ranges of one file."""
+_FILES_MAX = 4096
+"""Files on which one session holds locks."""
+_SAMPLED_SESSIONS = 8
+_ABANDONED_MS = 3_600_000
+
+
+class Locks:
+    """The locks of one volume within one command."""
+
+    def __init__(self, writer: Writer, volume: ns.VolumeRecord, now_ms: int) -> None:
+        self._writer = writer
+        self._prefix = rows_prefix(volume.private_rows)
+        self._now_ms = now_ms
+        self.work = 0
+        """Roughly the number of rows that were touched."""
+
+    def open_session(self, session: bytes, lease_ms: int) -> None:
+        """Starts a session. Its id is random, so its neighbors are a sample to clean up."""
+        prefix = self._prefix + LOCK_SESSION
+        for key, value in list(islice(self._writer.scan(prefix, session), _SAMPLED_SESSIONS)):
+            if ns.LockSession.FromString(value).expires_at_ms + _ABANDONED_MS < self._now_ms:
+                self.end_session(key[len(prefix) :])
+        self._put_session(session, ns.LockSession(expires_at_ms=self._now_ms + lease_ms))
+
+    def session(self, session: bytes) -> ns.LockSession:
+        """Returns the record of a session. Raises Expired."""
+        is_id = len(session) == _SESSION_BYTES
+        value = self._writer.get(self._prefix + LOCK_SESSION + session) if is_id else None
+        if value is None:
+            raise Expired(
+                "this client's file locks are lost, because it did not renew their lease in time",
+                reason="locks_lost",
+            )
+        return ns.LockSession.FromString(value)
+
+    def renew_session(self, session: bytes, lease_ms: int) -> None:
+        """Extends the lease. Raises Expired."""
+        record = self.session(session)
+        record.expires_at_ms = self._now_ms + lease_ms
+        self._put_session(session, record)
+
+    def end_session(self, session: bytes) -> None:
+        """Releases all locks of a session. Raises Expired."""
+        for inode in self.session(session).inodes:
+            self._put_locks(inode, [held for held in self._held(inode) if held.session != session])
+        self._writer.delete(self._prefix + LOCK_SESSION + session)
+
+    def conflict(self, inode: int, wanted: ns.FileLock) -> ns.FileLock | None:
+        """Returns a lock that is in the way, after ending the expired sessions that were."""
+        ended = set()
+        for held in self._held(inode):
+            if held.session in ended or not _conflicts(held, wanted):
+                continue
+            is_own = held.session == wanted.session
+            if is_own or self.session(held.session).expires_at_ms > self._now_ms:
+                return held
+            self.end_session(held.session)
+            ended.add(held.session)
+        return None
+
+    def set(self, inode: int, wanted: ns.FileLock) -> None:
+        """Replaces what the owner holds in a range. Raises Expired, QuotaExceeded."""
+        record, held = self.session(wanted.session), _replaced(self._held(inode), wanted)
+        holds = any(each.session == wanted.session for each in held)
+        inodes = [each for each in record.inodes if each != inode] + [inode] * holds
+        if len(held) > _LOCKS_MAX or len(inodes) > _FILES_MAX:
+            raise QuotaExceeded(
+                f"a file can have {_LOCKS_MAX} locks, and a client can lock {_FILES_MAX} files"
+            )
+        self._put_locks(inode, held)
+        record.inodes[:] = inodes
+        self._put_session(wanted.session, record)
+
+    def _held(self, inode: int) -> list[ns.FileLock]:
+        value = self._writer.get(self._prefix + LOCKS + inode.to_bytes(8, "big"))
+        held = list(ns.FileLocks.FromString(value or b"").locks)
+        self.work += 1 + len(held) // 4
+        return held
+
+    def _put_locks(self, inode: int, held: list[ns.FileLock]) -> None:
+        key = self._prefix + LOCKS + inode.to_bytes(8, "big")
+        if held:
+            self._writer.put(key, ns.FileLocks(locks=held).SerializeToString())
+        else:
+            self._writer.delete(key)
+
+    def _put_session(self, session: bytes, record: ns.LockSession) -> None:
+        self.work += 1 + len(record.inodes) // 64
+        self._writer.put(self._prefix + LOCK_SESSION + session, record.SerializeToString())
+
+
+def _same_owner(one: ns.FileLock, other: ns.FileLock) -> bool:
+    return (one.session, one.owner, one.is_flock) == (other.session, other.owner, other.is_flock)
+
+
+def _conflicts(held: ns.FileLock, wanted: ns.FileLock) -> bool:
+    return (
+        held.is_flock == wanted.is_flock
+        and not _same_owner(held, wanted)
+        and ns.FileLock.EXCLUSIVE in (held.mode, wanted.mode)
+        and held.start < wanted.end
+        and wanted.start < held.end
+    )
+
+
+def _replaced(locks: list[ns.FileLock], wanted: ns.FileLock) -> list[ns.FileLock]:
+    """Splits the owner's locks of another mode, and joins those of the same mode."""
+    kept, start, end = [], wanted.start, wanted.end
+    for held in locks:
+        if not _same_owner(held, wanted) or held.end < wanted.start or wanted.end < held.start:
+            kept.append(held)
+        elif held.mode == wanted.mode:
+            start, end = min(start, held.start), max(end, held.end)
+        else:
+            parts = ((held.start, wanted.start), (wanted.end, held.end))
+            kept += [_with_range(held, *part) for part in parts if part[0] < part[1]]
+    return [*kept, _with_range(wanted, start, end)] if wanted.mode else kept
+
+
+def _with_range(lock: ns.FileLock, start: int, end: int) -> ns.FileLock:
+    return ns.FileLock(
+        mode=lock.mode,
+        start=start,
+        end=end,
+        owner=lock.owner,
+        pid=lock.pid,
+        is_flock=lock.is_flock,
+        session=lock.session,
+    )

@@ -1,0 +1,170 @@
+"""The versions of objects. The current one lies in the tree, and the others in an archive.
+
+The archive is a directory without a name, so snapshots and clones include it. The name of an
+archived version is its key, NUL and its inverted rank, which puts the newest first. The rank of a
+numbered version is its number. That of a key's null version is noted in a second such directory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from holdfast_kvstore.errors import NotFound
+from holdfast_kvstore.objects.names import shortened, version_id
+from holdfast_metanode.state.namespace.editor import Editor, new_inode
+from holdfast_metanode.state.namespace.entries import (
+    delete_entry,
+    find_entry,
+    put_entry,
+    scan_entries,
+)
+from holdfast_metanode.state.namespace.objects import as_file, find_object, set_object
+from holdfast_metanode.state.namespace.tree import FILE, Node, Tree, inode_key
+from holdfast_proto import namespace_pb2 as ns
+
+_ARCHIVE = 0
+_NULL_RANKS = 2**64 - 1
+_RANK_MAX = 2**64 - 1
+
+
+class Archived(NamedTuple):
+    """A version that is not in the tree. The path of its node is the key."""
+
+    rank: int
+    node: Node
+
+
+def archive_name(key: bytes, rank: int) -> bytes:
+    """Returns the name of an archived version. Rank 0 sorts behind all versions of the key."""
+    return key + b"\0" + (_RANK_MAX - rank).to_bytes(8, "big")
+
+
+def scan_archive(tree: Tree, start: bytes) -> Iterator[tuple[bytes, int]]:
+    """Yields (name, inode number) from the name `start` on. The number of a deleted name is 0."""
+    return scan_entries(tree.rows, _ARCHIVE, start)
+
+
+def rank_of(tree: Tree, key: bytes, version: int) -> int:
+    """Returns the rank that a version has in the archive. It is 0 for an absent null version."""
+    return version or find_entry(tree.rows, _NULL_RANKS, key) or 0
+
+
+def find_archived(tree: Tree, key: bytes, version: int) -> Archived | None:
+    """Returns an archived version, or None."""
+    tree.lookups += 2
+    rank = rank_of(tree, key, version)
+    number = find_entry(tree.rows, _ARCHIVE, archive_name(key, rank))
+    if number is None or (inode := tree.inode(number)).version != version:
+        return None
+    return Archived(rank, Node(key, number, inode))
+
+
+def archived_versions(tree: Tree, key: bytes) -> Iterator[Archived]:
+    """Yields the archived versions of a key, the newest first."""
+    for name, number in scan_archive(tree, key + b"\0"):
+        tree.lookups += 1
+        if not name.startswith(key + b"\0"):
+            return
+        if number:
+            rank = _RANK_MAX - int.from_bytes(name[-8:], "big")
+            yield Archived(rank, Node(key, number, tree.inode(number)))
+
+
+def is_latest(tree: Tree, node: Node) -> bool:
+    """Returns whether a version is the current one, or the delete marker in place of that."""
+    if not node.inode.delete_marker:
+        return not node.inode.archived_at_ms
+    newest = next(archived_versions(tree, node.path))
+    return newest.node.number == node.number and find_object(tree, node.path) is None
+
+
+def find_version(tree: Tree, key: bytes, version: int | None) -> Node:
+    """Returns a version of an object, by default the current one. Raises NotFound.
+
+    The error's details name the delete marker that was found instead, if any.
+    """
+    node = find_object(tree, key)
+    if node is not None and version in (None, node.inode.version):
+        return node
+    if version is not None:
+        archived = find_archived(tree, key, version)
+    else:
+        archived = next(archived_versions(tree, key), None) if tree.volume.versioning else None
+    details = {}
+    if archived is not None and archived.node.inode.delete_marker:
+        details["delete_marker"] = version_id(archived.node.inode.version)
+    elif archived is not None and version is not None:
+        return archived.node
+    what = "object" if version is None else "this version of object"
+    raise NotFound(f"{what} {shortened(key.decode())} does not exist", **details)
+
+
+def is_retained(editor: Editor, replaced: Node | None) -> bool:
+    """Returns whether the current version of a key stays when it is replaced or deleted."""
+    state = editor.volume.versioning
+    if not state or replaced is None:
+        return False
+    return state == ns.VERSIONING_ENABLED or replaced.inode.version != 0
+
+
+def begin_version(editor: Editor, key: bytes, replaced: Node | None) -> int:
+    """Archives `replaced` if it is retained, and returns the number of the version that follows.
+
+    The caller then replaces or removes it in the tree, as it would without versioning.
+    """
+    if not editor.volume.versioning:
+        return 0
+    if replaced is not None and is_retained(editor, replaced):
+        _archive(editor, key, as_file(replaced.inode))
+    if editor.volume.versioning == ns.VERSIONING_ENABLED:
+        return editor.next_number()
+    if (null := find_archived(editor.tree, key, 0)) is not None:
+        drop_archived(editor, null)
+    return 0
+
+
+def add_delete_marker(editor: Editor, key: bytes, replaced: Node | None) -> Node:
+    """As `begin_version`, when the version that follows is a delete marker."""
+    marker = new_inode(FILE, editor.now_ms)
+    marker.delete_marker, marker.version = True, begin_version(editor, key, replaced)
+    return _archive(editor, key, marker)
+
+
+def drop_archived(editor: Editor, archived: Archived) -> None:
+    """Removes an archived version and its usage."""
+    key, number, inode = archived.node
+    delete_entry(editor.rows, _ARCHIVE, archive_name(key, archived.rank))
+    if not inode.version:
+        delete_entry(editor.rows, _NULL_RANKS, key)
+    editor.count(-inode.size, -1)
+    editor.unlink(number, inode)
+
+
+def restore_newest(editor: Editor, key: bytes) -> Node | None:
+    """Makes the newest archived version of a key without an object current, unless it is a
+    delete marker."""
+    archived = next(archived_versions(editor.tree, key), None)
+    if archived is None or archived.node.inode.delete_marker:
+        return None
+    file = as_file(archived.node.inode)
+    file.archived_at_ms, file.edited = 0, False
+    node = set_object(editor, key, file, None)
+    drop_archived(editor, archived)
+    return node
+
+
+def _archive(editor: Editor, key: bytes, file: ns.Inode) -> Node:
+    tree, number = editor.tree, editor.next_number()
+    newest = next(archived_versions(tree, key), None)
+    # A rename can bring a version to a key that has newer ones, or a null version already.
+    if newest and (file.version <= newest.rank if file.version else rank_of(tree, key, 0)):
+        file.version = number
+    rank = file.version or number
+    file.archived_at_ms = max(editor.now_ms, 1)
+    editor.rows.put_inode(inode_key(number), file, is_new=True)
+    put_entry(editor.rows, _ARCHIVE, archive_name(key, rank), number, True)
+    if not file.version:
+        put_entry(editor.rows, _NULL_RANKS, key, rank, True)
+    editor.count(file.size, 1)
+    return Node(key, number, file)
