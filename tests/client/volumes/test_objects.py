@@ -276,7 +276,7 @@ def test_the_leader_carries_out_lifecycle_rules(collecting_cluster, volume_name)
         volume = cluster.volume(volume_name(), create=True)
         volume.batch.put({"old/a": b"a", "new/b": b"b"})
         volume.objects.configure(lifecycle=[LifecycleRule(prefix="old/", expire_at_ms=1)])
-        wait_for(lambda: not volume.exists("old/a"), 60, "the expiry")
+        wait_for("the expiry", lambda: not volume.exists("old/a"), 60)
         assert volume.exists("new/b")
         cluster.delete_volume(volume.name, force=True)
 
