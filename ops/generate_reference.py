@@ -21,6 +21,7 @@ from typing import get_args
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
+from holdfast.gateways._server import metrics as gateway_metrics
 from holdfast_datanode import metrics as datanode_metrics
 from holdfast_datanode.config import DataNodeConfig
 from holdfast_kvstore.metrics import Metric
@@ -42,6 +43,7 @@ def generate(page: str) -> str:
         "metanode settings": dict(_settings(MetanodeConfig)),
         "datanode metrics": dict(_metrics(datanode_metrics.METRICS, figures)),
         "metanode metrics": dict(_metrics(metanode_metrics.METRICS, {})),
+        "gateway metrics": dict(_metrics(gateway_metrics.METRICS, {})),
     }
     markers = [(source, first) for _, source, first in _TABLE.findall(page)]
     tables: dict[tuple[str, str], list[dict[str, str]]] = {}

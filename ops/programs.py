@@ -12,12 +12,13 @@ import fcntl
 import os
 import shutil
 import sys
+import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
 from ops.soft_roce.fault import RigError, run
-from ops.soft_roce.packages import INSTALL_LIMIT_S, install_missing
+from ops.soft_roce.packages import INSTALL_LIMIT_S, download, install_missing
 
 FOLDER = Path(__file__).resolve().parents[1] / "build" / "programs"
 CONDA_CLIENTS = ("micromamba", "mamba", "conda")
@@ -81,12 +82,37 @@ class Debian:
         install_missing((self.package,), lambda _: None)
 
 
-PROGRAMS: dict[str, tuple[Group, CondaForge | Debian]] = {
+@dataclass(frozen=True)
+class UnpackedDebian:
+    """A package of Debian that would start a service, and is therefore only unpacked."""
+
+    package: str
+
+    def __str__(self) -> str:
+        return f"the programs in Debian's package {self.package}"
+
+    def locate(self, name: str) -> Path | None:
+        """Returns the unpacked program, or any on PATH."""
+        unpacked = FOLDER.resolve() / self.package / "usr/bin" / name
+        return unpacked if unpacked.exists() else _on_path(name)
+
+    def install(self) -> None:
+        """Downloads and unpacks the package."""
+        with tempfile.TemporaryDirectory(dir=FOLDER) as scratch:
+            archive, files = download(self.package, Path(scratch)), Path(scratch) / "files"
+            run(("dpkg-deb", "--extract", str(archive), str(files)), INSTALL_LIMIT_S)
+            files.rename(FOLDER / self.package)
+
+
+PROGRAMS: dict[str, tuple[Group, CondaForge | Debian | UnpackedDebian]] = {
     "aws": ("test", CondaForge("awscli", "2.36.47")),
+    "chromium": ("full", Debian("chromium")),
     "fio": ("peers", Debian("fio")),
     "fusermount3": ("test", Debian("fuse3")),
     "garage": ("peers", CondaForge("garage", "2.2.0")),
     "minio": ("peers", CondaForge("minio-server", "2025.01.20.14.49.07")),
+    "prometheus": ("test", UnpackedDebian("prometheus")),
+    "promtool": ("test", UnpackedDebian("prometheus")),
     "rclone": ("test", CondaForge("rclone", "1.73.3")),
     "s5cmd": ("test", CondaForge("s5cmd", "2.3.0")),
     "weed": ("peers", CondaForge("seaweedfs", "4.18")),

@@ -17,8 +17,10 @@ from holdfast._meta.metadata_methods import (
     DELETE_SPACE,
     DELETE_VOLUME,
     DESCRIBE_SPACE,
+    DESCRIBE_TENANT,
     DESCRIBE_VOLUME,
     LIST_SPACES,
+    TENANT_ACTIVITY,
 )
 from holdfast._session import Session, Target
 from holdfast._volumes.access_keys import AccessKeys
@@ -36,6 +38,7 @@ from holdfast_kvstore.checks import check_deadline, check_integer, check_lookup_
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.objects.names import split_volume_name
 from holdfast_kvstore.redundancy import Redundancy
+from holdfast_proto import activity_pb2
 from holdfast_proto import meta_pb2 as pb
 
 _clusters: weakref.WeakSet[Cluster] = weakref.WeakSet()
@@ -275,6 +278,22 @@ class Cluster:
     def tenant(self) -> str:
         """The name of the tenant. Reading it connects, if necessary."""
         return self._live().tenant
+
+    def describe_tenant(self) -> pb.TenantInfo:
+        """Returns the tenant's quotas and usage. Raises PermissionDenied for an access key."""
+        session, request = self._live(), pb.DescribeTenantRequest()
+        return session.metadata.call(DESCRIBE_TENANT, request, session.timeouts.metadata_s)
+
+    def activity(self, *, history_after_ms: int | None = None) -> activity_pb2.ActivityReply:
+        """Returns the throughput, hit rate and latency of all the tenant's clients over the last
+        seconds. Raises PermissionDenied for an access key.
+
+        history_after_ms: also return the history after this Unix time, up to 15 minutes.
+        """
+        _check_integers(2**64 - 1, history_after_ms=history_after_ms)
+        session = self._live()
+        request = activity_pb2.ActivityRequest(history_after_ms=history_after_ms)
+        return session.metadata.call(TENANT_ACTIVITY, request, session.timeouts.metadata_s)
 
     def _namespace(self) -> Namespace:
         session = self._live()

@@ -183,6 +183,8 @@ class MetricsConfig(_Section):
 
     listen: Address | None = None
     """HTTP address for Prometheus metrics."""
+    token: str | None = None
+    """`file:PATH` or `env:NAME` of the bearer token that each scrape must present."""
 
 
 class LogConfig(_Section):
@@ -309,7 +311,8 @@ class DataNodeConfig(_Section):
                     "cluster's CA certificate, or set insecure_network = true if that network is "
                     "trusted"
                 )
-        for field, address in (("listen", self.listen), ("metrics.listen", self.metrics.listen)):
+        open_metrics = self.metrics.listen if self.metrics.token is None else None
+        for field, address in (("listen", self.listen), ("metrics.listen", open_metrics)):
             if address is not None and not is_loopback(split_address(address)[0]):
                 raise ValueError(
                     f"{field} {address!r} can be reached by other machines, and what is served "
@@ -335,6 +338,9 @@ def load_config(path: Path) -> DataNodeConfig:
             values[field] = resolve_moved_path(path, field, values[field], folder, marker)
     if isinstance(values.get("secret"), str):
         values["secret"] = reference_beside(path, values["secret"])
+    metrics = values.get("metrics")
+    if isinstance(metrics, dict) and isinstance(metrics.get("token"), str):
+        metrics["token"] = reference_beside(path, metrics["token"])
     flash = values.get("flash")
     if isinstance(flash, dict) and isinstance(flash.get("path"), str):
         flash["path"] = resolve_moved_path(path, "flash.path", flash["path"], folder)

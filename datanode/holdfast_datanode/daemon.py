@@ -45,7 +45,7 @@ from holdfast_datanode.workers import (
 from holdfast_datanode.workers.rebuild import rebuild_budget
 from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
-from holdfast_kvstore.metrics_server import MetricsServer
+from holdfast_kvstore.metrics_server import MetricsServer, is_private
 from holdfast_kvstore.secret import load_secret
 from holdfast_kvstore.tls_files import is_unknown_issuer, read_certificates
 from holdfast_native import Node
@@ -313,8 +313,10 @@ class DataNode:
                 "heartbeats_failed": membership.heartbeats_failed,
             }
 
-        collector = DataNodeCollector(node.stats, self.worker_statuses, membership_values)
-        server = MetricsServer(listen, collector)
+        token = self._config.metrics.token
+        names = (lambda: view.tenant_names) if is_private(listen, token) else dict
+        collector = DataNodeCollector(node.stats, self.worker_statuses, membership_values, names)
+        server = MetricsServer(listen, collector, token=token)
         parts.callback(server.close)
         return server.address
 

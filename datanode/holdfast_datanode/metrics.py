@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import accumulate
@@ -11,7 +12,7 @@ from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
 from holdfast_datanode.workers import WorkerState, WorkerStatus
-from holdfast_kvstore.metrics import Metric, families
+from holdfast_kvstore.metrics import Histogram, Metric, families
 
 PREFIX = "holdfast_datanode_"
 _REQUESTS = (
@@ -66,11 +67,22 @@ WORKER_METRICS = {
 }
 """By the key in `Worker.status`."""
 
+TENANTS_MAX = 256
+"""Tenants with series of their own: those with the most requests."""
+_TENANT_COUNTERS = {
+    "requests": "Requests of the tenant",
+    "read_bytes": "Payload that it read, on any transport",
+    "written_bytes": "Payload that it wrote",
+    "hits": "Its keys that were found",
+    "misses": "Its keys that were not found",
+    "busy": "Its requests that were refused because of overload or a limit",
+}
+
 METRICS = (
     # Memory
     Metric("capacity_bytes", "gauge", "Memory for blocks"),
     Metric("used_bytes", "gauge", "Memory used by stored blocks and writes in progress"),
-    Metric("tenant_used_bytes", "gauge", "Memory used by one tenant", labels=("tenant",)),
+    Metric("tenant_used_bytes", "gauge", "Memory used, by tenant number", labels=("tenant",)),
     Metric("index_bytes", "gauge", "Memory used by the index and eviction metadata"),
     Metric("blocks", "gauge", "Blocks in memory"),
     Metric("blocks_in_flight", "gauge", "Blocks that are being written"),
@@ -194,6 +206,10 @@ METRICS = (
     Metric("keys_corrupt_received", "counter", "Blocks that arrived with a checksum mismatch"),
     Metric("keys_corrupt_stored", "counter", "Blocks dropped after a reader reported corruption"),
     Metric("keys_not_owned", "counter", "Keys of placement groups that this node does not own"),
+    # Tenants
+    *(Metric(f"tenant_{key}", "counter", it, ("tenant",)) for key, it in _TENANT_COUNTERS.items()),
+    Metric("tenant_read_seconds", "histogram", "Duration of its reads", ("tenant",)),
+    Metric("tenant_write_seconds", "histogram", "Duration of its writes", ("tenant",)),
     # Cluster
     Metric("epoch", "counter", "Epoch of the cluster map by which requests are routed"),
     Metric("map_epoch", "gauge", "Epoch of the newest cluster map that was applied"),
@@ -223,7 +239,9 @@ class DataNodeCollector(Collector):
         stats: Callable[[], Mapping[str, Any]],
         workers: Callable[[], Sequence[WorkerStatus]],
         membership: Callable[[], Mapping[str, int]],
+        tenant_names: Callable[[], Mapping[int, str]] = dict,
     ) -> None:
+        self._tenant_names = tenant_names
         self._stats = stats
         self._workers = workers
         self._membership = membership
@@ -240,14 +258,30 @@ class DataNodeCollector(Collector):
             for request, counts in stats["latency_us_log2"].items()
             if any(counts)
         }
+        values |= _tenant_values(stats.get("tenant_traffic", {}), self._tenant_names())
         return families(PREFIX, METRICS, values)
 
 
-def _buckets(counts: Sequence[int]) -> list[tuple[str, int]]:
+def _tenant_values(
+    traffic: Mapping[int, Mapping[str, Any]], names: Mapping[int, str]
+) -> dict[str, dict[tuple[str], Any]]:
+    values: dict[str, dict[tuple[str], Any]] = defaultdict(dict)
+    named = traffic.keys() & names.keys()
+    for number in heapq.nlargest(TENANTS_MAX, named, key=lambda it: traffic[it]["requests"]):
+        counters, labels = traffic[number], (names[number],)
+        for key in _TENANT_COUNTERS:
+            values[f"tenant_{key}"][labels] = counters[key]
+        for kind in ("read", "write"):
+            if any(counts := counters.get(f"{kind}_latency_us_log2", ())):
+                values[f"tenant_{kind}_seconds"][labels] = _buckets(counts)
+    return values
+
+
+def _buckets(counts: Sequence[int]) -> Histogram:
     """`counts[i]` is the number of durations below 2^(i+1) microseconds that are in no earlier
     bucket; the last bucket has no upper bound."""
     bounds = [str(2**exponent / 1e6) for exponent in range(1, len(counts))]
-    return list(zip([*bounds, "+Inf"], accumulate(counts), strict=True))
+    return Histogram(list(zip([*bounds, "+Inf"], accumulate(counts), strict=True)))
 
 
 def _worker_values(statuses: Sequence[WorkerStatus]) -> dict[str, dict[tuple[str, ...], int]]:

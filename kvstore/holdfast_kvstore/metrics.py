@@ -1,10 +1,10 @@
-"""The declaration of a Prometheus metric, shared by both daemons."""
+"""The declaration of a Prometheus metric, shared by the daemons and gateways."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from prometheus_client.metrics_core import (
     CounterMetricFamily,
@@ -27,6 +27,15 @@ class Metric:
     """A second name under which the same samples are served. Released names are never removed."""
 
 
+class Histogram(NamedTuple):
+    """The value of one series of a histogram."""
+
+    buckets: list[tuple[str, int]]
+    """(upper bound as text, cumulative count), ending with "+Inf"."""
+    total: float | None = None
+    """The sum of all observations, if it is known."""
+
+
 def families(prefix: str, metrics: Iterable[Metric], values: Mapping[str, Any]) -> Iterator[Family]:
     """Yields the samples of one scrape.
 
@@ -34,8 +43,7 @@ def families(prefix: str, metrics: Iterable[Metric], values: Mapping[str, Any]) 
         prefix: The start of every served name.
         metrics: The declarations. One without a value is left out.
         values: By metric name: the value, or for a metric with labels a mapping from tuples of
-            label values to values. The value of a histogram is a list of (upper bound as text,
-            cumulative count) that ends with "+Inf".
+            label values to values.
     """
     for metric in metrics:
         if metric.name in values:
@@ -47,8 +55,8 @@ def families(prefix: str, metrics: Iterable[Metric], values: Mapping[str, Any]) 
 def _family(name: str, metric: Metric, samples: Mapping[tuple[str, ...], Any]) -> Family:
     if metric.type == "histogram":
         histogram = HistogramMetricFamily(name, metric.help, labels=metric.labels)
-        for labels, buckets in samples.items():
-            histogram.add_metric(labels, buckets, sum_value=None)
+        for labels, (buckets, total) in samples.items():
+            histogram.add_metric(labels, buckets, total)
         return histogram
     kind = CounterMetricFamily if metric.type == "counter" else GaugeMetricFamily
     family = kind(name, metric.help, labels=metric.labels)

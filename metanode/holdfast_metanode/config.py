@@ -176,22 +176,24 @@ class TlsSection(ConfigSection):
 
 
 class MetricsSection(ConfigSection):
-    """Figures in Prometheus' text form over HTTP. No secret is among them."""
+    """Prometheus metrics over HTTP."""
 
     listen: Address | None = None
     """HTTP address for Prometheus metrics. Port 0 picks a free port."""
+    token: str | None = None
+    """`file:PATH` or `env:NAME` of the bearer token that each scrape must present."""
     insecure_network: bool = False
-    """Allows a metrics address that other machines can reach. Metrics are not encrypted."""
+    """Allows a metrics address that other machines can reach without a token."""
 
     @model_validator(mode="after")
     def _check(self) -> MetricsSection:
-        if self.listen is None or self.insecure_network:
+        if self.listen is None or self.token is not None or self.insecure_network:
             return self
         if not is_loopback(split_address(self.listen)[0]):
             raise ValueError(
                 f"metrics.listen {self.listen!r} can be reached by other machines: listen on "
-                "127.0.0.1, or set metrics.insecure_network = true if everyone on that network "
-                "may read the metrics"
+                "127.0.0.1, set metrics.token, or set metrics.insecure_network = true if everyone "
+                "on that network may read the metrics"
             )
         return self
 
@@ -259,8 +261,9 @@ def load_config(path: Path) -> MetanodeConfig:
     Raises ConfigInvalid that names the file and each invalid field.
     """
     values = read_toml(path)
-    if (text := _text_of(values, "cluster", "secret")) is not None:
-        values["cluster"]["secret"] = reference_beside(path, text)
+    for section, field in (("cluster", "secret"), ("metrics", "token")):
+        if (text := _text_of(values, section, field)) is not None:
+            values[section][field] = reference_beside(path, text)
     if (text := _text_of(values, "member", "ready_file")) is not None:
         values["member"]["ready_file"] = resolve_path(path, text)
     # Earlier releases started these paths at the working directory.

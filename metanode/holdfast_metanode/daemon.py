@@ -17,6 +17,7 @@ import uvloop
 
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition, HoldfastError
 from holdfast_kvstore.metrics_server import MetricsServer
+from holdfast_kvstore.request_metrics import RequestMetrics
 from holdfast_kvstore.secret import load_secret
 from holdfast_kvstore.text import printable
 from holdfast_metanode import identity, logs
@@ -45,8 +46,10 @@ from holdfast_metanode.raft.requests import Item
 from holdfast_metanode.raft.snapshots import SnapshotLimits
 from holdfast_metanode.raft.start import recover
 from holdfast_metanode.raft.thread import HostThread
+from holdfast_metanode.services.activity import record_history
 from holdfast_metanode.services.interceptor import AuthInterceptor
 from holdfast_metanode.services.registry import Health, add_services
+from holdfast_metanode.services.timing import TimingInterceptor
 from holdfast_metanode.store import LmdbStore
 from holdfast_native import NativeError, RaftConfig, RaftLog, RaftLogInUseError
 
@@ -83,12 +86,14 @@ class Metanode:
         self._host = self._make_host()
         deadline_ms = config.raft.command_deadline_ms
         self._proposer = Proposer(self._host, self._machine, self._clock, deadline_ms)
+        self._requests = RequestMetrics()
         self._thread = HostThread(self._host, self._fatal)
         self._refusals = Aggregator(self._clock)
         self._audit_writer: AuditWriter | None = None
         self._server = grpc.aio.server(
             interceptors=[
-                AuthInterceptor(self._secret, self._clock, self._machine, self._refusals)
+                TimingInterceptor(self._requests),
+                AuthInterceptor(self._secret, self._clock, self._machine, self._refusals),
             ],
             options=(*OPTIONS, _ADDRESS_IS_OURS),
         )
@@ -172,7 +177,8 @@ class Metanode:
         """Listens and takes part. Raises FailedPrecondition when the address cannot be had."""
         self.address = self._listen()
         member = self._context()
-        self._metrics = self._serve_metrics(member)
+        collector = Collector(member)
+        self._metrics = self._serve_metrics(member, collector)
         self._health = add_services(self._server, member)
         self._learn_members()
         self._notifier.refresh()
@@ -181,9 +187,10 @@ class Metanode:
         join_client = JoinClient(self._channels, self._config.member.id, self.address)
         self._spawn(member.leadership.run())
         self._spawn(Reconciler(member, member.leadership, self.address).run())
-        self._spawn(Collector(member).run())
         self._audit_writer = AuditWriter(member, self._channels)
         self._spawn(self._audit_writer.run())
+        self._spawn(collector.run())
+        self._spawn(record_history(member))
         self._spawn(Registrar(join_client, member, self.address).run())
         self._spawn(Health(self._health, member).run())
         metrics = "" if self._metrics is None else self._metrics.address
@@ -227,13 +234,15 @@ class Metanode:
             refusals=self._refusals,
         )
 
-    def _serve_metrics(self, member: MemberContext) -> MetricsServer | None:
+    def _serve_metrics(self, member: MemberContext, garbage: Collector) -> MetricsServer | None:
         listen = self._config.metrics.listen
         if listen is None:
             return None
         certificate = None if self._tls is None else self._tls.certificate
-        collector = MemberCollector(member, lambda: self._store.used_bytes, certificate)
-        return MetricsServer(listen, collector)
+        collector = MemberCollector(
+            member, lambda: self._store.used_bytes, certificate, self._requests, garbage.counts
+        )
+        return MetricsServer(listen, collector, token=self._config.metrics.token)
 
     def _spawn(self, coroutine: Any) -> None:
         task: asyncio.Task[None] = self._loop.create_task(coroutine)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
 
 from cryptography import x509
 from prometheus_client.metrics_core import Metric as Family
@@ -13,8 +14,16 @@ from prometheus_client.registry import Collector
 from holdfast_kvstore.cluster_map import NodeState
 from holdfast_kvstore.errors import ConfigInvalid
 from holdfast_kvstore.metrics import Metric, families
+from holdfast_kvstore.metrics_server import is_private
+from holdfast_kvstore.request_metrics import RequestMetrics
+from holdfast_metanode import usage_metrics
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.node_info import member_statuses
+from holdfast_metanode.services.survivals import Survivals
+from holdfast_metanode.state.namespace.slices import due_slices
+from holdfast_metanode.state.topology.moving import groups_to_move
+from holdfast_metanode.state.view import StateView
+from holdfast_proto import meta_pb2 as meta
 
 PREFIX = "holdfast_metanode_"
 METRICS = (
@@ -37,9 +46,46 @@ METRICS = (
     Metric("state_bytes_max", "gauge", "The configured raft.state_bytes_max"),
     Metric("data_nodes", "gauge", "Data nodes by state", labels=("state",)),
     Metric("certificate_days_left", "gauge", "Days until tls.certificate expires"),
+    Metric("log_syncs", "counter", "Syncs of the Raft log"),
+    # Requests
+    Metric(
+        "requests",
+        "counter",
+        "Finished unary calls, with the code `ok` or that of the error",
+        labels=("method", "code"),
+    ),
+    Metric("request_duration_seconds", "histogram", "Their duration", labels=("method",)),
+    # Fault tolerance
+    Metric(
+        "host_failures_promised",
+        "gauge",
+        "Host failures that the redundancy promises to survive",
+        labels=("redundancy",),
+    ),
+    Metric(
+        "host_failures_tolerated",
+        "gauge",
+        "Further hosts that may fail now",
+        labels=("redundancy",),
+    ),
+    Metric(
+        "groups_unreadable",
+        "gauge",
+        "Groups with too few owners up to read",
+        labels=("redundancy",),
+    ),
+    Metric("groups_to_move", "gauge", "Groups that wait for rebalancing, counted on each node"),
+    # Garbage collection
+    Metric("gc_steps", "counter", "Raft commands that the garbage collector proposed"),
+    Metric("gc_failures", "counter", "Steps that failed and will be repeated"),
+    Metric("gc_slices_deleted", "counter", "Unreferenced slices whose chunks were deleted"),
+    Metric("gc_slices_postponed", "counter", "Slices put off because a data node did not respond"),
+    Metric("gc_slices_due", "gauge", "Slices past their grace period, counted up to 100,000"),
+    *usage_metrics.METRICS,
 )
 """Every metric of a metadata node."""
 _DAY_MS = 86_400_000
+_DUE_COUNTED_MAX = 100_000
 
 
 class MemberCollector(Collector):
@@ -47,10 +93,18 @@ class MemberCollector(Collector):
     while the Raft host or the services hang."""
 
     def __init__(
-        self, member: MemberContext, state_bytes: Callable[[], int], certificate: bytes | None
+        self,
+        member: MemberContext,
+        state_bytes: Callable[[], int],
+        certificate: bytes | None,
+        requests: RequestMetrics,
+        garbage: Mapping[str, int],
     ) -> None:
         """`certificate` is the PEM text in use, None without TLS. Raises ConfigInvalid."""
         self._member = member
+        self._requests = requests
+        self._garbage = garbage
+        self._survivals = Survivals()
         self._state_bytes = state_bytes
         self._certificate_ends_ms = None if certificate is None else _end_ms(certificate)
 
@@ -65,7 +119,13 @@ class MemberCollector(Collector):
             states = Counter(
                 node.state for node in (view.map().nodes if view.bootstrapped() else ())
             )
+            is_leading = role_status.leads and view.bootstrapped()
+            of_leader = self._leader_values(view) if is_leading else {}
         values: dict[str, object] = {
+            **of_leader,
+            **self._garbage,
+            **self._requests.values(),
+            "log_syncs": member.host.log_syncs,
             "leader_known": role_status.leader is not None,
             "is_leader": role_status.leads,
             "term": role_status.term,
@@ -84,6 +144,27 @@ class MemberCollector(Collector):
             left_ms = self._certificate_ends_ms - member.clock.unix_ms()
             values["certificate_days_left"] = left_ms / _DAY_MS
         return families(PREFIX, METRICS, values)
+
+    def _leader_values(self, view: StateView) -> dict[str, object]:
+        member, cluster_map = self._member, view.map()
+        nodes = [
+            meta.NodeInfo(id=node.id, load=heard.load)
+            for node in cluster_map.nodes
+            if node.is_asked and (heard := member.detector.heard_from(node.id))
+        ]
+        schemes = {(each.redundancy,): each for each in self._survivals.of(view, nodes)}
+        due = due_slices(view.reader, member.clock.unix_ms())
+        values: dict[str, object] = {
+            "host_failures_promised": {key: it.failures for key, it in schemes.items()},
+            "host_failures_tolerated": {key: it.hosts_now for key, it in schemes.items()},
+            "groups_unreadable": {key: it.groups_lost for key, it in schemes.items()},
+            "groups_to_move": int(groups_to_move(cluster_map).sum()),
+            "gc_slices_due": sum(1 for _ in islice(due, _DUE_COUNTED_MAX)),
+        }
+        settings = member.config.metrics
+        if settings.listen is not None and is_private(settings.listen, settings.token):
+            values |= usage_metrics.usage_values(view, [node.load for node in nodes])
+        return values
 
 
 def _end_ms(certificate: bytes) -> float:

@@ -1,46 +1,53 @@
-# Alert rules for Prometheus, for metadata members and data nodes with `metrics.listen`.
-# The metrics are described in docs/reference/metrics.md.
+# Alert rules for Prometheus, described in docs/operations/monitoring.md.
 groups:
   - name: holdfast-members
     rules:
       - alert: HoldfastMembersSilent
         expr: absent(holdfast_metanode_leader_known)
         for: 2m
+        labels: {severity: critical}
         annotations:
           summary: No metadata member answers Prometheus
       - alert: HoldfastNoLeader
         expr: holdfast_metanode_leader_known == 0
         for: 1m
+        labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} knows no leader: a majority of members must run and reach each other"
       - alert: HoldfastMemberUnreachable
         # One that is there is shown as 0 for a moment now and then.
         expr: max_over_time(holdfast_metanode_member_reachable[1m]) == 0
         for: 2m
+        labels: {severity: warning}
         annotations:
           summary: "The leader does not hear from member {{ $labels.id }}"
       - alert: HoldfastMemberLags
         expr: holdfast_metanode_member_lag_entries > 1000
         for: 5m
+        labels: {severity: warning}
         annotations:
           summary: "Member {{ $labels.id }} lacks {{ $value }} log entries"
       - alert: HoldfastMemberDiskFull
         # A checkpoint, sent or received, is a copy of the state beside the one before.
         expr: holdfast_metanode_disk_free_bytes < 2 * holdfast_metanode_state_bytes + 1073741824
         for: 1m
+        labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left for its log and state"
       - alert: HoldfastStateNearItsLimit
         expr: holdfast_metanode_state_bytes > 0.7 * holdfast_metanode_state_bytes_max
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} needs a larger raft.state_bytes_max"
       - alert: HoldfastCertificateEnds
         expr: holdfast_metanode_certificate_days_left < 30
+        labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanize }} days"
       - alert: HoldfastDataNodesSilent
         expr: max by (job) (sum without (state) (holdfast_metanode_data_nodes{state=~"down|out"})) > 0
         for: 2m
+        labels: {severity: warning}
         annotations:
           summary: "{{ $value }} data nodes are down or out: see `holdfast status`"
 
@@ -48,42 +55,105 @@ groups:
     rules:
       - alert: HoldfastFlashFailed
         expr: holdfast_datanode_flash_failed > 0
+        labels: {severity: critical}
         annotations:
           summary: "The flash of {{ $labels.instance }} has failed"
       - alert: HoldfastFlashSilent
         expr: holdfast_datanode_flash_silent > 0
         for: 1m
+        labels: {severity: warning}
         annotations:
           summary: "The flash of {{ $labels.instance }} does not answer: stop the node if it stays so"
       - alert: HoldfastDurableCapacityLow
         expr: holdfast_datanode_flash_durable_used_bytes / (holdfast_datanode_flash_durable_capacity_bytes > 0) >= 0.8
         for: 5m
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its durable capacity: add data nodes or delete durable blocks"
       - alert: HoldfastDurableCapacityExhausted
         expr: holdfast_datanode_flash_durable_used_bytes / (holdfast_datanode_flash_durable_capacity_bytes > 0) >= 0.99
+        labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is full and refuses durable puts: add data nodes or delete durable blocks"
       - alert: HoldfastBlocksCorrupt
         expr: increase(holdfast_datanode_corrupt_total[1h]) > 0 or increase(holdfast_datanode_flash_corrupt_total[1h]) > 0
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} found blocks with wrong checksums: its memory or flash goes bad"
       - alert: HoldfastHeartbeatsFail
         expr: increase(holdfast_datanode_heartbeats_failed[5m]) > 20
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not reach the metadata members"
       - alert: HoldfastBlocksAwaited
         expr: holdfast_datanode_worker_figure{worker="move",figure="awaited"} > 0
         for: 10m
+        labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} waits for durable blocks that only absent nodes have: bring them back"
       - alert: HoldfastRebuildStands
         expr: holdfast_datanode_chunks_to_rebuild > 0 and delta(holdfast_datanode_chunks_to_rebuild[1h]) >= 0
         for: 1h
+        labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} still lacks {{ $value }} chunks, and they do not become fewer"
       - alert: HoldfastRdmaFails
         expr: increase(holdfast_datanode_remote_failures_total[10m]) > 10
         for: 10m
+        labels: {severity: warning}
         annotations:
           summary: "Queue pairs of {{ $labels.instance }} fail or are refused again and again: callers' logs say why"
+      - alert: HoldfastDataNodeSlow
+        # Against the median node, so that it suits any hardware and block size.
+        expr: holdfast:read_p99_seconds > 0.05 and holdfast:read_p99_seconds > on (job) group_left 10 * quantile by (job) (0.5, holdfast:read_p99_seconds > 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Reads from {{ $labels.instance }} take {{ $value | humanizeDuration }} (p99), ten times as long as from other nodes"
+      - record: holdfast:read_p99_seconds
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(holdfast_datanode_request_duration_seconds_bucket{request=~"get|get_offered"}[5m])))
+
+  - name: holdfast-cluster
+    rules:
+      - alert: HoldfastBlocksUnreadable
+        expr: holdfast_metanode_groups_unreadable{redundancy!="single"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Data with redundancy {{ $labels.redundancy }} cannot be read in {{ $value }} groups: bring data nodes back"
+      - alert: HoldfastFaultToleranceReduced
+        expr: holdfast_metanode_host_failures_tolerated < holdfast_metanode_host_failures_promised
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Data with redundancy {{ $labels.redundancy }} tolerates only {{ $value }} more host failures"
+      - alert: HoldfastMetadataSlow
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(holdfast_metanode_request_duration_seconds_bucket{method=~"Namespace/(Read|Write)"}[5m]))) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "File operations on {{ $labels.instance }} take {{ $value | humanizeDuration }} (p99): check its disk and CPU"
+      - alert: HoldfastGarbageAccumulates
+        expr: holdfast_metanode_gc_slices_due > 10000 or rate(holdfast_metanode_gc_slices_postponed_total[15m]) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The space of deleted files is not freed: check that every data node is up"
+      - alert: HoldfastTenantNearQuota
+        expr: holdfast_metanode_tenant_volume_bytes / (holdfast_metanode_tenant_quota_bytes > 0) > 0.9 or holdfast_metanode_tenant_files / (holdfast_metanode_tenant_quota_files > 0) > 0.9
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "Tenant {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its quota"
+      - alert: HoldfastVolumeNearQuota
+        expr: holdfast_metanode_volume_bytes / (holdfast_metanode_volume_quota_bytes > 0) > 0.9 or holdfast_metanode_volume_files / (holdfast_metanode_volume_quota_files > 0) > 0.9
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "Volume {{ $labels.volume }} of tenant {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its quota"
+      - alert: HoldfastGatewayFails
+        expr: rate(holdfast_gateway_faults_total[5m]) / sum without (operation, code) (rate(holdfast_gateway_requests_total[5m])) > 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests to the {{ $labels.gateway }} gateway {{ $labels.instance }} fail"

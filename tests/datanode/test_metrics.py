@@ -68,7 +68,12 @@ def test_the_declarations_match_the_statistics_of_the_native_node(tmp_path: Path
     )
     try:
         node.start("127.0.0.1:0", None)
-        statistics = node.stats().keys() - {"tenants", "spaces", "latency_us_log2"}
+        statistics = node.stats().keys() - {
+            "tenants",
+            "spaces",
+            "latency_us_log2",
+            "tenant_traffic",
+        }
     finally:
         node.stop(0)
     declared = {metric.name for metric in METRICS if not metric.labels}

@@ -41,7 +41,12 @@ def test_loss_of_members_and_of_the_leader_shows(tmp_path: Path) -> None:
         assert seen["disk_free_bytes"] > 0
         assert seen["term"] >= 1
         assert seen['data_nodes{state="up"}'] == 0
-        assert {name.partition("{")[0] for name in seen} == {metric.name for metric in METRICS}
+
+        def declared_as_served() -> bool:
+            served = re.findall(r"^# TYPE holdfast_metanode_(\S+)", leader.figures(), re.MULTILINE)
+            return {name.removesuffix("_total") for name in served} == {it.name for it in METRICS}
+
+        wait_until("every declared metric", declared_as_served)
         wait_until(
             "a follower to have applied what the leader has",
             lambda: figures(second)["applied_index"] >= seen["applied_index"] > 0,

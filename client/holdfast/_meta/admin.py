@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._meta.audit.log import AuditLog
-from holdfast._meta.credentials import ClusterCredential
+from holdfast._meta.credentials import ClusterCredential, TokenCredential
 from holdfast._meta.members import check_address
 from holdfast._meta.metadata import MetadataClient
 from holdfast._meta.metadata_methods import Method, Reply
@@ -19,6 +19,7 @@ from holdfast_kvstore.checks import check_integer, check_lookup_name, check_text
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.qos import check_qos
 from holdfast_kvstore.secret import Secret, load_secret, naming_origin
+from holdfast_proto import activity_pb2
 from holdfast_proto import meta_pb2 as pb
 
 DEADLINE_S = TIMES.metadata_deadline_ms / 1000
@@ -40,21 +41,27 @@ class AdminClient:
         secret: The cluster secret, or a reference to it: "file:PATH" or "env:NAME".
         deadline_s: The deadline of each call in seconds.
         tls: TLS files, required for metadata nodes on other hosts.
+        token: A token from `holdfast admin-token`, instead of the secret.
     """
 
     def __init__(
         self,
         addresses: str | Iterable[str],
-        secret: str | Secret,
+        secret: str | Secret | None = None,
         deadline_s: float = DEADLINE_S,
         tls: Tls | None = None,
+        *,
+        token: str | None = None,
     ) -> None:
+        if (secret is None) == (token is None):
+            raise InvalidArgument("pass either the cluster secret or an admin token")
         if isinstance(addresses, str):
             addresses = split_addresses(addresses)
         if isinstance(secret, str):
             secret = load_secret(secret, what="cluster secret")
         self._secret = secret
-        self._metadata = MetadataClient(addresses, ClusterCredential(secret), tls)
+        credential = TokenCredential(token or "") if secret is None else ClusterCredential(secret)
+        self._metadata = MetadataClient(addresses, credential, tls)
         self._deadline_s = deadline_s
 
     @property
@@ -67,6 +74,21 @@ class AdminClient:
         found, is_leaders = self._from_leader_or_not()
         # A follower knows who leads, but not how far the others are.
         return found if is_leaders else self._call(methods.STATUS, pb.StatusRequest())
+
+    def activity(
+        self, tenant: str = "", *, history_after_ms: int | None = None
+    ) -> activity_pb2.ActivityReply:
+        """Returns the data nodes' throughput, hit rate and latency over the last seconds.
+
+        Args:
+            tenant: Whose traffic to report. By default it is the cluster's, by node and by tenant.
+            history_after_ms: Also return the history after this Unix time, up to 15 minutes.
+        """
+        if tenant:
+            check_lookup_name("name of a tenant", tenant)
+        check_integer("history_after_ms", history_after_ms or 0, 0, _UINT64_MAX)
+        request = activity_pb2.ActivityRequest(tenant=tenant, history_after_ms=history_after_ms)
+        return self._call(methods.ACTIVITY, request)
 
     def _from_leader_or_not(self) -> tuple[pb.StatusReply, bool]:
         """Returns a member's status, and False if later calls go to a different leader."""
@@ -251,6 +273,8 @@ class AdminClient:
         try:
             return self._metadata.call(method, request, self._deadline_s)
         except Unauthenticated as error:
+            if self._secret is None:
+                raise
             raise naming_origin(error, self._secret) from error
 
     def _tenant(self, name: str) -> pb.TenantRequest:

@@ -85,6 +85,17 @@ class TenantCredential:
         return f"TenantCredential({self._headers[0][1]!r}, ***)"
 
 
+class TokenCredential:
+    """An operator's token from `holdfast admin-token`."""
+
+    def __init__(self, token: str) -> None:
+        self._headers = ((AUTHORIZATION, f"Bearer {checked_key(token)}"),)
+
+    def headers(self, method: str, body: bytes) -> Headers:
+        """The same for every call."""
+        return self._headers
+
+
 class ClusterCredential:
     """A signature of each request, made with the cluster's secret: for operators."""
 

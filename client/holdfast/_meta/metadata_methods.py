@@ -7,6 +7,7 @@ from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
 
+from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import gateway_pb2
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
@@ -29,6 +30,8 @@ OPEN_SPACE = Method(_PREFIX + "Tenancy/OpenSpace", pb.OpenSpaceReply)
 LIST_SPACES = Method(_PREFIX + "Tenancy/ListSpaces", pb.ListSpacesReply)
 DESCRIBE_SPACE = Method(_PREFIX + "Tenancy/DescribeSpace", pb.SpaceInfo)
 DELETE_SPACE = Method(_PREFIX + "Tenancy/DeleteSpace", pb.DeleteSpaceReply)
+DESCRIBE_TENANT = Method(_PREFIX + "Tenancy/DescribeTenant", pb.TenantInfo)
+TENANT_ACTIVITY = Method(_PREFIX + "Tenancy/ReadActivity", activity.ActivityReply)
 GET_MAP = Method(_PREFIX + "Tenancy/GetMap", pb.MapReply)
 WATCH_MAP = Method(_PREFIX + "Tenancy/WatchMap", pb.MapReply)
 
@@ -50,6 +53,7 @@ FIND_ACCESS_KEYS = Method(_PREFIX + "Gateway/FindAccessKeys", gateway_pb2.Access
 GET_ACCESS_KEY_SECRET = Method(_PREFIX + "Gateway/GetAccessKeySecret", gateway_pb2.AccessKeySecret)
 
 STATUS = Method(_PREFIX + "Admin/Status", pb.StatusReply)
+ACTIVITY = Method(_PREFIX + "Admin/ReadActivity", activity.ActivityReply)
 CREATE_TENANT = Method(_PREFIX + "Admin/CreateTenant", pb.CreateTenantReply)
 DELETE_TENANT = Method(_PREFIX + "Admin/DeleteTenant", pb.TenantReply)
 LIST_TENANTS = Method(_PREFIX + "Admin/ListTenants", pb.ListTenantsReply)

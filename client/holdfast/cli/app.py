@@ -25,6 +25,7 @@ from holdfast.cli.commands import (
     space,
     status,
     tenant,
+    top,
     up,
     volume,
 )
@@ -98,6 +99,7 @@ app.command("env")(env.env)
 app.command("metanode")(daemons.metanode)
 app.command("datanode")(daemons.datanode)
 app.command("status")(status.status)
+app.command("top")(top.top)
 app.command("doctor")(doctor.doctor)
 app.command("admin-token")(admin_token.admin_token)
 app.command("completion")(completion.completion)

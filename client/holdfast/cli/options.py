@@ -162,3 +162,16 @@ QuotaFiles = Annotated[
     int | None, typer.Option(help="Limit on the number of files; 0 means none.", min=0)
 ]
 Overwrite = Annotated[bool, typer.Option("--force", help="Overwrite the file if it exists.")]
+MetricsListen = Annotated[
+    str | None,
+    typer.Option(
+        help="Serve Prometheus metrics here. Any host other than loopback needs a token.",
+        metavar="HOST:PORT",
+    ),
+]
+MetricsToken = Annotated[
+    str | None,
+    typer.Option(
+        help="Bearer token that a scrape must present: file:PATH or env:NAME.", metavar="REFERENCE"
+    ),
+]

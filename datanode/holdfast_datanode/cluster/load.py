@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
+from holdfast_datanode.cluster.traffic import node_counters
 from holdfast_proto import meta_pb2
 
 SPACES_REPORTED_MAX = 1024
@@ -27,6 +28,8 @@ def load_of(stats: Mapping[str, Any], *, durable_only: bool = False) -> dict[str
     from_flash = stats.get("flash_hits", 0)
     load["hits"] = stats.get("hits", 0) + from_flash
     load["misses"] = max(0, stats.get("misses", 0) - from_flash)
+    counters = node_counters(stats)
+    load["bytes_in"], load["bytes_out"] = counters["written_bytes"], counters["read_bytes"]
     return load | _durable_load(stats)
 
 

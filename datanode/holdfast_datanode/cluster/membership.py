@@ -15,6 +15,7 @@ import structlog
 
 from holdfast_datanode.cluster.load import space_loads, tenant_loads
 from holdfast_datanode.cluster.metadata_client import MetadataClient
+from holdfast_datanode.cluster.traffic import TrafficMeter
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.identity import DataDirectory, Identity
 from holdfast_kvstore.errors import HoldfastError, Internal, NotFound, WrongCluster
@@ -88,6 +89,7 @@ class Membership:
         self._end_watch: Callable[[], None] = lambda: None
         self._behind_since_s: float | None = None
         self._heartbeats_failed = 0
+        self._traffic = TrafficMeter()
         self._epoch_told = 0
         self._joined_epoch = 0
         self._on_heard: OnHeard = lambda *_: None
@@ -287,6 +289,7 @@ class Membership:
         load["tenants"] = tenant_loads(stats)
         load["spaces"] = space_loads(stats)
         sent_s = self._monotonic_s()
+        load["traffic"], load["tenant_traffic"] = self._traffic.measure(stats, sent_s)
         reply = self._metadata.heartbeat(
             meta_pb2.HeartbeatRequest(
                 id=self._identity.node,

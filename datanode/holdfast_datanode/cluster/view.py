@@ -44,6 +44,8 @@ class View:
         self._space_numbers: set[int] = set()
         self._space_number_max = 0
         self._limits: dict[int, int] = {}
+        self.tenant_names: Mapping[int, str] = {}
+        """By number. The mapping is replaced, never changed."""
         self._listeners: list[Callable[[], None]] = []
 
     def on_change(self, listener: Callable[[], None]) -> None:
@@ -127,6 +129,7 @@ class View:
                 if info.storage_class == DURABLE and (terms := spaces[info.number])
             }
             self._apply_limits(view)
+            self.tenant_names = {it.number: it.name for it in view.tenants if it.name}
             self._assignment = assignment
             self._version = view.version
         self._applied.set()

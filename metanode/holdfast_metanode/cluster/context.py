@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from holdfast_kvstore.errors import NotLeader
 from holdfast_kvstore.secret import Secret
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.clock import Clock
+from holdfast_metanode.cluster.activity import ActivityHistory
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
@@ -37,6 +38,7 @@ class MemberContext:
     peer_addresses: PeerAddresses
     notifier: WatchNotifier
     detector: FailureDetector
+    activity: ActivityHistory = field(default_factory=ActivityHistory, kw_only=True)
     leadership: Leadership
     tickets: TicketIssuer
     refusals: Aggregator

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
 
 import structlog
@@ -35,6 +36,8 @@ class Collector:
         self._hidden = HiddenRowScan()
         self._grace_ms = member.config.volumes.gc_grace_s * 1000
         self._lifecycle = LifecycleScan(self._grace_ms)
+        self.counts = Counter(gc_steps=0, gc_failures=0, gc_slices_deleted=0, gc_slices_postponed=0)
+        """The values of the metrics of these names. Any thread may read them."""
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
@@ -53,12 +56,18 @@ class Collector:
             try:
                 is_busy = self._member.host.role_status.leads and await step()
             except HoldfastError as error:
+                self.counts["gc_failures"] += 1
                 _LOG.info("garbage collection failed and will be retried", error=error.message)
             await asyncio.sleep(_BUSY_S if is_busy else _IDLE_S)
 
     async def _propose(self, step: records.CollectGarbage) -> None:
         step.grace_ms = self._grace_ms
         await self._member.proposer.propose(records.Command(collect_garbage=step))
+        self.counts.update(
+            gc_steps=1,
+            gc_slices_deleted=len(step.deleted_slices),
+            gc_slices_postponed=len(step.postponed_slices),
+        )
 
     async def _sweep_rows(self) -> bool:
         with self._member.machine.view() as view:

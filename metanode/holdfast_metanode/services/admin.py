@@ -16,6 +16,7 @@ from holdfast_metanode.auth import api_keys
 from holdfast_metanode.auth.ticket_issuer import NEWEST_SIGNS_AFTER_S
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.membership import add_member, remove_member, transfer_leader
+from holdfast_metanode.services.activity import read_activity
 from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
 from holdfast_metanode.services.node_checks import check_drain, check_durable_rest
 from holdfast_metanode.services.node_info import member_statuses, node_info, node_infos
@@ -25,6 +26,7 @@ from holdfast_metanode.state.durable_demand import DurableDemand, DurableDemandC
 from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.view import space_info, tenant_info
+from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import AdminServicer
@@ -74,6 +76,15 @@ class AdminService(AdminServicer):
             durable_spaces=counters.durable_spaces,
             durable_chunk_bytes_max=demand.chunk_bytes_max,
         )
+
+    @not_audited
+    async def ReadActivity(
+        self, request: activity.ActivityRequest, context: Any
+    ) -> activity.ActivityReply:
+        self._member.require_leader()
+        with self._member.machine.view() as view:
+            number = view.tenant(request.tenant).number if request.tenant else None
+        return read_activity(self._member, request, number)
 
     # ------------------------------------------------------------------------ tenants
 

@@ -156,7 +156,10 @@ class MembershipService(MembershipServicer):
                 ],
                 tenants=[
                     meta.TenantInfo(
-                        number=tenant.number, limit_bytes=tenant.limit_bytes, qos=tenant_qos(tenant)
+                        name=tenant.name,
+                        number=tenant.number,
+                        limit_bytes=tenant.limit_bytes,
+                        qos=tenant_qos(tenant),
                     )
                     for tenant in view.tenants()
                 ],

@@ -37,8 +37,8 @@ def node_infos(
         if heard is not None:
             info.heartbeat_age_ms = max(0, member.clock.monotonic_ms() - heard.at_ms)
             info.load.CopyFrom(heard.load)
-            info.load.ClearField("tenants")
-            info.load.ClearField("spaces")
+            for name in ("tenants", "spaces", "traffic", "tenant_traffic"):
+                info.load.ClearField(name)
             info.durable_full = demand.is_full(heard.load)
         found.append(info)
     return found

@@ -18,14 +18,17 @@ from holdfast_metanode.audit.call import omit_act
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.spaces import create_space
+from holdfast_metanode.services.activity import read_activity
 from holdfast_metanode.services.callers import authenticate, authenticate_writer
 from holdfast_metanode.services.capacity_checks import check_block_fits, reported_loads
 from holdfast_metanode.services.new_space import check_new_space
 from holdfast_metanode.services.placement_wait import wait_placed
 from holdfast_metanode.services.survivals import survival_info
-from holdfast_metanode.services.usage import add_space_usage
+from holdfast_metanode.services.usage import add_space_usage, add_usage
 from holdfast_metanode.state.access import Caller
-from holdfast_metanode.state.view import StateView, space_info
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.view import StateView, space_info, tenant_info
+from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import TenancyServicer
@@ -53,6 +56,26 @@ class TenancyService(TenancyServicer):
             tenant=tenant.name,
             member_addresses=self._member.peer_addresses.addresses(),
         )
+
+    @not_audited
+    async def DescribeTenant(
+        self, request: meta.DescribeTenantRequest, context: Any
+    ) -> meta.TenantInfo:
+        tenant, caller = await authenticate_writer(self._member)
+        caller.require_tenant_key("describing the tenant")
+        info = tenant_info(tenant)
+        with self._member.machine.view() as view:
+            info.volumes.CopyFrom(catalog.usage_of(view.reader, info.number))
+            add_usage(self._member, view.map(), [info])
+        return info
+
+    @not_audited
+    async def ReadActivity(
+        self, request: activity.ActivityRequest, context: Any
+    ) -> activity.ActivityReply:
+        tenant, caller = await authenticate_writer(self._member)
+        caller.require_tenant_key("reading the tenant's activity")
+        return read_activity(self._member, request, tenant.number)
 
     @audited("name", when=lambda request: request.create)
     async def OpenSpace(self, request: meta.OpenSpaceRequest, context: Any) -> meta.OpenSpaceReply:

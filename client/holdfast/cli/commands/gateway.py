@@ -10,8 +10,15 @@ import typer
 
 from holdfast import Tls
 from holdfast.cli.connection import connection_of
-from holdfast.cli.options import duration, home_expanded, whole_duration
+from holdfast.cli.options import (
+    MetricsListen,
+    MetricsToken,
+    duration,
+    home_expanded,
+    whole_duration,
+)
 from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
+from holdfast.gateways._server.metrics import MetricsEndpoint
 from holdfast_kvstore.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.secret import load_secret
 
@@ -64,6 +71,8 @@ def grpc_gateway(
     max_clients: ClientsMax = 64,
     stall_timeout: StallTimeout = 60.0,
     grace: Grace = 5.0,
+    metrics_listen: MetricsListen = None,
+    metrics_token: MetricsToken = None,
 ) -> None:
     """Serve the gRPC API holdfast.v1.Storage until SIGTERM.
 
@@ -78,7 +87,12 @@ def grpc_gateway(
     connection = connection_of(context)
     tls = Tls(Path(connection.ca_file)) if connection.ca_file else None
     upstream = Upstream(connection.required("address"), tls, connection.deadline_s)
-    serve(GatewayConfig(upstream, listener, max_calls, max_clients, stall_timeout, grace))
+    metrics = MetricsEndpoint(metrics_listen, metrics_token)
+    serve(
+        GatewayConfig(
+            upstream, listener, max_calls, max_clients, stall_timeout, grace, metrics=metrics
+        )
+    )
 
 
 @app.command("token")

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from holdfast import Cluster, Timeouts, Tls, connect
 from holdfast.errors import ConfigInvalid
+from holdfast.gateways._server.metrics import MetricsEndpoint
 from holdfast_kvstore.addresses import is_loopback, split_address
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects.access import ANY_TENANT
@@ -84,6 +85,7 @@ class GatewayConfig:
     """How long a call may wait for its caller to send or accept a message."""
     grace_s: float = 5.0
     """How long calls in progress may continue after SIGTERM."""
+    metrics: MetricsEndpoint = field(default_factory=MetricsEndpoint, kw_only=True)
 
     def __post_init__(self) -> None:
         check_integer("calls_max", self.calls_max, 1, 4096)

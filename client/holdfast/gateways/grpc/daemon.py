@@ -14,6 +14,7 @@ from holdfast.errors import Unavailable
 from holdfast.gateways._server import process
 from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.config import GatewayConfig
+from holdfast.gateways._server.metrics import GatewayMetrics
 from holdfast.gateways.grpc import batches, blocks, bodies, files, keys, uploads, volumes
 from holdfast.gateways.grpc.call import DATA_BYTES_MAX
 from holdfast.gateways.grpc.dispatch import SERVICE, Dispatcher
@@ -59,7 +60,10 @@ class GrpcGateway:
         self._sweeper = Thread(target=self._sweep, name="gateway-sweeper", daemon=True)
         threads = config.calls_max + _SPARE_THREADS
         self._threads = ThreadPoolExecutor(threads, "gateway-call")
-        dispatcher = Dispatcher(_METHODS, self._clients, config.calls_max, self._stopping)
+        self.metrics = GatewayMetrics("grpc", config.metrics)
+        dispatcher = Dispatcher(
+            _METHODS, self._clients, config.calls_max, self._stopping, self.metrics
+        )
         self._server = grpc.server(
             self._threads,
             handlers=[dispatcher.handler()],
@@ -86,6 +90,7 @@ class GrpcGateway:
                 f"cannot listen on {address}: the port is in use, or the address is not one of "
                 "this machine"
             ) from None
+        self.metrics.start()
         self._health.set(SERVICE.full_name, health_pb2.HealthCheckResponse.SERVING)
         self._server.start()
         self._sweeper.start()
@@ -97,6 +102,7 @@ class GrpcGateway:
         self._stopping.set()
         self._server.stop(self._config.grace_s).wait()
         self._stopped.set()
+        self.metrics.stop()
         self._clients.close()
         self._threads.shutdown()  # Each call to the cluster has a deadline.
 

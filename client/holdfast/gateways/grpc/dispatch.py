@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from threading import BoundedSemaphore, Event
 from typing import Any, NoReturn
@@ -23,8 +25,10 @@ from holdfast.errors import (
     Unauthenticated,
 )
 from holdfast.gateways._server.client_cache import ClientCache
+from holdfast.gateways._server.metrics import GatewayMetrics, is_fault
 from holdfast.gateways.grpc.call import Call, Methods
 from holdfast_kvstore.bearer import AUTHORIZATION, bearer_token
+from holdfast_kvstore.request_metrics import OK
 from holdfast_kvstore.text import shortened
 from holdfast_proto import storage_pb2 as pb
 
@@ -33,14 +37,40 @@ _TENANT = "holdfast-tenant"
 _CODE = "holdfast-code"
 _MESSAGE_BYTES_MAX = 3_600
 """A gRPC client drops a status with more than 8 KiB of metadata, and errors quote their input."""
+_UNTIMED = ("Changes",)
 _LOG = structlog.get_logger("gateway")
+
+
+@dataclass(slots=True)
+class _Tally:
+    """What the metrics record about one call."""
+
+    code: str = "cancelled"
+    is_fault: bool = False
+    tenant: str = ""
+    received_bytes: int = 0
+    sent_bytes: int = 0
+
+    def received(self, body: bytes) -> bytes:
+        self.received_bytes += len(body)
+        return body
+
+    def sent(self, reply: Message) -> bytes:
+        body = reply.SerializeToString()
+        self.sent_bytes += len(body)
+        return body
 
 
 class Dispatcher:
     """Runs the methods of the service. A request is read only after its caller is authenticated."""
 
     def __init__(
-        self, methods: Methods, clients: ClientCache, calls_max: int, stopping: Event
+        self,
+        methods: Methods,
+        clients: ClientCache,
+        calls_max: int,
+        stopping: Event,
+        metrics: GatewayMetrics,
     ) -> None:
         assert methods.keys() == set(SERVICE.methods_by_name), "each method has one function"
         self._methods = methods
@@ -48,6 +78,7 @@ class Dispatcher:
         self._calls_max = calls_max
         self._slots = BoundedSemaphore(calls_max)
         self._stopping = stopping
+        self._metrics = metrics
 
     def handler(self) -> grpc.GenericRpcHandler:
         """Returns the service for a gRPC server."""
@@ -55,26 +86,48 @@ class Dispatcher:
         return grpc.method_handlers_generic_handler(SERVICE.full_name, handlers)
 
     def _handler_of(self, method: MethodDescriptor) -> grpc.RpcMethodHandler[Any, Any]:
-        serialize = GetMessageClass(method.output_type).SerializeToString
         if method.server_streaming:
             stream = partial(self._replies, method)
-            return grpc.stream_stream_rpc_method_handler(stream, None, serialize)
-        return grpc.stream_unary_rpc_method_handler(partial(self._reply, method), None, serialize)
+            return grpc.stream_stream_rpc_method_handler(stream)
+        return grpc.stream_unary_rpc_method_handler(partial(self._reply, method))
 
     def _reply(
         self, method: MethodDescriptor, bodies: Iterator[bytes], context: grpc.ServicerContext
     ) -> Any:
-        with _reporting_errors(method, context), self._admitted(context) as call:
-            return self._methods[method.name](call, _argument(method, bodies))
+        with self._observed(method, context) as tally, self._admitted(context, tally) as call:
+            argument = _argument(method, map(tally.received, bodies))
+            return tally.sent(self._methods[method.name](call, argument))
 
     def _replies(
         self, method: MethodDescriptor, bodies: Iterator[bytes], context: grpc.ServicerContext
     ) -> Iterator[Any]:
-        with _reporting_errors(method, context), self._admitted(context) as call:
-            yield from self._methods[method.name](call, _argument(method, bodies))
+        with self._observed(method, context) as tally, self._admitted(context, tally) as call:
+            argument = _argument(method, map(tally.received, bodies))
+            for reply in self._methods[method.name](call, argument):
+                yield tally.sent(reply)
 
     @contextmanager
-    def _admitted(self, context: grpc.ServicerContext) -> Iterator[Call]:
+    def _observed(
+        self, method: MethodDescriptor, context: grpc.ServicerContext
+    ) -> Iterator[_Tally]:
+        tally, started_s = _Tally(), time.monotonic()
+        try:
+            with _reporting_errors(method, context, tally):
+                yield tally
+                tally.code = OK
+        finally:
+            self._metrics.observe(
+                method.name,
+                tally.code,
+                None if method.name in _UNTIMED else time.monotonic() - started_s,
+                is_fault=tally.is_fault,
+                tenant=tally.tenant,
+                received_bytes=tally.received_bytes,
+                sent_bytes=tally.sent_bytes,
+            )
+
+    @contextmanager
+    def _admitted(self, context: grpc.ServicerContext, tally: _Tally) -> Iterator[Call]:
         metadata = {name: value for name, value in context.invocation_metadata()}  # noqa: C416
         key = bearer_token(metadata.get(AUTHORIZATION))
         if key is None:
@@ -86,6 +139,7 @@ class Dispatcher:
             raise Busy(f"the gateway has reached its limit of {self._calls_max} calls: try again")
         try:
             with self._clients.lease(str(metadata.get(_TENANT, "")), key) as client:
+                tally.tenant = client.cluster.tenant
                 yield Call(client, context, self._stopping)
         finally:
             self._slots.release()
@@ -109,20 +163,27 @@ def _parsed(kind: type[Message], body: bytes) -> Message:
 
 
 @contextmanager
-def _reporting_errors(method: MethodDescriptor, context: grpc.ServicerContext) -> Iterator[None]:
+def _reporting_errors(
+    method: MethodDescriptor, context: grpc.ServicerContext, tally: _Tally
+) -> Iterator[None]:
     try:
         yield
     except HoldfastError as error:
         if isinstance(error, Unauthenticated | PermissionDenied):
             _LOG.warning("denied", method=method.name, peer=context.peer(), code=error.code)
-        _abort(context, error)
+        _abort(context, error, tally)
     except grpc.RpcError:  # The caller has gone.
         raise
     except Exception:
         _LOG.exception("request failed", method=method.name)
-        _abort(context, Internal("internal error in the gateway: see its log, and report the bug"))
+        _abort(
+            context,
+            Internal("internal error in the gateway: see its log, and report the bug"),
+            tally,
+        )
 
 
-def _abort(context: grpc.ServicerContext, error: HoldfastError) -> NoReturn:
+def _abort(context: grpc.ServicerContext, error: HoldfastError, tally: _Tally) -> NoReturn:
+    tally.code, tally.is_fault = error.code, is_fault(error)
     context.set_trailing_metadata(((_CODE, error.code),))
     context.abort(grpc.StatusCode[error.grpc_status], shortened(error.message, _MESSAGE_BYTES_MAX))

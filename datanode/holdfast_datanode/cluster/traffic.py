@@ -1,0 +1,85 @@
+"""Turns the native node's counters into the rates that heartbeats carry."""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Mapping, Sequence
+from itertools import zip_longest
+from typing import Any
+
+from holdfast_proto import activity_pb2 as pb
+
+WINDOW_S = 5.0
+"""Rates are averages over about this long."""
+TENANTS_REPORTED_MAX = 256
+_READS = ("get", "get_offered")
+_WRITES = ("put", "put_offered")
+_RATES = tuple(field.name for field in pb.Rates.DESCRIPTOR.fields)
+_Counters = Mapping[str, Any]
+"""The counters behind `Rates` by its field names, and two latency histograms."""
+
+
+class TrafficMeter:
+    """Remembers the counters of the last `WINDOW_S`."""
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[float, _Counters, Mapping[int, _Counters]]] = deque()
+
+    def measure(
+        self, stats: Mapping[str, Any], now_s: float
+    ) -> tuple[pb.Traffic, list[pb.Traffic]]:
+        """Returns the traffic of the node, and that of its busiest tenants."""
+        node, tenants = node_counters(stats), stats.get("tenant_traffic", {})
+        self._samples.append((now_s, node, tenants))
+        while len(self._samples) > 1 and self._samples[1][0] <= now_s - WINDOW_S:
+            self._samples.popleft()
+        then_s, node_then, tenants_then = self._samples[0]
+        if now_s <= then_s:
+            return pb.Traffic(), []
+        active = (
+            _traffic(number, counters, tenants_then.get(number, {}), now_s - then_s)
+            for number, counters in tenants.items()
+            if counters != tenants_then.get(number)
+        )
+        busiest = heapq.nlargest(TENANTS_REPORTED_MAX, active, key=lambda it: it.rates.requests)
+        return _traffic(0, node, node_then, now_s - then_s), busiest
+
+
+def node_counters(stats: Mapping[str, Any]) -> _Counters:
+    """Returns the counters of the whole node in the form that the native node has for a tenant."""
+
+    def total(*names: str) -> int:
+        return sum(stats.get(name, 0) for name in names)
+
+    def latency(kinds: Sequence[str]) -> list[int]:
+        histograms = (stats.get("latency_us_log2", {}).get(kind, ()) for kind in kinds)
+        return [sum(counts) for counts in zip_longest(*histograms, fillvalue=0)]
+
+    return {
+        "read_bytes": total("bytes_sent", "remote_bytes_written"),
+        "written_bytes": total("bytes_received", "bytes_copied", "remote_bytes_read"),
+        "requests": total(*(f"requests_{kind}" for kind in (*_READS, *_WRITES, "exists"))),
+        "hits": total("keys_hit"),
+        "misses": total("keys_missed"),
+        "busy": total("keys_busy"),
+        "read_latency_us_log2": latency(_READS),
+        "write_latency_us_log2": latency(_WRITES),
+    }
+
+
+def _traffic(tenant_number: int, now: _Counters, then: _Counters, seconds: float) -> pb.Traffic:
+    def latency(name: str) -> list[float]:
+        pairs = zip_longest(now.get(name, ()), then.get(name, ()), fillvalue=0)
+        buckets = [max(0, new - old) / seconds for new, old in pairs]
+        while buckets and not buckets[-1]:
+            buckets.pop()
+        return buckets
+
+    rates = {name: max(0, now.get(name, 0) - then.get(name, 0)) / seconds for name in _RATES}
+    return pb.Traffic(
+        tenant_number=tenant_number,
+        rates=pb.Rates(**rates),
+        read_latency=latency("read_latency_us_log2"),
+        write_latency=latency("write_latency_us_log2"),
+    )

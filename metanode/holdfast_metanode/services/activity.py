@@ -1,0 +1,64 @@
+"""Responds to `ReadActivity`, and records the history that it returns."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from holdfast_kvstore.errors import NotFound
+from holdfast_metanode.cluster.activity import STEP_S, by_tenant, summarize
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_proto import activity_pb2 as pb
+from holdfast_proto import meta_pb2 as meta
+
+_TENANTS_MAX = 1024
+"""Tenants that are active at once and still have a history."""
+
+
+def read_activity(
+    member: MemberContext, request: pb.ActivityRequest, tenant_number: int | None
+) -> pb.ActivityReply:
+    """Returns the activity of a tenant, or with None of the cluster. Raises NotLeader."""
+    member.require_leader()
+    loads = _recent_loads(member)
+    reply = pb.ActivityReply()
+    if request.HasField("history_after_ms"):
+        reply.history.extend(member.activity.after(request.history_after_ms, tenant_number))
+    if tenant_number is not None:
+        reply.now.CopyFrom(summarize(by_tenant(loads.values()).get(tenant_number, [])))
+        return reply
+    reply.now.CopyFrom(summarize([load.traffic for load in loads.values()]))
+    for node_id, load in loads.items():
+        reply.nodes[node_id].CopyFrom(summarize([load.traffic]))
+    with member.machine.view() as view:
+        for number, reports in by_tenant(loads.values()).items():
+            with suppress(NotFound):  # The tenant was deleted a moment ago.
+                name = view.tenant_of_number(number).name
+                reply.tenants[name].CopyFrom(summarize(reports))
+    return reply
+
+
+async def record_history(member: MemberContext) -> None:
+    """Adds a point at every step while this member leads. Runs until it is cancelled."""
+    while True:
+        await asyncio.sleep(STEP_S)
+        if member.leadership.look() is None:
+            member.activity.clear()
+            continue
+        loads = _recent_loads(member).values()
+        point: dict[int | None, pb.Activity] = {None: summarize([it.traffic for it in loads])}
+        for number, reports in list(by_tenant(loads).items())[:_TENANTS_MAX]:
+            point[number] = summarize(reports)
+            await asyncio.sleep(0)  # Raft's messages share the event loop.
+        member.activity.append(member.clock.unix_ms(), point)
+
+
+def _recent_loads(member: MemberContext) -> dict[int, meta.NodeLoad]:
+    """Leaves out nodes that have stopped reporting, whose last rates no longer hold."""
+    silence_ms = max(STEP_S * 1000, 3 * member.config.nodes.heartbeat_interval_ms)
+    oldest_ms = member.clock.monotonic_ms() - silence_ms
+    return {
+        node_id: load
+        for node_id, load in member.detector.loads().items()
+        if (heard := member.detector.heard_from(node_id)) and heard.at_ms >= oldest_ms
+    }

@@ -1,0 +1,141 @@
+"""The leader's metrics of usage by tenant, space and volume, with a bounded number of series."""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Any, NamedTuple
+
+from holdfast_kvstore.metrics import Metric
+from holdfast_kvstore.spaces import SpaceSpec
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.view import StateView
+from holdfast_proto import meta_pb2 as meta
+
+SERIES_MAX = 1000
+"""Tenants, spaces and volumes that are reported, of each kind."""
+_SCANNED_MAX = 20_000
+"""Records of each kind that one scrape reads."""
+_NEAR_QUOTA = 0.8
+
+
+def _gauges(kind: str, labels: tuple[str, ...], **help_texts: str) -> tuple[Metric, ...]:
+    return tuple(Metric(f"{kind}_{name}", "gauge", it, labels) for name, it in help_texts.items())
+
+
+METRICS = (
+    *_gauges(
+        "tenant",
+        ("tenant",),
+        memory_bytes="Memory that the tenant's blocks occupy on all data nodes",
+        flash_bytes="Flash that they occupy, counting every replica and parity chunk",
+        volumes="Volumes of the tenant",
+        volume_bytes="Sizes of the files in them",
+        files="Files in them",
+        quota_bytes="Quota for those sizes; 0 for none",
+        quota_files="Quota for those files; 0 for none",
+    ),
+    *_gauges(
+        "space",
+        ("tenant", "space"),
+        memory_bytes="Memory that the space occupies on all data nodes",
+        flash_bytes="Flash that the space occupies on all data nodes",
+    ),
+    *_gauges(
+        "volume",
+        ("tenant", "volume"),
+        bytes="Sizes of the volume's files and unfinished uploads",
+        files="Files of the volume",
+        snapshots="Snapshots of the volume",
+        quota_bytes="Quota for those sizes; 0 for none",
+        quota_files="Quota for those files; 0 for none",
+    ),
+    Metric("usage_omitted", "gauge", "Tenants, spaces or volumes without series", ("kind",)),
+)
+
+
+class _Row(NamedTuple):
+    rank: tuple[bool, int]
+    """Whether it is near a quota, and its size. The highest are reported."""
+    labels: tuple[str, ...]
+    values: dict[str, int]
+
+
+def usage_values(view: StateView, loads: Sequence[meta.NodeLoad]) -> dict[str, Any]:
+    """Returns the values of `METRICS`. `loads` are the last heartbeats of the serving nodes."""
+    records = list(islice(view.tenants(), _SCANNED_MAX))
+    names = {tenant.number: tenant.name for tenant in records}
+    usages = {number: catalog.usage_of(view.reader, number) for number in names}
+    kinds = {
+        "tenant": (_tenants(names, usages, loads), view.counters().tenants),
+        "space": (_spaces(view, names, loads), sum(tenant.spaces for tenant in records)),
+        "volume": (_volumes(view, names), sum(usage.volumes for usage in usages.values())),
+    }
+    values: dict[str, Any] = {metric.name: {} for metric in METRICS}
+    for kind, (rows, count) in kinds.items():
+        reported = heapq.nlargest(SERIES_MAX, islice(rows, _SCANNED_MAX), key=lambda row: row.rank)
+        values["usage_omitted"][(kind,)] = max(0, count - len(reported))
+        for row in reported:
+            for name, value in row.values.items():
+                values[f"{kind}_{name}"][row.labels] = value
+    return values
+
+
+def _tenants(
+    names: dict[int, str], usages: dict[int, meta.VolumeUsage], loads: Iterable[meta.NodeLoad]
+) -> Iterator[_Row]:
+    memory, flash = _sums((it.tenant_number, it) for load in loads for it in load.tenants)
+    for number, usage in usages.items():
+        values = {
+            "memory_bytes": memory[number],
+            "flash_bytes": flash[number],
+            "volumes": usage.volumes,
+            "volume_bytes": usage.used_bytes,
+            "files": usage.files,
+            "quota_bytes": usage.quota_bytes,
+            "quota_files": usage.quota_files,
+        }
+        near = _is_near(usage.used_bytes, usage.quota_bytes, usage.files, usage.quota_files)
+        yield _Row((near, memory[number] + flash[number]), (names[number],), values)
+
+
+def _spaces(
+    view: StateView, names: dict[int, str], loads: Iterable[meta.NodeLoad]
+) -> Iterator[_Row]:
+    memory, flash = _sums((it.space_number, it) for load in loads for it in load.spaces)
+    for tenant_number, tenant in names.items():
+        for record in view.spaces_of(tenant_number):
+            spec = SpaceSpec.decode(record.spec)
+            values = {"memory_bytes": memory[spec.number], "flash_bytes": flash[spec.number]}
+            yield _Row((False, sum(values.values())), (tenant, spec.name), values)
+
+
+def _volumes(view: StateView, names: dict[int, str]) -> Iterator[_Row]:
+    for tenant_number, tenant in names.items():
+        for volume in catalog.scan_volumes(view.reader, tenant_number):
+            nbytes = volume.used_bytes + volume.upload_bytes
+            values = {
+                "bytes": nbytes,
+                "files": volume.files,
+                "snapshots": volume.snapshots,
+                "quota_bytes": volume.quota_bytes,
+                "quota_files": volume.quota_files,
+            }
+            near = _is_near(nbytes, volume.quota_bytes, volume.files, volume.quota_files)
+            yield _Row((near, nbytes), (tenant, volume.name), values)
+
+
+def _sums(
+    loads: Iterable[tuple[int, meta.TenantLoad | meta.SpaceLoad]],
+) -> tuple[Counter[int], Counter[int]]:
+    memory, flash = Counter[int](), Counter[int]()
+    for number, load in loads:
+        memory[number] += load.memory_bytes
+        flash[number] += load.flash_bytes
+    return memory, flash
+
+
+def _is_near(nbytes: int, quota_bytes: int, files: int, quota_files: int) -> bool:
+    return 0 < _NEAR_QUOTA * quota_bytes <= nbytes or 0 < _NEAR_QUOTA * quota_files <= files

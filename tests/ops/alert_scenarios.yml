@@ -1,0 +1,60 @@
+# Unit tests of the alert rules, for `promtool test rules`.
+rule_files: [../../ops/monitoring/alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: one slow node among three
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_datanode_request_duration_seconds_bucket{job="h",instance="a",request="get",le="0.001"}', values: 0+100x30}
+      - {series: 'holdfast_datanode_request_duration_seconds_bucket{job="h",instance="a",request="get",le="+Inf"}', values: 0+100x30}
+      - {series: 'holdfast_datanode_request_duration_seconds_bucket{job="h",instance="b",request="get",le="0.001"}', values: 0+100x30}
+      - {series: 'holdfast_datanode_request_duration_seconds_bucket{job="h",instance="b",request="get",le="+Inf"}', values: 0+100x30}
+      - {series: 'holdfast_datanode_request_duration_seconds_bucket{job="h",instance="c",request="get",le="0.1"}', values: 0+100x30}
+      - {series: 'holdfast_datanode_request_duration_seconds_bucket{job="h",instance="c",request="get",le="+Inf"}', values: 0+100x30}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="HoldfastDataNodeSlow",alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{instance="c"}', value: 1}]
+
+  - name: a lost node is a warning, and unreadable data is critical
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_metanode_leader_known', values: 1+0x60}
+      - {series: 'holdfast_metanode_host_failures_promised{redundancy="ec:4+2"}', values: 2+0x60}
+      - {series: 'holdfast_metanode_host_failures_tolerated{redundancy="ec:4+2"}', values: 1+0x60}
+      - {series: 'holdfast_metanode_groups_unreadable{redundancy="single"}', values: 9+0x60}
+      - {series: 'holdfast_metanode_groups_unreadable{redundancy="ec:4+2"}', values: 0+0x45 3+0x15}
+    promql_expr_test:
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{alertname="HoldfastFaultToleranceReduced",severity="warning"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing",severity="critical"})
+        eval_time: 50m
+        exp_samples: [{labels: '{alertname="HoldfastBlocksUnreadable"}', value: 1}]
+
+  - name: only a volume with a quota can be near it
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_metanode_volume_bytes{tenant="t",volume="full"}', values: 95+0x20}
+      - {series: 'holdfast_metanode_volume_quota_bytes{tenant="t",volume="full"}', values: 100+0x20}
+      - {series: 'holdfast_metanode_volume_bytes{tenant="t",volume="free"}', values: 95+0x20}
+      - {series: 'holdfast_metanode_volume_quota_bytes{tenant="t",volume="free"}', values: 0+0x20}
+    alert_rule_test:
+      - alertname: HoldfastVolumeNearQuota
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: info, tenant: t, volume: full}
+            exp_annotations: {summary: Volume full of tenant t uses 95% of its quota}
+
+  - name: the errors of callers are not faults of a gateway
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_gateway_requests_total{gateway="s3",operation="GetObject",code="NoSuchKey"}', values: 0+100x20}
+      - {series: 'holdfast_gateway_faults_total{gateway="s3"}', values: 0+0x20}
+      - {series: 'holdfast_gateway_requests_total{gateway="grpc",operation="Get",code="ok"}', values: 0+80x20}
+      - {series: 'holdfast_gateway_requests_total{gateway="grpc",operation="Get",code="unavailable"}', values: 0+20x20}
+      - {series: 'holdfast_gateway_faults_total{gateway="grpc"}', values: 0+20x20}
+    promql_expr_test:
+      - expr: count by (gateway) (ALERTS{alertname="HoldfastGatewayFails",alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{gateway="grpc"}', value: 1}]
