@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from contextlib import suppress
 
 from holdfast_kvstore.errors import NotFound
@@ -21,13 +22,13 @@ def read_activity(
     """Returns the activity of a tenant, or with None of the cluster. Raises NotLeader."""
     member.require_leader()
     loads = _recent_loads(member)
-    reply = pb.ActivityReply()
+    reply = pb.ActivityReply(now=pb.Activity(time_ms=member.clock.unix_ms()))
     if request.HasField("history_after_ms"):
         reply.history.extend(member.activity.after(request.history_after_ms, tenant_number))
     if tenant_number is not None:
-        reply.now.CopyFrom(summarize(by_tenant(loads.values()).get(tenant_number, [])))
+        reply.now.MergeFrom(summarize(by_tenant(loads.values()).get(tenant_number, [])))
         return reply
-    reply.now.CopyFrom(summarize([load.traffic for load in loads.values()]))
+    reply.now.MergeFrom(_of_cluster(loads.values()))
     for node_id, load in loads.items():
         reply.nodes[node_id].CopyFrom(summarize([load.traffic]))
     with member.machine.view() as view:
@@ -46,11 +47,17 @@ async def record_history(member: MemberContext) -> None:
             member.activity.clear()
             continue
         loads = _recent_loads(member).values()
-        point: dict[int | None, pb.Activity] = {None: summarize([it.traffic for it in loads])}
+        point: dict[int | None, pb.Activity] = {None: _of_cluster(loads)}
         for number, reports in list(by_tenant(loads).items())[:_TENANTS_MAX]:
             point[number] = summarize(reports)
             await asyncio.sleep(0)  # Raft's messages share the event loop.
         member.activity.append(member.clock.unix_ms(), point)
+
+
+def _of_cluster(loads: Collection[meta.NodeLoad]) -> pb.Activity:
+    activity = summarize([load.traffic for load in loads])
+    activity.chunks_to_rebuild = sum(load.chunks_to_rebuild for load in loads)
+    return activity
 
 
 def _recent_loads(member: MemberContext) -> dict[int, meta.NodeLoad]:

@@ -11,6 +11,7 @@ from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
 from holdfast.errors import (
+    Busy,
     ConfigInvalid,
     Corrupt,
     DeadlineExceeded,
@@ -56,6 +57,8 @@ _LOG = structlog.get_logger("gateway")
 
 def is_fault(error: HoldfastError) -> bool:
     """Whether the gateway or the cluster is to blame for an error, and not the caller."""
+    if isinstance(error, Busy):
+        return False
     return isinstance(error, Corrupt | DeadlineExceeded | Internal | OutcomeUnknown | Unavailable)
 
 
