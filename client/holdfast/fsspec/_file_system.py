@@ -217,6 +217,11 @@ class HoldfastFileSystem(AbstractFileSystem):
 
         _raise_first(self._call_batch(values, put).values())
 
+    def get_file(self, rpath: str, lpath: Any, *args: Any, **kwargs: Any) -> None:
+        """S3 can store keys with "..", for which fsspec would create directories anywhere."""
+        self.info(rpath)
+        super().get_file(rpath, lpath, *args, **kwargs)
+
     def put_file(
         self,
         lpath: str,

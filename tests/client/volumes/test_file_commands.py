@@ -235,3 +235,11 @@ def test_a_closed_pipe_is_quiet(run, volume, url, tmp_path, command):
             timeout=120,
         )
     assert (done.returncode, done.stderr) == (0, b"")
+
+
+def test_s3_keys_that_no_local_file_can_have_are_reported(run, volume, url, tmp_path):
+    for key in ("../../outside/file", "/absolute", "./dot", "plain"):
+        volume.objects.put(key, b"x")
+    result = run("cp", "--recursive", f"{url}/", str(tmp_path / "a/b/c"), expect=ExitCode.USAGE)
+    assert all(name in result.stderr for name in ("outside/file", "absolute", "dot"))
+    assert [each.name for each in (tmp_path / "a").rglob("*")] == ["b", "c", "plain"]

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 import holdfast
+from holdfast._volumes.data import spares
 from tests.patience import PATIENT
 
 pytestmark = pytest.mark.process
@@ -250,3 +251,16 @@ def test_the_asyncio_forms(volume):
         assert len([change async for change in volume.aio.changes(after=10)]) == 20
 
     asyncio.run(use())
+
+
+def test_a_run_of_small_puts_takes_one_round_trip_each(in_process, monkeypatch):
+    monkeypatch.setattr(spares, "_RUN_S", 3600)
+    volume, batches, apply = in_process.volume("run", create=True), [], in_process.apply_batch
+    monkeypatch.setattr(in_process, "apply_batch", lambda each: batches.append(each) or apply(each))
+    contents = {f"file-{number}": bytes([number]) * 4096 for number in range(20)}
+    for path, content in contents.items():
+        volume.put(path, content)
+    assert len(batches) == len(contents) + 2
+    in_process.collect_all()
+    assert volume.batch.get(contents) == list(contents.values())
+    in_process.check_references()

@@ -197,3 +197,10 @@ def test_pandas_and_pyarrow(fs, options, volume):
 def test_importing_holdfast_does_not_import_fsspec():
     program = "import sys, holdfast; sys.exit('fsspec' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], timeout=120).returncode == 0
+
+
+def test_a_download_of_s3_keys_with_dots_stays_in_its_destination(fs, volume, tmp_path):
+    volume.objects.put("data/../../outside/file", b"x")
+    with pytest.raises((OSError, ValueError)):
+        fs.get(f"{volume.name}/data", str(tmp_path / "a/b/c"), recursive=True)
+    assert list(tmp_path.rglob("outside")) == []
