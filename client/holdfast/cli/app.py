@@ -18,6 +18,7 @@ from holdfast.cli.commands import (
     env,
     files,
     gateway,
+    init,
     kv,
     local,
     member,
@@ -27,6 +28,7 @@ from holdfast.cli.commands import (
     tenant,
     top,
     up,
+    validate,
     volume,
 )
 from holdfast.cli.commands import key as access_key
@@ -96,11 +98,13 @@ app.command("up")(up.up)
 app.command("down")(local.down)
 app.command("logs")(local.logs)
 app.command("env")(env.env)
+app.command("init")(init.init)
 app.command("metanode")(daemons.metanode)
 app.command("datanode")(daemons.datanode)
 app.command("status")(status.status)
 app.command("top")(top.top)
 app.command("doctor")(doctor.doctor)
+app.command("validate")(validate.validate)
 app.command("admin-token")(admin_token.admin_token)
 app.command("completion")(completion.completion)
 app.command("ls")(files.ls)

@@ -22,7 +22,7 @@ class ExitCode(IntEnum):
     UNAVAILABLE = 5
     """The cluster did not respond in time."""
     UNHEALTHY = 6
-    """`doctor`, `status` or `volume check` found a problem."""
+    """`doctor`, `status`, `validate` or `volume check` found a problem."""
     INTERRUPTED = 130
     """Ctrl-C."""
 

@@ -13,10 +13,9 @@ from holdfast.cli.checks.finding import note
 from holdfast.cli.connection import ConnectionOptions, connection_of
 from holdfast.cli.exit_codes import ExitCode
 from holdfast.cli.options import AsJson, home_expanded
-from holdfast.cli.output.console import print_json, say, styled, table
+from holdfast.cli.output.console import print_json
+from holdfast.cli.output.findings import finding_values, show_findings
 from holdfast.errors import HoldfastError
-
-_COLORS = {Level.FINE: "green", Level.NOTE: "yellow", Level.PROBLEM: "red"}
 
 
 def doctor(
@@ -37,19 +36,9 @@ def doctor(
     connection.check_context()
     found = [*_examine(connection, flash), *_ask(connection)]
     if as_json:
-        print_json(
-            [
-                {
-                    "subject": one.subject,
-                    "level": one.level.value,
-                    "found": one.found,
-                    "advice": one.advice,
-                }
-                for one in found
-            ]
-        )
+        print_json(finding_values(found))
     else:
-        _show(found)
+        show_findings(found)
     if any(one.level is Level.PROBLEM for one in found):
         raise typer.Exit(ExitCode.UNHEALTHY)
 
@@ -83,14 +72,3 @@ def _ask(connection: ConnectionOptions) -> list[Finding]:
                 "see the cluster's findings above",
             )
         ]
-
-
-def _show(found: list[Finding]) -> None:
-    rows = [
-        (one.subject, styled(one.level.value, _COLORS[one.level]), one.found, one.advice)
-        for one in found
-    ]
-    table(("subject", "", "found", "what to do"), rows)
-    problems = sum(one.level is Level.PROBLEM for one in found)
-    notes = sum(one.level is Level.NOTE for one in found)
-    say(f"problems: {problems}, notes: {notes}")

@@ -1,0 +1,45 @@
+"""The Secrets that the Helm chart mounts. The CA's key is in none of them."""
+
+from __future__ import annotations
+
+import base64
+import json
+
+from holdfast.cli.deploy.cluster_file import DATANODE, GATEWAY_PORTS, METANODE, Release
+from holdfast.cli.deploy.credentials import Credentials
+
+
+def service_name(release: Release, component: str) -> str:
+    """Returns the DNS name of one of the chart's Services."""
+    return f"{release.name}-{component}.{release.namespace}.svc.{release.domain}"
+
+
+def secrets_manifest(release: Release, credentials: Credentials) -> bytes:
+    """Returns a manifest with one Secret for each component, for `kubectl apply`."""
+    secrets = {"operator": {"secret": credentials.secret}}
+    for node in (METANODE, DATANODE):
+        name = service_name(release, node)
+        pem, key = credentials.key_pair(node, (name, f"*.{name}"))
+        secrets[node] = {"secret": credentials.secret, "tls.crt": pem, "tls.key": key}
+    for role in GATEWAY_PORTS:
+        name = service_name(release, f"gateway-{role}")
+        parts = name.split(".")
+        short_names = (".".join(parts[:count]) for count in (1, 2, 3))
+        # With localhost, the certificate also works through `kubectl port-forward`.
+        names = (name, *short_names, "localhost", *release.gateway_names)
+        pem, key = credentials.key_pair(f"gateway-{role}", names)
+        secrets[f"gateway-{role}"] = {"tls.crt": pem, "tls.key": key}
+    items = [
+        {
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": {"name": f"{release.name}-{component}", "namespace": release.namespace},
+            "data": {
+                name: base64.b64encode(content).decode()
+                for name, content in {"ca.pem": credentials.ca_pem, **files}.items()
+            },
+        }
+        for component, files in secrets.items()
+    ]
+    manifest = {"apiVersion": "v1", "kind": "List", "items": items}
+    return f"{json.dumps(manifest, indent=1)}\n".encode()
