@@ -107,9 +107,11 @@ class UnpackedDebian:
 PROGRAMS: dict[str, tuple[Group, CondaForge | Debian | UnpackedDebian]] = {
     "aws": ("test", CondaForge("awscli", "2.36.47")),
     "chromium": ("full", Debian("chromium")),
+    "docker-compose": ("test", CondaForge("docker-compose", "5.5.1")),
     "fio": ("peers", Debian("fio")),
     "fusermount3": ("test", Debian("fuse3")),
     "garage": ("peers", CondaForge("garage", "2.2.0")),
+    "helm": ("test", CondaForge("kubernetes-helm", "4.2.0")),
     "minio": ("peers", CondaForge("minio-server", "2025.01.20.14.49.07")),
     "prometheus": ("test", UnpackedDebian("prometheus")),
     "promtool": ("test", UnpackedDebian("prometheus")),
