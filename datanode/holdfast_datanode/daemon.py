@@ -148,6 +148,7 @@ class DataNode:
             catch_up,
             restored=restored,
             on_heard=trust.renew,
+            take_denials=lambda: node.take_denials(),  # noqa: PLW0108
         )
         self._await_view(view)
         metrics = self._start_metrics(parts, node, view, membership)

@@ -196,6 +196,7 @@ METRICS = (
         alias="requests_partial",
     ),
     Metric("requests_denied", "counter", "Requests denied for lack of permission"),
+    Metric("access_denied", "counter", "Refused handshakes and requests sent to the audit log"),
     Metric("keys_hit", "counter", "Keys of get and exists requests that were found"),
     Metric("keys_missed", "counter", "Keys of get and exists requests that were not found"),
     Metric("keys_stored", "counter", "Keys of puts that were stored"),

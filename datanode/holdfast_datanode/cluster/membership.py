@@ -13,6 +13,7 @@ from typing import Any
 
 import structlog
 
+from holdfast_datanode.cluster.denials import Denial, Denials
 from holdfast_datanode.cluster.load import space_loads, tenant_loads
 from holdfast_datanode.cluster.metadata_client import MetadataClient
 from holdfast_datanode.cluster.traffic import TrafficMeter
@@ -93,6 +94,7 @@ class Membership:
         self._epoch_told = 0
         self._joined_epoch = 0
         self._on_heard: OnHeard = lambda *_: None
+        self._denials = Denials(list)
 
     @property
     def identity(self) -> Identity | None:
@@ -176,6 +178,7 @@ class Membership:
         *,
         restored: bool = False,
         on_heard: OnHeard = lambda *_: None,
+        take_denials: Callable[[], list[Denial]] = list,
     ) -> None:
         """Begins heartbeats and the watch. The node must have joined.
 
@@ -186,6 +189,7 @@ class Membership:
         """
         assert self._description is not None, "join first"
         self._on_heard = on_heard
+        self._denials = Denials(take_denials)
         view.on_change(lambda: self._tell_epoch(view.epoch))
         for name, body in (
             ("heartbeat", lambda: self._send_heartbeats(view, stats, before_return, restored)),
@@ -297,9 +301,11 @@ class Membership:
                 epoch=self._epoch_told,
                 load=meta_pb2.NodeLoad(**load),
                 takes_durable=self._description.takes_durable(),
+                refusals=self._denials.report(stats),
             ),
             self._deadline_ms,
         )
+        self._denials.delivered()
         if reply.unknown:
             _log.warning("this node's registration is missing or outdated; joining again")
             self._join_again(self._identity, self._description)

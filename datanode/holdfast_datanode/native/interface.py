@@ -92,5 +92,8 @@ class Rebuilder(Protocol):
 class HasStats(Protocol):
     """Counters and gauges by name."""
 
+    def take_denials(self) -> list[tuple[int, bool, str, str, str, int]]:
+        """The denials since the last call, as `cluster.denials.Denial`."""
+
     def stats(self) -> dict[str, Any]:
         """Counters since start and gauges now; `tenants` maps numbers to bytes used."""

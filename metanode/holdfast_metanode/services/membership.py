@@ -13,10 +13,12 @@ from holdfast_kvstore.tickets import key_id
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.admin import whole_weight
+from holdfast_metanode.services.refusals import count_reported
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.view import served_space, tenant_qos
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.audit_pb2 import AuditRecord
 from holdfast_proto.meta_pb2_grpc import MembershipServicer
 
 _PUSH_INTERVAL_S = 0.02
@@ -71,6 +73,7 @@ class MembershipService(MembershipServicer):
         member.require_leader()
         with member.machine.view() as view:
             cluster_map = view.map()
+            count_reported(member.refusals, view, request.refusals, AuditRecord(node=request.id))
         try:
             node = cluster_map.node(request.id)
         except NotFound:

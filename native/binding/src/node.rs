@@ -19,7 +19,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyMapping};
 
 use crate::errors::NativeError;
-use crate::node_stats::stats_dict;
+use crate::node_stats::{DenialTuple, denial_tuple, stats_dict};
 use crate::rdma_ports::port_choice;
 
 create_exception!(
@@ -330,6 +330,11 @@ impl Node {
     fn take_repair_needs(&self, py: Python<'_>, group_count: u32) -> (Vec<u32>, u64, bool) {
         let needs = py.detach(|| self.0.take_repair_needs(group_count));
         (needs.groups, needs.damaged, needs.has_many_tombstones)
+    }
+
+    fn take_denials(&self) -> Vec<DenialTuple> {
+        let denials = self.0.take_denials().into_iter();
+        denials.map(denial_tuple).collect()
     }
 
     fn set_trust(&self, sync: u8, lease_ms: u64) -> PyResult<()> {

@@ -2,9 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_node::{NodeStats, TierStats};
+use holdfast_node::{Denial, NodeStats, TierStats};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
+
+pub(crate) type DenialTuple = (u32, bool, String, String, String, u64);
+
+pub(crate) fn denial_tuple((denial, count): (Denial, u64)) -> DenialTuple {
+    let address = denial.address.map(|it| it.to_string()).unwrap_or_default();
+    let Denial {
+        tenant,
+        is_authenticated,
+        request,
+        reason,
+        ..
+    } = denial;
+    (tenant, is_authenticated, address, request, reason, count)
+}
 
 pub(crate) fn stats_dict<'py>(py: Python<'py>, stats: &NodeStats) -> PyResult<Bound<'py, PyDict>> {
     let dict = PyDict::new(py);

@@ -1166,6 +1166,9 @@ class Node:
     def take_repair_needs(self, group_count: int) -> tuple[list[int], int, bool]:
         """Since the last call: (groups that may be out of date; durable blocks that were dropped as
         unreadable; whether tombstones take more than half of their room)."""
+    def take_denials(self) -> list[tuple[int, bool, str, str, str, int]]:
+        """Up to 256 different denials since the last call: (tenant number or 0, whether the ticket
+        was valid, IP address or "", kind of request, reason, count)."""
     def set_trust(self, sync: int, lease_ms: int) -> None:
         """Says how far the node's records can be relied on (0 recovering, 1 behind, 2 current), and
         for how long the cluster cannot have marked it down."""

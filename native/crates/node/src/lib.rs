@@ -19,6 +19,7 @@ mod requests;
 mod server;
 mod shm;
 
+pub use admission::denials::Denial;
 pub use config::{Identity, NodeConfig};
 pub use durable::{RepairNeeds, Repaired};
 pub use error::NodeError;

@@ -2,4 +2,5 @@
 
 pub(crate) mod budget;
 pub(crate) mod connection_slots;
+pub(crate) mod denials;
 pub(crate) mod grant;

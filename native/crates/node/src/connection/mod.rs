@@ -4,6 +4,7 @@ use holdfast_transport::{LowWater, Stream};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, HELLO_DEADLINE_MS, REQUESTS_IN_FLIGHT_MAX};
 use holdfast_wire::{AnswerStatus, Header, KeyStatus, Kind, Refusal, WireError};
 
+use crate::admission::denials::note_denial;
 use crate::admission::grant::GrantedPut;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::incoming::{Incoming, ReadResult};
@@ -313,13 +314,12 @@ impl Connection {
             },
         };
         let Phase::Open(session) = &mut self.phase else {
-            let family = self.stream.family();
-            let session = requests::hello(&mut self.exchange, &request, family, context)?;
+            let session = requests::hello(&mut self.exchange, &request, &self.stream, context)?;
             self.incoming.take_descriptors();
             self.phase = Phase::Open(Box::new(session));
             return Ok(());
         };
-        let descriptors = &mut self.incoming;
+        let (descriptors, caller) = (&mut self.incoming, Some(session.caller));
         let result = if context.shared.is_stopping() {
             Err(Denied::new(AnswerStatus::Unavailable, "the node is shutting down").into())
         } else if header.kind == Kind::Connect {
@@ -332,6 +332,7 @@ impl Connection {
         match result {
             Ok(()) => Ok(()),
             Err(Failure::Refused(denied)) => {
+                note_denial(context, &self.stream, caller, header.kind, &denied);
                 self.exchange.refuse(request.info, &denied, context);
                 Ok(())
             }

@@ -81,6 +81,8 @@ counters! {
     requests_cut_short,
     /// Requests refused for want of a right.
     requests_denied,
+    /// Handshakes and requests whose refusal goes to the audit log.
+    access_denied,
     /// Connections cut because the peer did not take its answers in time.
     readers_cut,
     /// Connections cut because the peer did not deliver its payload in time.

@@ -1,10 +1,11 @@
-use holdfast_transport::Family;
+use holdfast_transport::{Family, Stream};
 use holdfast_wire::limits::REQUESTS_IN_FLIGHT_MAX;
 use holdfast_wire::{
     AnswerStatus, FEATURE_RAILS, FEATURE_RDMA, FEATURE_STAMPS, Header, Hello, Kind, TransportKind,
     VERSION_MAX, VERSION_MIN, Welcome,
 };
 
+use crate::admission::denials::note_denial;
 use crate::connection::exchange::{Exchange, Request};
 use crate::connection::session::{Denied, Session};
 use crate::connection::{Context, End};
@@ -13,7 +14,7 @@ use crate::connection::{Context, End};
 pub(crate) fn hello(
     exchange: &mut Exchange,
     request: &Request<'_>,
-    family: Family,
+    stream: &Stream,
     context: &Context<'_>,
 ) -> Result<Session, End> {
     if request.header.kind != Kind::Hello {
@@ -21,7 +22,7 @@ pub(crate) fn hello(
         return Err(Denied::new(AnswerStatus::Malformed, text).into());
     }
     let hello = Hello::decode(request.body)?;
-    let result = open(&hello, family, context);
+    let result = open(&hello, stream.family(), context);
     let identity = &context.shared.config.identity;
     let features = match context.shared.rdma_devices.is_usable() {
         true => FEATURE_RAILS | FEATURE_STAMPS | FEATURE_RDMA,
@@ -48,6 +49,7 @@ pub(crate) fn hello(
     header.epoch = context.epoch();
     if let Err(denied) = &result {
         context.counters.hellos_refused.add(1);
+        note_denial(context, stream, None, Kind::Hello, denied);
         if denied.status == AnswerStatus::Busy {
             // No connection slot is left for it; others are refused for that before they say
             // anything.

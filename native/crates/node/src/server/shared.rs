@@ -10,6 +10,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use crate::admission::budget::Budget;
 use crate::admission::connection_slots::ConnectionSlots;
+use crate::admission::denials::Denials;
 use crate::durable::{Promises, Trust};
 use crate::rdma::{RdmaDevices, SEARCHES_MAX};
 use crate::repair::delete_log::DeleteLog;
@@ -55,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) rebalance_tombstones: RebalanceTombstones,
     /// Deletes of cache blocks that nodes which were away must be told of.
     pub(crate) delete_log: DeleteLog,
+    pub(crate) denials: Denials,
     pub(crate) promises: Promises,
     pub(crate) trust: Trust,
     stopping: AtomicBool,
@@ -76,6 +78,7 @@ impl Shared {
             dropped_spaces: RwLock::default(),
             rebalance_tombstones: RebalanceTombstones::default(),
             delete_log: DeleteLog::new(engine.take_deletions()),
+            denials: Denials::default(),
             promises: Promises::default(),
             trust: Trust::default(),
             stopping: AtomicBool::new(false),

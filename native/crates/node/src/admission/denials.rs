@@ -1,0 +1,114 @@
+//! Counts the requests that were refused for their ticket, until the audit log takes them.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use holdfast_transport::Stream;
+use holdfast_wire::{AnswerStatus, Kind};
+use parking_lot::Mutex;
+
+use crate::connection::Context;
+use crate::connection::session::{Caller, Denied};
+use crate::node::Node;
+
+/// Different denials of one tenant. Further ones are only counted.
+const DETAILED_PER_TENANT_MAX: usize = 16;
+const DETAILED_MAX: usize = 128;
+/// With the two counters of no tenant, this fills one report to the metadata cluster.
+const ENTRIES_MAX: usize = 254;
+
+/// What equal denials have in common. The texts are empty in a mere count.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Denial {
+    /// The tenant of the connection; 0 before the handshake, and for another node.
+    pub tenant: u32,
+    /// Whether the ticket was valid, and lacked the permission.
+    pub is_authenticated: bool,
+    /// The caller's address; none on the Unix socket.
+    pub address: Option<IpAddr>,
+    /// The kind of the request.
+    pub request: String,
+    /// What the caller was told.
+    pub reason: String,
+}
+
+/// Denials since they were last taken, with how often each occurred.
+#[derive(Default)]
+pub(crate) struct Denials(Mutex<BTreeMap<Denial, u64>>);
+
+impl Denials {
+    fn add(&self, mut denial: Denial) {
+        let mut counts = self.0.lock();
+        if !counts.contains_key(&denial) {
+            let of_tenant = counts.keys().filter(|it| it.tenant == denial.tenant);
+            if of_tenant.count() >= DETAILED_PER_TENANT_MAX || counts.len() >= DETAILED_MAX {
+                denial = Denial {
+                    tenant: denial.tenant,
+                    is_authenticated: denial.is_authenticated,
+                    ..Denial::default()
+                };
+            }
+        }
+        if counts.len() >= ENTRIES_MAX && !counts.contains_key(&denial) {
+            denial.tenant = 0;
+        }
+        *counts.entry(denial).or_default() += 1;
+    }
+}
+
+/// Counts `denied` if it refuses access. `caller` is `None` before the handshake.
+pub(crate) fn note_denial(
+    context: &Context<'_>,
+    stream: &Stream,
+    caller: Option<Caller>,
+    kind: Kind,
+    denied: &Denied,
+) {
+    let is_authenticated = match denied.status {
+        AnswerStatus::Unauthenticated => false,
+        // These two ask whether a faster transport is available.
+        AnswerStatus::PermissionDenied if !matches!(kind, Kind::Connect | Kind::Offer) => true,
+        _ => return,
+    };
+    context.shared.denials.add(Denial {
+        tenant: match caller {
+            Some(Caller::Tenant(tenant)) => tenant,
+            _ => 0,
+        },
+        is_authenticated,
+        address: stream.addresses().ok().flatten().map(|(_, peer)| peer),
+        request: format!("{kind:?}"),
+        reason: denied.text.clone(),
+    });
+    context.counters.access_denied.add(1);
+}
+
+impl Node {
+    /// Returns up to 256 different denials since the last call, each with its count.
+    #[must_use]
+    pub fn take_denials(&self) -> Vec<(Denial, u64)> {
+        let counts = std::mem::take(&mut *self.shared.denials.0.lock());
+        counts.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_is_bounded_and_loses_no_count() {
+        let denials = Denials::default();
+        for number in 0..40_000_u32 {
+            denials.add(Denial {
+                tenant: number / 100,
+                is_authenticated: number % 2 == 0,
+                reason: number.to_string(),
+                ..Denial::default()
+            });
+        }
+        let counts = denials.0.lock();
+        assert!(counts.len() <= 256);
+        assert_eq!(counts.values().sum::<u64>(), 40_000);
+    }
+}
