@@ -24,7 +24,7 @@ from holdfast._meta.metadata_methods import (
 )
 from holdfast._session import Session, Target
 from holdfast._volumes.access_keys import AccessKeys
-from holdfast._volumes.namespace import Namespace, volume_request
+from holdfast._volumes.namespace import Namespace, set_audit_level, volume_request
 from holdfast._volumes.values import VolumeInfo, info_of
 from holdfast._volumes.volume import Volume
 from holdfast.errors import (
@@ -204,6 +204,7 @@ class Cluster:
         quota_bytes: int | None = None,
         quota_files: int | None = None,
         changes_kept: int | None = None,
+        audit: str | None = None,
         force: bool = False,
     ) -> Volume:
         """Opens a volume or a snapshot, or creates a volume.
@@ -219,6 +220,7 @@ class Cluster:
             quota_bytes: The most that the sizes of a new volume's files may add up to; 0 for none.
             quota_files: The most files that a new volume may have; 0 for no limit.
             changes_kept: The entries that a new volume's change log keeps; 100,000 by default.
+            audit: What the audit log records of a new volume's files: "off", "writes" or "all".
             force: Whether to create it even if the cluster has too few hosts for the redundancy.
 
         Raises:
@@ -230,6 +232,7 @@ class Cluster:
         request = volume_request(
             name, quota_bytes=quota_bytes, quota_files=quota_files, changes_kept=changes_kept
         )
+        set_audit_level(request, audit)
         if redundancy is not None:
             check_text("redundancy", redundancy)
             request.redundancy = str(Redundancy.parse(redundancy))

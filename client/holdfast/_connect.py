@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from holdfast._cluster import Cluster
@@ -40,6 +40,7 @@ def connect(
     limits: Limits | None = None,
     lanes: int | None = None,
     protocol: str = "native",
+    gateway_token: Callable[[], str] | None = None,
 ) -> Cluster:
     """Returns a client of one cluster. Nothing is sent until it is first used.
 
@@ -67,6 +68,7 @@ def connect(
         limits: Bounds on calls and bytes in flight.
         lanes: The name of `connections_per_node` in earlier releases.
         protocol: The protocol that audit records name, for a program that serves another one.
+        gateway_token: Returns a gateway token, with which `on_behalf_of` counts as observed.
 
     Raises:
         InvalidArgument: An argument is out of range, or the key is malformed.
@@ -80,7 +82,7 @@ def connect(
     Members(addresses)  # checks them
     target = Target(
         addresses=addresses,
-        credential=TenantCredential(tenant, key, protocol),
+        credential=TenantCredential(tenant, key, protocol, gateway_token),
         tls=tls,
         timeouts=timeouts or Timeouts(),
         limits=limits or Limits(),

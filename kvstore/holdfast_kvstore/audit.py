@@ -14,6 +14,8 @@ GATEWAY_HEADER = "holdfast-gateway"
 """A gateway token beside a tenant's key. It vouches for the two headers above."""
 PROTOCOL_PATTERN = r"[a-z0-9-]{1,16}"
 ADDRESS_PATTERN = r"[0-9a-fA-F:.]{2,45}"
+AUDIT_LEVELS = ("off", "writes", "all")
+"""Of a volume, in ascending order."""
 OUTCOMES = ("done", "failed", "denied")
 PAGE_RECORDS_MAX = 1000
 REPORTED_MAX = 256

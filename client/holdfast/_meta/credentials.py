@@ -10,7 +10,12 @@ from typing import Protocol
 
 from holdfast._meta.audit.origin import CLIENT_ADDRESS
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.audit import CLIENT_ADDRESS_HEADER, PROTOCOL_HEADER, PROTOCOL_PATTERN
+from holdfast_kvstore.audit import (
+    CLIENT_ADDRESS_HEADER,
+    GATEWAY_HEADER,
+    PROTOCOL_HEADER,
+    PROTOCOL_PATTERN,
+)
 from holdfast_kvstore.bearer import AUTHORIZATION
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.objects.access import ANY_TENANT
@@ -63,7 +68,13 @@ class TenantCredential:
     or no name, ConfigInvalid for a file or variable that cannot be read.
     """
 
-    def __init__(self, tenant: str, key: str, protocol: str = "native") -> None:
+    def __init__(
+        self,
+        tenant: str,
+        key: str,
+        protocol: str = "native",
+        gateway_token: Callable[[], str] | None = None,
+    ) -> None:
         check_text("tenant", tenant)
         if tenant == ANY_TENANT:
             tenant = ""
@@ -71,6 +82,7 @@ class TenantCredential:
             check_name("tenant", tenant)
         self.tenant = tenant
         self._headers: Headers = (("holdfast-tenant", tenant), ("holdfast-key", checked_key(key)))
+        self._gateway_token = gateway_token
         check_text("protocol", protocol)
         if not re.fullmatch(PROTOCOL_PATTERN, protocol):
             raise InvalidArgument("protocol must be 1 to 16 lower-case letters, digits or '-'")
@@ -79,7 +91,9 @@ class TenantCredential:
 
     def headers(self, method: str, body: bytes) -> Headers:
         """The same for every call, apart from the client that it is made for."""
-        return self._headers + _client_address()
+        if self._gateway_token is None:
+            return self._headers + _client_address()
+        return (*self._headers, *_client_address(), (GATEWAY_HEADER, self._gateway_token()))
 
     def __repr__(self) -> str:
         return f"TenantCredential({self._headers[0][1]!r}, ***)"

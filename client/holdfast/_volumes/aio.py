@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from concurrent.futures import Executor
-from functools import wraps
+from contextvars import copy_context
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from holdfast._volumes.values import POLL_S, Change, Entry
@@ -88,7 +89,7 @@ class VolumeAio:
 
         @wraps(call)
         async def run(*args: _Arguments.args, **kwargs: _Arguments.kwargs) -> _Result:
-            started = executor.submit(call, *args, **kwargs)
+            started = executor.submit(copy_context().run, partial(call, *args, **kwargs))
             waited = asyncio.wrap_future(started)
             try:
                 return await asyncio.shield(waited)

@@ -10,12 +10,14 @@ from google.protobuf.message import Message
 
 from holdfast._kv.space import Space
 from holdfast._meta import metadata_methods as methods
+from holdfast._meta.audit.origin import CLIENT_ADDRESS
 from holdfast._meta.metadata_methods import Method, Reply
 from holdfast._session import Session
-from holdfast._volumes.batcher import Batcher, Outcome, checked
+from holdfast._volumes.batcher import Batcher, Operation, Outcome, checked
 from holdfast._volumes.data.spares import Spares
 from holdfast._volumes.leases import Leases
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unsupported, VersionSkew
+from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.checks import check_integer
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
@@ -45,12 +47,12 @@ class Namespace:
     def write_all(self, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
         """Applies changes in order, and returns the result or error of each."""
         self.session.check_usable()
-        return self._writes.run(operations)
+        return self._writes.run(_with_client_address(operations))
 
     def read_all(self, operations: Sequence[ns.ReadOperation]) -> list[Outcome]:
         """Returns the result or error of each read."""
         self.session.check_usable()
-        return self._reads.run(operations)
+        return self._reads.run(_with_client_address(operations))
 
     def write(self, operation: ns.WriteOperation) -> ns.OperationResult:
         """Applies one change, or raises its error."""
@@ -110,6 +112,21 @@ class Namespace:
             if not page.next:
                 return
             query.start_after = page.next
+
+
+def _with_client_address(operations: Sequence[Operation]) -> Sequence[Operation]:
+    """A batch gathers the operations of several threads, so each names its own client."""
+    if address := CLIENT_ADDRESS.get():
+        for operation in operations:
+            operation.client_address = address
+    return operations
+
+
+def set_audit_level(request: ns.VolumeRequest, level: str | None) -> None:
+    """Adds the audit level to a request, unless it is None. Raises InvalidArgument."""
+    if level is not None:
+        check_choice("audit", level, AUDIT_LEVELS)
+        request.audit = level
 
 
 def volume_request(name: str, target: str = "", **settings: int | None) -> ns.VolumeRequest:

@@ -156,6 +156,8 @@ class VolumeInfo:
     """The retention limit of the change log."""
     is_deleting: bool
     """Whether the usage still includes part of a deleted tree. Only `Volume.info` reports it."""
+    audit: str = "off"
+    """What the audit log records of its files: "off", "writes" or "all"."""
 
 
 def info_of(record: ns.VolumeRecord) -> VolumeInfo:
@@ -174,6 +176,7 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
         record.position,
         record.changes_kept,
         record.is_deleting,
+        record.audit or "off",
     )
 
 

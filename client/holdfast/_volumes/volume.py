@@ -17,7 +17,7 @@ from holdfast._volumes.aio import VolumeAio
 from holdfast._volumes.batch import VolumeBatch
 from holdfast._volumes.check import check_volume
 from holdfast._volumes.files import Files
-from holdfast._volumes.namespace import volume_request
+from holdfast._volumes.namespace import set_audit_level, volume_request
 from holdfast._volumes.objects.listing import archived_versions
 from holdfast._volumes.objects.objects import Objects
 from holdfast._volumes.operations import Attributes, write_operation
@@ -242,11 +242,13 @@ class Volume(Files):
         quota_bytes: int | None = None,
         quota_files: int | None = None,
         changes_kept: int | None = None,
+        audit: str | None = None,
     ) -> VolumeInfo:
         """Changes the settings that are given. They are as for `Cluster.volume`."""
         request = self._request(
             quota_bytes=quota_bytes, quota_files=quota_files, changes_kept=changes_kept
         )
+        set_audit_level(request, audit)
         return info_of(self._change(methods.UPDATE_VOLUME, request))
 
     def snapshot(self, name: str) -> Volume:

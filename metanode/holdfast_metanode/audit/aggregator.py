@@ -15,7 +15,7 @@ RECORD_INTERVAL_MS = 1000
 _WAITING_MAX = 8192
 """In all logs. Beyond it, each log has only its counting record."""
 _BATCH_RECORDS = 128
-_OBJECT = ("volume", "path", "target", "claimed_address")
+_OBJECT = ("volume", "path", "source", "target", "claimed_address")
 _CALLER = ("actor", "key", "action", "code", "protocol", "address", "gateway", "node")
 _Log = tuple[int, str]
 

@@ -13,7 +13,6 @@ from holdfast_kvstore.audit import (
     PROTOCOL_PATTERN,
     host_of_peer,
 )
-from holdfast_metanode.audit.text import cleaned
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
 
@@ -85,22 +84,3 @@ def attach_act(command: records.Command) -> None:
 def omit_act() -> None:
     """Leaves no record of the present call, which has found nothing to change."""
     CALL.get().act = None
-
-
-def note_in_act(detail: str) -> None:
-    """Adds to the record of the present call what its request does not say, such as a new id."""
-    act = CALL.get().act
-    assert act is not None, "the call is audited"
-    act.detail = cleaned(f"{detail} {act.detail}".strip())
-
-
-def file_record(
-    caller: audit.AuditRecord, kind: str, volume: str, path: str, client_address: str
-) -> audit.AuditRecord:
-    """Returns the record of one operation of a batch. `kind` is a name such as "PUT_PART"."""
-    record = audit.AuditRecord(
-        action=kind.title().replace("_", ""), volume=volume, path=cleaned(path), outcome="done"
-    )
-    record.MergeFrom(caller)
-    set_client_address(record, client_address)
-    return record

@@ -18,8 +18,8 @@ from holdfast_metanode.audit.text import cleaned
 _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 _UnaryHandler = TypeVar("_UnaryHandler", bound=Callable[..., Awaitable[Any]])
 
-_NOT_RECORDED = re.compile(r"sequence|.*(key|secret|token|password|signature)s?")
-"""Names of request fields. Fields of bytes are left out as well."""
+_NOT_RECORDED = re.compile(r"sequence|audit|.*(key|secret|token|password|signature)s?")
+"""Request fields left out, like those of bytes. The command notes a change of `audit` itself."""
 _VALUE_CHARACTERS_MAX = 300
 
 

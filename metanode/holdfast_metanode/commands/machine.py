@@ -157,6 +157,7 @@ def _record(change: Change, command: records.Command) -> None:
     if change.cluster().level >= levels.VOLUMES:
         _find_audited_tenant(change, command)
         command.audit.outcome = "done"
+        command.audit.detail = f"{change.audit_note} {command.audit.detail}".strip()
         logs = AuditLogs(change.writer, change.now_ms)
         logs.append(command.audit)
         logs.save()

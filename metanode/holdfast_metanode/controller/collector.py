@@ -20,6 +20,7 @@ from holdfast_metanode.state.namespace.slices import due_slices, find_slice
 from holdfast_metanode.state.view import StateView
 from holdfast_native import NativeError
 from holdfast_proto import command_pb2 as records
+from holdfast_proto.audit_pb2 import AuditRecord
 
 _LOG = structlog.get_logger("controller")
 _IDLE_S = 0.5
@@ -88,11 +89,13 @@ class Collector:
             tenant_number, operations = self._lifecycle.step(
                 view.reader, self._member.clock.unix_ms()
             )
+            tenant = view.tenant_of_number(tenant_number).name if operations else ""
         if operations:
             batch = records.WriteFiles(
                 principal=records.Principal(tenant_number=tenant_number),
                 operations=operations,
                 grace_ms=self._grace_ms,
+                caller=AuditRecord(actor="lifecycle", tenant=tenant),
             )
             await self._member.proposer.propose(records.Command(write_files=batch))
         return bool(operations)

@@ -10,6 +10,7 @@ from holdfast_kvstore.errors import HoldfastError, InvalidArgument, StorageFull
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX, PAGE_MAX
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.spaces import SpaceSpec
+from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
 from holdfast_metanode.cluster.context import MemberContext
@@ -17,9 +18,11 @@ from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.services.callers import authenticate, authenticate_writer
 from holdfast_metanode.services.capacity_checks import reported_loads
+from holdfast_metanode.services.file_audit import count_denied, read_records
 from holdfast_metanode.services.node_versions import require_ticket_rights
 from holdfast_metanode.services.placement_wait import wait_placed
 from holdfast_metanode.state.access import Caller, access_key_ids, find_access_key
+from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.reads import Reads
@@ -32,12 +35,13 @@ from holdfast_proto.namespace_pb2_grpc import NamespaceServicer
 _READ_WORK_MAX = 5_000
 _READ_BYTES_MAX = 4 << 20
 """A batch of reads ends after this much, because Raft's messages share the event loop."""
-_STORE_FULL_SHARE = 0.8
-"""Beyond this share of `raft.state_bytes_max`, the rest is kept for deletes and for operators."""
 
 
 class NamespaceService(NamespaceServicer):
-    """Permissions for changes are checked when their command is applied."""
+    """Permissions for changes are checked when their command is applied.
+
+    Batches are audited by operation instead of by call, as the levels of their volumes say.
+    """
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -54,9 +58,13 @@ class NamespaceService(NamespaceServicer):
             operations=request.operations,
             seed=os.urandom(16),
             grace_ms=self._grace_ms,
-            store_full=self._is_store_full(),
+            store_full=self._member.is_store_full(),
+            caller=CALL.get().caller(),
         )
-        return (await self._propose(records.Command(write_files=batch), caller, request)).batch
+        reply = (await self._propose(records.Command(write_files=batch), caller, request)).batch
+        if caller.key is not None:
+            count_denied(self._member, request.operations, reply)
+        return reply
 
     @not_audited
     async def Read(self, request: ns.ReadBatch, context: Any) -> ns.BatchResults:
@@ -64,7 +72,8 @@ class NamespaceService(NamespaceServicer):
         await self._member.proposer.read_point()
         reply, nbytes = ns.BatchResults(grace_ms=self._grace_ms), 0
         with self._member.machine.view() as view:
-            reads = Reads(view.reader, authenticate(self._member, view)[1])
+            _, caller = authenticate(self._member, view)
+            reads = Reads(view.reader, caller)
             for operation in request.operations:
                 result = reply.results.add()
                 try:
@@ -74,6 +83,13 @@ class NamespaceService(NamespaceServicer):
                 nbytes += result.ByteSize()
                 if nbytes > _READ_BYTES_MAX or reads.work > _READ_WORK_MAX:
                     break
+            audited_reads = read_records(view.reader, reads.volumes, request.operations, reply)
+        if audited_reads:
+            self._member.require_leader()
+            append = records.AppendAudit(records=audited_reads)
+            await self._member.proposer.propose(records.Command(append_audit=append))
+        if caller.key is not None:
+            count_denied(self._member, request.operations, reply)
         return reply
 
     # ------------------------------------------------------------------------ volumes
@@ -105,6 +121,7 @@ class NamespaceService(NamespaceServicer):
             orphans = Rows(view.reader, stack_of(view.reader, volume.layer)).scan(ORPHAN)
             volume.is_deleting = any(value for _, value in orphans)
             volume.settings.CopyFrom(settings_of(view.reader, volume))
+            volume.audit = audit_level(view.reader, volume)
             return volume
 
     @not_audited
@@ -119,6 +136,8 @@ class NamespaceService(NamespaceServicer):
             start = request.start_after[:64] + "\0"
             found = catalog.scan_volumes(view.reader, caller.tenant_number, request.name, start)
             page = list(islice(found, PAGE_MAX))
+            for volume in page:
+                volume.audit = audit_level(view.reader, volume)
         return ns.VolumePage(
             volumes=[volume for volume in page if caller.covers_volume(volume.name)],
             next=page[-1].name if len(page) == PAGE_MAX else "",
@@ -208,12 +227,8 @@ class NamespaceService(NamespaceServicer):
         client_id = request.client_id and caller.principal.SerializeToString() + request.client_id
         return await self._member.proposer.propose(command, client_id, request.sequence)
 
-    def _is_store_full(self) -> bool:
-        limit = _STORE_FULL_SHARE * self._member.config.raft.state_bytes_max
-        return self._member.store.used_bytes > limit
-
     def _check_store(self) -> None:
-        if self._is_store_full():
+        if self._member.is_store_full():
             raise StorageFull(STORE_FULL)
 
 

@@ -22,6 +22,8 @@ class Change(StateView):
         """The command's stamp, never less than that of a command before it; Unix ms."""
         self.is_audited = True
         """An operation that finds nothing to do may clear it, to leave no audit record."""
+        self.audit_note = ""
+        """What the audit record must say although the request does not, such as an old value."""
 
     @property
     def writer(self) -> Writer:

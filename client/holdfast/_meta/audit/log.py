@@ -78,7 +78,7 @@ class AuditLog:
             tenant, category, actor, key, outcome: The value of that field of the record.
             action: The action in any letter case, such as "put".
             volume: A volume, which includes its snapshots.
-            prefix: What the path starts with.
+            prefix: What the path or the source starts with.
             since_ms, until_ms: A range of Unix times, without its end.
         """
         check_integer("limit", limit, 1, PAGE_RECORDS_MAX)

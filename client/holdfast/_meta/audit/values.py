@@ -27,6 +27,8 @@ class AuditRecord:
     action: str
     volume: str
     path: str
+    source: str
+    """The other path of a rename, copy or link."""
     target: str
     """The object of an administrative act, such as `name=datasets`."""
     detail: str

@@ -67,7 +67,7 @@ def _time(help_text: str) -> Any:
 
 
 def _size(help_text: str) -> Any:
-    return typer.Option(help=help_text, parser=lambda text: size("MiB")(text) << 20, metavar="SIZE")
+    return typer.Option(help=help_text, parser=size(), metavar="SIZE")
 
 
 @contextmanager
@@ -161,8 +161,10 @@ def _cells(record: AuditRecord) -> tuple[str, ...]:
         actor = f"claims {record.key}"
     if record.claimed_address:
         source += f" (claims {record.claimed_address})"
-    if record.volume and not subject:
+    if record.path or (record.volume and not subject):
         subject = f"{record.volume}/{record.path}"
+    if record.source:
+        subject += f" from {record.source}"
     if record.detail:
         subject = f"{subject} ({record.detail})".lstrip()
     outcome = f"{record.outcome} x{record.count}" if record.count > 1 else record.outcome

@@ -50,6 +50,10 @@ Snapshot = Annotated[
 ChangesKept = Annotated[
     int | None, typer.Option(help="Entries that the change log keeps; at first 100000.", min=0)
 ]
+Audit = Annotated[
+    str | None,
+    typer.Option(help="What the audit log records of its files.", metavar="off|writes|all"),
+]
 
 
 @app.command("create")
@@ -65,6 +69,7 @@ def create(
     quota_bytes: QuotaBytes = None,
     quota_files: QuotaFiles = None,
     changes_kept: ChangesKept = None,
+    audit: Audit = None,
     exist_ok: Annotated[
         bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
     ] = False,
@@ -86,6 +91,7 @@ def create(
             quota_bytes=quota_bytes,
             quota_files=quota_files,
             changes_kept=changes_kept,
+            audit=audit,
             force=force,
         )
     say(f"volume {name} is ready at {SCHEME}{name}/, with redundancy {volume.redundancy}")
@@ -135,16 +141,19 @@ def update(
     quota_bytes: QuotaBytes = None,
     quota_files: QuotaFiles = None,
     changes_kept: ChangesKept = None,
+    audit: Audit = None,
 ) -> None:
-    """Change a volume's quotas, or the retention of its change log.
+    """Change a volume's quotas, its audit level, or the retention of its change log.
 
     Example: [bold]holdfast volume update datasets --quota 4TiB --quota-files 0[/]
     """
-    if (quota_bytes, quota_files, changes_kept) == (None, None, None):
-        raise InvalidArgument("nothing to change: pass --quota, --quota-files or --changes-kept")
+    if (quota_bytes, quota_files, changes_kept, audit) == (None, None, None, None):
+        raise InvalidArgument(
+            "nothing to change: pass --quota, --quota-files, --changes-kept or --audit"
+        )
     with connection_of(context).cluster() as cluster:
         info = cluster.volume(name).update(
-            quota_bytes=quota_bytes, quota_files=quota_files, changes_kept=changes_kept
+            quota_bytes=quota_bytes, quota_files=quota_files, changes_kept=changes_kept, audit=audit
         )
     _print_properties(info)
 
@@ -307,6 +316,7 @@ def _print_properties(info: VolumeInfo) -> None:
         ("snapshots", info.snapshots),
         ("cloned from", info.origin or "-"),
         ("change log", f"at position {info.position}, keeps {info.changes_kept} changes"),
+        ("audit", info.audit),
         ("created", human_time(info.created_at_ms)),
     ]
     table(("property", "value"), rows)

@@ -20,7 +20,7 @@ def _create(call: Call, request: pb.CreateVolumeRequest) -> pb.Volume:
         exist_ok=request.exist_ok,
         redundancy=request.redundancy or None,
         force=request.force,
-        **given(request, *_QUOTAS, "changes_kept"),
+        **given(request, *_QUOTAS, "changes_kept", "audit"),
     )
     return _created(volume)
 
@@ -34,7 +34,7 @@ def _list(call: Call, request: pb.ListVolumesRequest) -> Iterator[pb.Volume]:
 
 
 def _update(volume: Volume, request: pb.UpdateVolumeRequest) -> pb.Volume:
-    return message_of(pb.Volume, volume.update(**given(request, *_QUOTAS, "changes_kept")))
+    return message_of(pb.Volume, volume.update(**given(request, *_QUOTAS, "changes_kept", "audit")))
 
 
 def _delete(call: Call, request: pb.DeleteVolumeRequest) -> pb.Done:

@@ -7,6 +7,7 @@ import struct
 import structlog
 
 from holdfast_kvstore.errors import HoldfastError, Internal, InvalidArgument, to_wire
+from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files import (
     copy,
@@ -21,6 +22,7 @@ from holdfast_metanode.commands.files import (
     set_attributes,
     write,
 )
+from holdfast_metanode.commands.files.audit import BatchAudit
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
@@ -81,15 +83,22 @@ def apply(change: Change, command: records.WriteFiles) -> records.Result:
 def _apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     outcome = records.Result(batch=ns.BatchResults(grace_ms=command.grace_ms))
     add_result = outcome.batch.results.add
+    audit = None
     for operation in command.operations:
         result = add_result()
         try:
             _apply_one(batch, operation, result)
         except HoldfastError as error:
             set_error(result, error)
+        else:
+            if batch.is_audited and (declared := FILE_OPERATIONS[operation.kind]).is_audited:
+                audit = audit or BatchAudit(batch, command.caller)
+                audit.record(operation, result, is_copy=declared.source_needs == (Action.READ,))
         if batch.work > _WORK_MAX:
             break
     batch.save()
+    if audit is not None:
+        audit.save()
     return outcome
 
 

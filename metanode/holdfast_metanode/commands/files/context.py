@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from holdfast_kvstore.errors import FailedPrecondition, StorageFull
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.editor import Editor
 from holdfast_metanode.state.namespace.layers import stack_of
@@ -36,6 +37,8 @@ class Batch:
         self.slices = Slices(writer, now_ms, command.grace_ms)
         self.other_work = 0
         """Work that neither the trees nor the slice table count."""
+        self.is_audited = False
+        """Whether it has opened a volume that has an audit level."""
         self._seed = command.seed
         self._ids = 0
         self._is_store_full = command.store_full
@@ -77,6 +80,7 @@ class Batch:
                 )
             editor = Editor(self.writer, volume, self._usage, self.slices, self.now_ms)
             self._editors[volume_id] = editor
+            self.is_audited |= bool(volume.audit)
             self.other_work += editor.tree.rows.depth
         return editor
 
@@ -87,6 +91,7 @@ class Batch:
             if volume.snapshot:
                 rows = Rows(self.writer, stack_of(self.writer, volume.layer))
                 self._snapshots[volume_id] = Tree(rows, volume)
+                self.is_audited |= bool(audit_level(self.writer, volume))
         tree = self._snapshots.get(volume_id) or self.editor(volume_id).tree
         self.other_work += tree.rows.depth
         return tree
@@ -124,6 +129,8 @@ class FileOperation:
     """The same for its `source`."""
     grows: bool
     """Whether it is refused while the metadata store is full."""
+    is_audited: bool
+    """Whether it is a change that an audited volume records."""
     handler: Handler
 
 
@@ -133,6 +140,7 @@ def declare(
     needs: tuple[Action, ...],
     source_needs: tuple[Action, ...] = (),
     grows: bool = True,
+    audited: bool = True,
 ) -> Callable[[Handler], FileOperation]:
     """Turns the decorated handler into a `FileOperation`. `needs` has no default on purpose."""
-    return lambda handler: FileOperation(kind, needs, source_needs, grows, handler)
+    return lambda handler: FileOperation(kind, needs, source_needs, grows, audited, handler)

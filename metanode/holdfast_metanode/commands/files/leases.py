@@ -16,7 +16,7 @@ _ALLOCATED_MAX = 16_385
 _RENEWED_MAX = 4096
 
 
-@declare(ns.WriteOperation.ALLOCATE, needs=(Action.WRITE,))
+@declare(ns.WriteOperation.ALLOCATE, needs=(Action.WRITE,), audited=False)
 def allocate(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Leases new slices, and returns their write secrets.
 
@@ -41,7 +41,7 @@ def allocate(batch: Batch, operation: ns.WriteOperation, result: ns.OperationRes
     catalog.count_in_pool(batch.writer, volume.tenant_number, volume.redundancy, slices=len(shapes))
 
 
-@declare(ns.WriteOperation.RENEW, needs=(), grows=False)
+@declare(ns.WriteOperation.RENEW, needs=(), grows=False, audited=False)
 def renew(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Keeps slices for another grace period, and returns those that have expired.
 

@@ -11,7 +11,7 @@ from holdfast_proto import namespace_pb2 as ns
 _LEASE_MS_MAX = 600_000
 
 
-@declare(ns.WriteOperation.OPEN_SESSION, needs=(Action.READ,))
+@declare(ns.WriteOperation.OPEN_SESSION, needs=(Action.READ,), audited=False)
 def open_session(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Starts a session, and returns its id."""
     locks, lease_ms = batch.locks(operation.volume), _lease_ms(operation)
@@ -19,7 +19,7 @@ def open_session(batch: Batch, operation: ns.WriteOperation, result: ns.Operatio
     locks.open_session(result.session, lease_ms)
 
 
-@declare(ns.WriteOperation.RENEW_SESSION, needs=(), grows=False)
+@declare(ns.WriteOperation.RENEW_SESSION, needs=(), grows=False, audited=False)
 def renew_session(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """A lease of 0 ends the session."""
     locks = batch.locks(operation.volume)
@@ -29,7 +29,7 @@ def renew_session(batch: Batch, operation: ns.WriteOperation, result: ns.Operati
         locks.end_session(operation.session)
 
 
-@declare(ns.WriteOperation.LOCK, needs=(Action.READ,), grows=False)
+@declare(ns.WriteOperation.LOCK, needs=(Action.READ,), grows=False, audited=False)
 def lock(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Takes, tests or releases a lock without waiting. Releasing works on a deleted file too."""
     locks, wanted = batch.locks(operation.volume), ns.FileLock()

@@ -35,4 +35,5 @@ def apply(change: Change, key: records.AccessKeyRecord) -> records.Result:
     tenant.access_keys += 1
     access.put_access_key(writer, key)
     change.put_tenant(tenant)
+    change.audit_note = f"id={key.info.id}"
     return records.Result(access_key=key)

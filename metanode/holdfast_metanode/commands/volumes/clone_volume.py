@@ -6,6 +6,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes.requests import caller_of, draft_volume, store_volume
 from holdfast_metanode.state import levels
+from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.editor import queue_orphans
@@ -18,7 +19,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     caller, request, writer = caller_of(change, command), command.request, change.writer
     caller.require_volume(request.name, Action.READ)
     source = catalog.get_volume(writer, caller.tenant_number, request.name, request.id)
-    clone = draft_volume(change, caller, request.target, request)
+    clone = draft_volume(change, caller, request.target, request, audit_level(writer, source))
     usage = catalog.usage_of(writer, caller.tenant_number)
     catalog.check_quotas(clone, usage, source.used_bytes, source.files)
     frozen = layers.freeze(writer, source)

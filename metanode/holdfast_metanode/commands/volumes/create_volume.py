@@ -24,6 +24,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     caller.require_volume(request.name)
     found = catalog.find_volume(change.reader, caller.tenant_number, request.name)
     if found is not None and request.exist_ok:
+        change.is_audited = False
         return records.Result(volume=found)
     volume = draft_volume(change, caller, request.name, request)
     redundancy = request.redundancy or default_redundancy(change.map())

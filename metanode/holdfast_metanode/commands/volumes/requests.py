@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.errors import AlreadyExists, InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import CHANGES_KEPT_DEFAULT, CHANGES_KEPT_MAX, VOLUMES_MAX
@@ -39,10 +40,24 @@ def apply_settings(volume: ns.VolumeRecord, request: ns.VolumeRequest) -> None:
             setattr(volume, field, getattr(request, field))
 
 
+def set_audit_level(
+    change: Change, caller: Caller, volume: ns.VolumeRecord, request: ns.VolumeRequest
+) -> None:
+    """Copies the level if the request has one. Raises InvalidArgument, PermissionDenied."""
+    if not request.HasField("audit"):
+        return
+    check_choice("audit", request.audit, AUDIT_LEVELS)
+    old = volume.audit or "off"
+    if AUDIT_LEVELS.index(request.audit) < AUDIT_LEVELS.index(old):
+        caller.require_tenant_key("lowering the audit level")
+    volume.audit = "" if request.audit == "off" else request.audit
+    change.audit_note = f"audit_level={old}->{request.audit}"
+
+
 def draft_volume(
-    change: Change, caller: Caller, name: str, request: ns.VolumeRequest
+    change: Change, caller: Caller, name: str, request: ns.VolumeRequest, audit: str = ""
 ) -> ns.VolumeRecord:
-    """Returns the record of a new volume, without storing anything."""
+    """Returns the record of a new volume, without storing anything. It inherits `audit`."""
     check_volume_name("volume", name)
     caller.require_volume(name, Action.MANAGE)
     if catalog.find_volume(change.reader, caller.tenant_number, name) is not None:
@@ -54,8 +69,10 @@ def draft_volume(
         name=name,
         created_at_ms=change.now_ms,
         changes_kept=CHANGES_KEPT_DEFAULT,
+        audit=audit,
     )
     apply_settings(volume, request)
+    set_audit_level(change, caller, volume, request)
     return volume
 
 

@@ -1,10 +1,15 @@
-"""Changes a volume's quotas, change log retention, versioning, properties or lifecycle rules."""
+"""Changes a volume's quotas, audit level, change log, versioning, properties or lifecycle."""
 
 from __future__ import annotations
 
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.commands.volumes.requests import apply_settings, managed_volume
+from holdfast_metanode.commands.volumes.requests import (
+    apply_settings,
+    caller_of,
+    managed_volume,
+    set_audit_level,
+)
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
@@ -18,6 +23,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     """A quota below the present usage is accepted, and then refuses growth."""
     volume = managed_volume(change, command)
     apply_settings(volume, command.request)
+    set_audit_level(change, caller_of(change, command), volume, command.request)
     if versioning := command.request.versioning:
         if versioning not in ns.Versioning.values():
             raise InvalidArgument(f"versioning state {versioning} is not known")

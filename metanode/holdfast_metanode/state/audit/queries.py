@@ -95,7 +95,7 @@ def _matches(record: audit.AuditRecord, query: audit.AuditQuery) -> bool:
         and query.action.lower() in ("", record.action.lower())
         and query.volume in ("", record.volume, record.volume.partition("@")[0])
         and query.outcome in ("", record.outcome)
-        and record.path.startswith(query.prefix)
+        and (record.path.startswith(query.prefix) or record.source.startswith(query.prefix))
     )
 
 

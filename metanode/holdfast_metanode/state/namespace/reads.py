@@ -53,6 +53,11 @@ class Reads:
             for tree in self._trees.values()
         )
 
+    @property
+    def volumes(self) -> list[ns.VolumeRecord]:
+        """The volumes and snapshots that were opened."""
+        return [tree.volume for tree in self._trees.values()]
+
     def run(self, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         """Fills in `result`, or raises a HoldfastError."""
         handler = self._handlers.get(operation.kind)
