@@ -83,11 +83,13 @@ def data_node_config(
     return _write(folder, text)
 
 
-def gateway_config(folder: Path, ports: Ports, gateway: str) -> Path:
+def gateway_config(directory: ClusterDirectory, ports: Ports, gateway: str) -> Path:
     """Writes the configuration of a gateway into its folder."""
+    folder = directory.daemon(f"gateway-{gateway}")
     settings = {
         "members": ",".join(map(loopback, ports.metadata)),
         "listen": loopback(ports.gateways[gateway]),
+        "secret": f"file:{directory.secret_path}",
         # The daemons share the machine with whatever uses them.
         "metadata_s": 20.0,
     }

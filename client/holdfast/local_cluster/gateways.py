@@ -10,7 +10,7 @@ from holdfast.local_cluster.directory import ClusterDirectory, Ports
 def gateway_process(directory: ClusterDirectory, ports: Ports, gateway: str) -> DaemonProcess:
     """Writes a gateway's configuration, and returns its process, which is not started yet."""
     name = f"gateway-{gateway}"
-    config = gateway_config(directory.daemon(name), ports, gateway)
+    config = gateway_config(directory, ports, gateway)
     config.with_name("ready").unlink(missing_ok=True)
     log = directory.path / f"{name}.log"
     return DaemonProcess(name, f"holdfast.gateways.{gateway}", config, log)

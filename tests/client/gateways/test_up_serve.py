@@ -1,4 +1,4 @@
-"""`holdfast up --serve`, `holdfast env` and `holdfast gateway grpc`, as processes."""
+"""`holdfast up --serve`, `holdfast env` and `holdfast gateway`, as processes."""
 
 import json
 import os
@@ -12,10 +12,15 @@ import pytest
 import holdfast
 from holdfast.local_cluster.directory import ClusterDirectory
 from tests.client.command_runner import run_with
+from tests.client.gateways.s3.clients import Signer, send
 from tests.client.gateways.storage_client import CALL_S, NO_PROXY, Storage, until_status
 
 pytestmark = pytest.mark.process
 HOLDFAST = [sys.executable, "-m", "holdfast"]
+_BOTO = (
+    "import boto3; s3 = boto3.client('s3'); url = s3.meta.endpoint_url; "
+    "assert url.startswith('http://127.0.0.1:'); print(url, s3.list_buckets()['Owner']['ID'])"
+)
 
 
 def test_up_supervises_a_gateway_and_env_describes_it(tmp_path):
@@ -25,7 +30,7 @@ def test_up_supervises_a_gateway_and_env_describes_it(tmp_path):
         return run_with(variables, *words, "--deadline", "60", expect=expect).output
 
     assert "choose from grpc" in run("up", "--serve", "grpc,ftp", expect=2)
-    up = [*HOLDFAST, "up", "-d", "--arena", "32", "--data", str(data), "--serve", "grpc"]
+    up = [*HOLDFAST, "up", "-d", "--arena", "32", "--data", str(data), "--serve", "grpc,s3"]
     subprocess.run(up, env=os.environ | variables, check=True, timeout=CALL_S)
     try:
         found = json.loads(run("env", "--json"))
@@ -33,6 +38,10 @@ def test_up_supervises_a_gateway_and_env_describes_it(tmp_path):
         script = run("env") + 'echo "$HOLDFAST_GRPC $HOLDFAST_SECRET_ACCESS_KEY"'
         shown = subprocess.check_output(["sh", "-c", script], text=True, timeout=CALL_S)
         assert shown.split() == [found["grpc"], found["secret_access_key"]]
+        script = run("env") + f'{sys.executable} -c "{_BOTO}"'
+        environment = os.environ | {"AWS_SESSION_TOKEN": "old", "AWS_EC2_METADATA_DISABLED": "true"}
+        shown = subprocess.check_output(["sh", "-c", script], env=environment, timeout=CALL_S)
+        assert shown.decode().split() == [found["s3"], "local"]
         with grpc.insecure_channel(found["grpc"], NO_PROXY) as channel:
             storage = Storage(channel, found["api_key"], "demo")
             storage.CreateVolume()
@@ -77,3 +86,24 @@ def test_the_gateway_command_needs_only_an_address_and_stops_on_sigterm(served, 
             process.terminate()
         assert process.wait(CALL_S) == 0
     assert storage.Get(path="f").data == b"1"
+
+
+def test_the_s3_gateway_command_needs_a_token(served, library, tmp_path):
+    variables, token = {"XDG_CONFIG_HOME": str(tmp_path)}, tmp_path / "token"
+    words = ["gateway", "s3", "--address", served.address, "--deadline", "30s"]
+    assert "`holdfast gateway token`" in run_with(variables, *words, expect=2).output
+    secret = f"file:{served.secret_path}"
+    token.write_text(run_with(variables, "gateway", "token", "--secret", secret).output)
+    words += ["--listen", "127.0.0.1:0", "--token", f"file:{token}", "--domain", "S3.test"]
+    volume = library.volume("s3-command", create=True)
+    with subprocess.Popen(
+        [*HOLDFAST, *words], env=os.environ | variables, stderr=subprocess.PIPE
+    ) as process:
+        try:
+            port = json.loads(process.stderr.readline())["listen"].split(":")[1]
+            assert send("GET", f"http://s3.test:{port}/-/healthy").status == 200
+            Signer(library.keys.create()).send("PUT", f"http://s3-command.s3.test:{port}/f", b"1")
+        finally:
+            process.terminate()
+        assert process.wait(CALL_S) == 0
+    assert volume.get("f") == b"1"

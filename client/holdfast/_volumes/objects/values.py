@@ -80,7 +80,7 @@ class ObjectPut(NamedTuple):
 
 
 class ObjectDelete(NamedTuple):
-    """What `Objects.delete_many` deletes. A missing object meets every condition."""
+    """What `Objects.delete_many` deletes. A key without any version meets every condition."""
 
     key: str
     version: str | None = None

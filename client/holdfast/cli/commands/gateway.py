@@ -17,8 +17,10 @@ from holdfast.cli.options import (
     home_expanded,
     whole_duration,
 )
+from holdfast.errors import ConfigInvalid
 from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
 from holdfast.gateways._server.metrics import MetricsEndpoint
+from holdfast.gateways.s3.config import DEFAULT_REGION, S3Config
 from holdfast_kvstore.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.secret import load_secret
 
@@ -59,6 +61,31 @@ Grace = Annotated[
         help="How long calls may continue after SIGTERM.", parser=duration(0), metavar="TIME"
     ),
 ]
+Token = Annotated[
+    str,
+    typer.Option(
+        help="Where the gateway token is: file:PATH or env:NAME.",
+        metavar="REFERENCE",
+        show_default="derived from the cluster secret",
+    ),
+]
+Domains = Annotated[
+    list[str] | None,
+    typer.Option(
+        help="Host name of the gateway, so that BUCKET.NAME addresses a bucket. May be repeated.",
+        metavar="NAME",
+        show_default="localhost",
+    ),
+]
+ConnectionsMax = Annotated[
+    int, typer.Option(help="Open connections; further ones wait.", min=1, max=65_536)
+]
+
+
+def _upstream(context: typer.Context) -> Upstream:
+    connection = connection_of(context)
+    tls = Tls(Path(connection.ca_file)) if connection.ca_file else None
+    return Upstream(connection.required("address"), tls, connection.deadline_s)
 
 
 @app.command("grpc")
@@ -84,15 +111,55 @@ def grpc_gateway(
     from holdfast.gateways.grpc.daemon import serve  # Other commands start faster without it.
 
     listener = Listener(listen, tls_cert, tls_key)
-    connection = connection_of(context)
-    tls = Tls(Path(connection.ca_file)) if connection.ca_file else None
-    upstream = Upstream(connection.required("address"), tls, connection.deadline_s)
+    upstream = _upstream(context)
     metrics = MetricsEndpoint(metrics_listen, metrics_token)
     serve(
         GatewayConfig(
             upstream, listener, max_calls, max_clients, stall_timeout, grace, metrics=metrics
         )
     )
+
+
+@app.command("s3")
+def s3_gateway(
+    context: typer.Context,
+    listen: Listen = "127.0.0.1:7320",
+    token: Token = "",
+    domain: Domains = None,
+    region: Annotated[str, typer.Option(help="Location that buckets report.")] = DEFAULT_REGION,
+    tls_cert: Certificate = None,
+    tls_key: PrivateKey = None,
+    max_connections: ConnectionsMax = 1024,
+    max_calls: CallsMax = 128,
+    max_clients: ClientsMax = 64,
+    stall_timeout: StallTimeout = 60.0,
+    grace: Grace = 5.0,
+    metrics_listen: MetricsListen = None,
+    metrics_token: MetricsToken = None,
+) -> None:
+    """Serve the S3 API until SIGTERM.
+
+    A bucket is a volume, and requests are signed with access keys. The gateway verifies them with
+    the help of a token from `holdfast gateway token`. Any number of gateways can run side by side.
+
+    Example: [bold]holdfast gateway s3 --address meta-1:7300 --token file:gateway.token[/]
+    """
+    from holdfast.gateways._server.key_lookup import token_from, token_from_secret
+    from holdfast.gateways.s3.daemon import serve
+
+    listener = Listener(listen, tls_cert, tls_key)
+    upstream, secret = _upstream(context), connection_of(context).secret
+    if not token and not secret:
+        raise ConfigInvalid(
+            "the S3 gateway needs a token: create one with `holdfast gateway token`, and pass "
+            "--token file:PATH or env:NAME"
+        )
+    metrics = MetricsEndpoint(metrics_listen, metrics_token)
+    shared = GatewayConfig(
+        upstream, listener, max_calls, max_clients, stall_timeout, grace, metrics=metrics
+    )
+    source = token_from(token) if token else token_from_secret(secret)
+    serve(S3Config(shared, source, domain or ["localhost"], region, max_connections))
 
 
 @app.command("token")

@@ -47,13 +47,22 @@ def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
 
 
 def _delete_object(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
-    """A missing object is no error, and meets every condition. The result is the delete marker."""
+    """A missing object is no error. The result is the delete marker, if one is added.
+
+    A conditional delete of a missing object changes nothing. It fails if it describes an object,
+    and a delete marker has taken that one's place.
+    """
     editor, key = batch.editor(operation.volume), operation.path.encode()
     node = objects.find_object(editor.tree, key)
     if node is not None:
         _check_conditions(operation, node)
     elif operation.if_ctime_ns:
         raise ConditionFailed("the object was deleted meanwhile")
+    elif operation.if_match or _describes_object(operation):
+        newest = next(versions.archived_versions(editor.tree, key), None)
+        if newest is not None and _describes_object(operation):
+            raise ConditionFailed("the object's current version is a delete marker")
+        return
     if editor.volume.versioning:
         if node is None:
             batch.check_room()
@@ -61,6 +70,11 @@ def _delete_object(batch: Batch, operation: ns.WriteOperation, result: ns.Operat
         versions.add_delete_marker(editor, key, node).describe(result.entry)
     if node is not None:
         _remove(editor, node)
+
+
+def _describes_object(operation: ns.WriteOperation) -> bool:
+    has_field = operation.HasField("if_size") or operation.HasField("if_mtime_s")
+    return has_field or operation.if_match not in ("", "*")
 
 
 def _delete_version(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:

@@ -36,7 +36,9 @@ def get_volume(
     if volume is not None and volume_id not in (0, volume.id):
         raise NotFound(f"{name!r} was deleted and created again: open it again", gone="volume")
     if volume is None:
-        raise NotFound(f"{'snapshot' if '@' in name else 'volume'} {name!r} does not exist")
+        raise NotFound(
+            f"{'snapshot' if '@' in name else 'volume'} {name!r} does not exist", reason="no_volume"
+        )
     return volume
 
 

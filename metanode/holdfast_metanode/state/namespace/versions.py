@@ -91,7 +91,7 @@ def find_version(tree: Tree, key: bytes, version: int | None) -> Node:
         archived = find_archived(tree, key, version)
     else:
         archived = next(archived_versions(tree, key), None) if tree.volume.versioning else None
-    details = {}
+    details = {} if version is None else {"reason": "no_version"}
     if archived is not None and archived.node.inode.delete_marker:
         details["delete_marker"] = version_id(archived.node.inode.version)
     elif archived is not None and version is not None:

@@ -146,7 +146,7 @@ class Connection(asyncio.Protocol):
         self._transport.write(data)
 
     async def drain(self) -> None:
-        """Returns when little of the queued data is left."""
+        """Returns when the queued data has been sent."""
         if self._is_congested:
             self.deadline_s = monotonic() + self._stall_s
             while self._is_congested:
@@ -188,6 +188,8 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        if not self.is_tls:  # TLS copies what it is given.
+            self._transport.set_write_buffer_limits(0)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_closed, self._parser = True, None

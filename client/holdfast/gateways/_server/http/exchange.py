@@ -22,8 +22,8 @@ class Disconnected(Exception):  # noqa: N818
 class Response:
     """A status, headers and a body.
 
-    The server adds `Date`, and `Content-Length` for a body of bytes. An iterator's pieces must not
-    change once they are yielded. Without a `Content-Length`, it is sent in chunks.
+    The server adds `Date`, and `Content-Length` for a body of bytes. An iterator may reuse a
+    piece's memory once it is asked for the next. Without a `Content-Length`, it is sent in chunks.
     """
 
     status: int = 200
@@ -42,7 +42,7 @@ class Channel(Protocol):
         """Queues data for the client. Raises Disconnected."""
 
     async def drain(self) -> None:
-        """Returns when little of the queued data is left. Raises Disconnected."""
+        """Returns when the queued data has been sent. Raises Disconnected."""
 
     async def receive(self) -> None:
         """Returns when more of a request has arrived. Raises Disconnected."""
@@ -63,6 +63,8 @@ class Exchange:
         self.headers = headers
         """By lower-case name. The values of a repeated header are joined by commas."""
         self.peer = channel.peer
+        self.host = channel.peer.rpartition(":")[0]
+        """The client's IP address."""
         self.is_tls = channel.is_tls
         self.status = 0
         """Of the response, once it has begun."""
@@ -86,10 +88,10 @@ class Exchange:
 
         A client that sent `Expect: 100-continue` is asked for the body only now.
         """
+        if self._awaits_continue:
+            self._awaits_continue = False
+            self._channel.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         while not self._pieces and not self.is_complete:
-            if self._awaits_continue:
-                self._awaits_continue = False
-                self._channel.write(b"HTTP/1.1 100 Continue\r\n\r\n")
             await self._channel.receive()
         pieces, self._pieces = self._pieces, []
         self.received_bytes += self.buffered_bytes
@@ -135,7 +137,7 @@ class Exchange:
         if not fields.count("\n") == fields.count("\r") == len(response.headers):
             raise ValueError("a response header contains a line break")
         # The rest of an unread body could not be told apart from the next request.
-        self.keep_alive = self.keep_alive and self.is_complete
+        self.keep_alive = self.keep_alive and self.is_complete and not self._awaits_continue
         ending = "\r\n" if self.keep_alive else "Connection: close\r\n\r\n"
         date = _date_line(int(time.time()))
         return f"{_STATUS_LINES[response.status]}{date}{fields}{framing}{ending}".encode("latin-1")

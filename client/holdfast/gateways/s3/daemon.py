@@ -1,0 +1,72 @@
+"""Assembles the S3 gateway: the server, its clients and its background work."""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+from pathlib import Path
+from threading import Event, Thread
+
+from holdfast import GatewayClient
+from holdfast.gateways._server import process
+from holdfast.gateways._server.client_cache import ClientCache
+from holdfast.gateways._server.http import HttpLimits, HttpServer
+from holdfast.gateways._server.key_lookup import KeyLookup
+from holdfast.gateways._server.metrics import GatewayMetrics
+from holdfast.gateways.s3.backend import Backend
+from holdfast.gateways.s3.config import S3Config
+from holdfast.gateways.s3.dispatch import Dispatcher
+
+_THREADS_PER_CALL = 2
+"""A large upload is hashed on one thread, and stored on another."""
+_SWEEP_S = 5.0
+
+
+class S3Gateway:
+    """A server of the S3 API. Raises ConfigInvalid, and Unauthenticated for a refused token."""
+
+    def __init__(self, config: S3Config) -> None:
+        shared, upstream = config.gateway, config.gateway.upstream
+        upstream.check()
+        self._client = GatewayClient(
+            upstream.address, config.token, upstream.metadata_s, upstream.tls
+        )
+        self._keys = KeyLookup(self._client)
+        clients = ClientCache(upstream.connect, shared.clients_max)
+        self._backend = Backend(clients, _THREADS_PER_CALL * shared.calls_max)
+        limits = HttpLimits(config.connections_max, shared.stall_s, shared.grace_s)
+        self.metrics = GatewayMetrics("s3", shared.metrics)
+        dispatcher = Dispatcher(config, self._keys, self._backend, self.metrics)
+        self._server = HttpServer(shared.listener, dispatcher, limits)
+        self._stopped = Event()
+
+    def start(self) -> str:
+        """Starts to serve, and returns the address. Raises Unavailable if it cannot listen."""
+        with contextlib.ExitStack() as cleanup:
+            cleanup.callback(self._client.close)
+            self._keys.check()
+            self.metrics.start()
+            cleanup.callback(self.metrics.stop)
+            address = self._server.start()
+            cleanup.pop_all()
+        Thread(target=self._sweep, name="gateway-sweeper", daemon=True).start()
+        return address
+
+    def stop(self) -> None:
+        """Refuses new requests, and cancels those that outlast the grace period."""
+        self._server.stop()
+        self._stopped.set()
+        self._client.close()
+        self._backend.close()
+        self.metrics.stop()
+
+    def _sweep(self) -> None:
+        while not self._stopped.wait(_SWEEP_S):
+            self._backend.clients.sweep()
+
+
+def serve(config: S3Config, ready_path: Path | None = None) -> None:
+    """Runs the gateway until SIGTERM or SIGINT."""
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # The soft limit is often 1,024.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    process.run("s3", lambda: S3Gateway(config), ready_path)

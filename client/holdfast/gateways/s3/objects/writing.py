@@ -1,0 +1,53 @@
+"""Streams a request's body into an object or a part."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from holdfast import ObjectWriter
+from holdfast.gateways.s3.call import Call
+from holdfast.gateways.s3.payload.body import Piece
+from holdfast.gateways.s3.protocol.errors import S3Error
+from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
+
+_STEP_BYTES = 2 << 20
+
+
+def check_length(call: Call) -> None:
+    """Raises S3Error if the body's length is missing or too large."""
+    if "content-length" not in call.headers and "transfer-encoding" not in call.headers:
+        raise S3Error("MissingContentLength", "the request needs a Content-Length")
+    if (call.body.declared_size or 0) > FILE_BYTES_MAX:
+        raise S3Error("EntityTooLarge", f"an object can have at most {FILE_BYTES_MAX} bytes")
+
+
+async def receive(call: Call, writer: ObjectWriter[Any]) -> None:
+    """Writes the body and verifies it. The caller commits it.
+
+    MD5 is the slowest part, so it has a thread to itself, while the next step is received.
+    """
+    body = call.body
+    md5, *others = (each.update for each in body.hashes)
+    lanes: tuple[list[Callable[[Piece], object]], ...] = ([md5], [*others, writer.write])
+    running: list[asyncio.Future[None]] = []
+    try:
+        while True:
+            step, step_end = list[Piece](), body.size + _STEP_BYTES
+            while body.size < step_end and (pieces := await body.read()):
+                step += pieces
+            for each in running:
+                await each
+            if not step:
+                break
+            running = [call.backend.start(_feed, lane, step) for lane in lanes]
+    finally:
+        await asyncio.gather(*running, return_exceptions=True)
+    body.verify()
+
+
+def _feed(consumers: Iterable[Callable[[Piece], object]], pieces: list[Piece]) -> None:
+    for piece in pieces:
+        for consume in consumers:
+            consume(piece)

@@ -1,0 +1,1 @@
+"""Decodes and verifies the bodies of requests."""

@@ -1,0 +1,1 @@
+"""The S3 protocol's requests, errors, XML and dates."""

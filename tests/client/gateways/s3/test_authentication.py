@@ -1,0 +1,155 @@
+"""Signatures, presigned URLs, the limits of access keys, and the gateway's own token."""
+
+import asyncio
+import base64
+import dataclasses
+import datetime as dt
+import time
+
+import pytest
+
+import holdfast
+from holdfast.gateways._server.key_lookup import KeyLookup, token_from
+from holdfast_kvstore.bearer import GATEWAY_TOKEN
+from holdfast_kvstore.secret import Secret, load_secret
+from tests.client.gateways.s3.clients import Signer, fails, own_gateway, send
+from tests.patience import PATIENT
+
+pytestmark = pytest.mark.process
+
+
+def test_only_a_valid_signature_gets_in(bucket, base, key, signer, monkeypatch):
+    bucket.put("k", b"secret")
+    url = f"{base}/k"
+    signed = signer.headers("GET", url)
+    assert send("GET", url, headers=signed).body == b"secret"
+    for code, method, target, headers in (
+        ("AccessDenied", "GET", url, {}),
+        ("SignatureDoesNotMatch", "DELETE", url, signed),
+        ("SignatureDoesNotMatch", "GET", f"{base}/other", signed),
+        ("SignatureDoesNotMatch", "GET", f"{url}?tagging", signed),
+        ("SignatureDoesNotMatch", "GET", url, signed | {"Host": "other.localhost"}),
+        ("AccessDenied", "GET", url, signed | {"x-amz-checksum-mode": "ENABLED"}),
+        ("InvalidArgument", "GET", f"{url}?X-Amz-Signature=0", signed),
+        ("InvalidArgument", "GET", url, {"Authorization": f"Bearer {key.token}"}),
+        ("InvalidRequest", "GET", url, {"Authorization": f"AWS {key.id}:c2ln"}),
+        ("AuthorizationHeaderMalformed", "GET", url, {"Authorization": "AWS4-HMAC-SHA256 x"}),
+        (
+            "InvalidToken",
+            "GET",
+            url,
+            signer.headers("GET", url, b"", {"x-amz-security-token": "t"}),
+        ),
+    ):
+        assert send(method, target, headers=headers).code == code, (target, headers)
+    for change, code in (
+        ({"secret": "wrong"}, "SignatureDoesNotMatch"),
+        ({"id": "HF" + "A" * 18}, "InvalidAccessKeyId"),
+        ({"id": "AKIAEXAMPLE"}, "InvalidAccessKeyId"),
+    ):
+        assert Signer(dataclasses.replace(key, **change)).send("GET", url).code == code
+    earlier = dt.datetime.now(dt.UTC) - dt.timedelta(minutes=16)
+    monkeypatch.setattr("botocore.auth.get_current_datetime", lambda: earlier)
+    assert signer.send("GET", url).code == "RequestTimeTooSkewed"
+
+
+@pytest.mark.parametrize("version", [None, "s3v4"], ids=["default", "v4"])
+def test_a_presigned_url_permits_its_one_request(version, key, bucket_as):
+    bucket, name = bucket_as(key, signature_version=version), "a b/ü+%.txt"
+    put = bucket.url("put_object", name, ContentType="text/x", Metadata={"by": "url"})
+    headers = {"Content-Type": "text/x", "x-amz-meta-by": "url"}
+    assert send("PUT", put, b"one", headers).status == 200
+    for extra in ({"x-amz-tagging": "a=b"}, {"x-amz-copy-source": f"{bucket.name}/other"}):
+        assert send("PUT", put, b"two", headers | extra).status == 403
+    get = bucket.url("get_object", name, ResponseContentDisposition='attachment; filename="a"')
+    reply = send("GET", get)
+    assert (reply.body, reply.headers["x-amz-meta-by"]) == (b"one", "url")
+    assert reply.headers["Content-Disposition"] == 'attachment; filename="a"'
+    assert send("DELETE", get).code == "SignatureDoesNotMatch"
+    for suffix in ("&tagging", "&attributes", "&x-amz-checksum-mode=ENABLED", "&acl"):
+        assert send("GET", get + suffix).code in ("SignatureDoesNotMatch", "InvalidRequest")
+    assert b"expired" in send("GET", bucket.url("get_object", name, -1)).body
+    assert b"at most" in send("GET", bucket.url("get_object", name, 8 * 86_400)).body
+
+
+def test_a_legacy_url_for_a_listing_is_refused_with_the_remedy(key, bucket_as):
+    bucket = bucket_as(key)
+    url = bucket.client.generate_presigned_url("list_objects", {"Bucket": bucket.name})
+    assert b"signature_version='s3v4'" in send("GET", url).body
+
+
+def test_the_cluster_enforces_a_keys_limits_and_revocation(library, bucket, bucket_as):
+    bucket.put("public/a", b"1")
+    bucket.put("private/b", b"2")
+    key = library.keys.create(volumes=[bucket.name], prefixes=["public/"], actions=["read", "list"])
+    limited = bucket_as(key)
+    assert limited.get("public/a") == b"1" and limited.keys(Prefix="public/") == ["public/a"]
+    assert [each["Name"] for each in limited.client.list_buckets()["Buckets"]] == [bucket.name]
+    for call in (
+        lambda: limited.get("private/b"),
+        lambda: limited.get("public/../private/b", ExpectedBucketOwner="another"),
+        lambda: limited.put("public/c"),
+        lambda: limited.delete_object(Key="public/a"),
+        lambda: limited.keys(Prefix="private/"),
+        limited.versioned,
+        limited.delete_bucket,
+        lambda: limited.client.create_bucket(Bucket="another"),
+    ):
+        with fails("AccessDenied"):
+            call()
+    writer = bucket_as(library.keys.create(prefixes=["public/"]))
+    with fails("AccessDenied"):
+        writer.copy_object(Key="public/b", CopySource=f"{bucket.name}/private/b")
+    url = limited.url("get_object", "public/a")
+    library.keys.revoke(key.id)
+    assert [send("GET", url).code for _ in range(2)] == ["InvalidAccessKeyId"] * 2
+
+
+def test_each_tenant_has_its_own_buckets(served, bucket, bucket_as):
+    bucket.put("k", b"first")
+    api_key = served.admin.create_tenant("s3-second").api_key
+    with holdfast.connect(served.address, key=api_key, tenant="s3-second", timeouts=PATIENT) as own:
+        other = bucket_as(own.keys.create(actions=["read", "write", "manage"]))
+    with fails("NoSuchBucket"):
+        other.get("k")
+    other.create_bucket()
+    other.put("k", b"second")
+    assert (bucket.get("k"), other.get("k")) == (b"first", b"second")
+    other.client.delete_bucket_cors(Bucket=bucket.name, ExpectedBucketOwner="s3-second")
+
+
+def test_unknown_ids_share_lookups_and_do_not_keep_a_valid_key_out(served, key):
+    calls, secret = [], load_secret(f"file:{served.secret_path}")
+
+    def token():
+        calls.append(None)
+        return GATEWAY_TOKEN.issue(secret, int(time.time()), 600)
+
+    async def flood(keys):
+        ids = ["HF" + base64.b32encode(n.to_bytes(10)).decode() + "AA" for n in range(500)]
+        return await asyncio.gather(*map(keys.find, [*ids, key.id, key.id]), return_exceptions=True)
+
+    client = holdfast.GatewayClient(served.address, token, 60)
+    *unknown, found, again = asyncio.run(flood(KeyLookup(client)))
+    client.close()
+    assert all(isinstance(each, holdfast.Unauthenticated) for each in unknown)
+    assert found.secret == again.secret == key.secret and key.secret not in repr(found)
+    assert len(calls) < 10
+
+
+def test_the_token_is_checked_at_the_start_and_read_again(served, library, bucket_as, tmp_path):
+    path, now_s = tmp_path / "token", int(time.time())
+    token, foreign = token_from(f"file:{path}"), GATEWAY_TOKEN.issue(Secret(bytes(32)), now_s, 600)
+    for text, error in ((served.key, holdfast.ConfigInvalid), (foreign, holdfast.Unauthenticated)):
+        path.write_text(text)
+        with pytest.raises(error, match="gateway token"), own_gateway(served, token=token):
+            pass
+    valid = GATEWAY_TOKEN.issue(load_secret(f"file:{served.secret_path}"), now_s, 600)
+    path.write_text(f"{valid}\r\n", encoding="utf-8-sig")
+    with own_gateway(served, token=token) as address:
+        bucket = bucket_as(library.keys.create(), f"http://{address}")
+        path.write_text(foreign)
+        with fails("ServiceUnavailable", "see its log"):
+            bucket.put("k")
+        path.write_text(valid, encoding="utf-16")
+        bucket.put("k")
