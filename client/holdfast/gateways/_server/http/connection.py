@@ -174,9 +174,10 @@ class Connection(asyncio.Protocol):
         return len(waiting) > 1 or bool(waiting and waiting[0].buffered_bytes > _BUFFERED_BYTES_MAX)
 
     async def _wait(self) -> None:
-        if not self._is_closed:
-            self._waiter = self._loop.create_future()
-            await self._waiter
+        self._waiter = self._loop.create_future()
+        if self._is_closed:
+            self._wake()
+        await self._waiter
         if self._is_closed:
             raise Disconnected
 

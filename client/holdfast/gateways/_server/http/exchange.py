@@ -146,7 +146,9 @@ class Exchange:
         async for piece in body:
             if not piece:
                 continue
-            self._channel.write(b"%x\r\n%b\r\n" % (len(piece), piece) if is_chunked else piece)
+            self._channel.write(
+                b"%x\r\n%b\r\n" % (len(piece), bytes(piece)) if is_chunked else piece
+            )
             self.sent_bytes += len(piece)
             await self._channel.drain()
         if is_chunked:

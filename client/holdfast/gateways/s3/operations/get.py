@@ -82,14 +82,13 @@ def _describe(call: Call, info: ObjectInfo) -> tuple[Response, int, int]:
         headers["x-amz-version-id"] = info.version
     if not conditions.is_modified(info, call.headers):
         return Response(304, {it: headers[it] for it in _CACHE_HEADERS if it in headers}), 0, 0
+    selected: tuple[int, int] | None = None
     if "partNumber" in call.query:
         selected = _part(call, info, headers)
     elif "range" in call.headers and conditions.is_range_current(
         info, call.headers.get("if-range")
     ):
         selected = _range(call.headers["range"], info.size)
-    else:
-        selected = None
     if selected is None and call.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
         headers |= Content.load(info.xattrs, info.etag).headers()
     start, end = selected or (0, info.size)

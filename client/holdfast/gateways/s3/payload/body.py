@@ -49,9 +49,10 @@ class Body:
         self.algorithm: Algorithm | None = None
         self._checksum: Hash | None = None
         self._sha256: Hash | None = None
-        self._decoder: ChunkDecoder | None = None
         self._trailer = headers.get("x-amz-trailer", "").strip().lower()
-        self._choose_form(headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD), verifier)
+        self._decoder = self._choose_form(
+            headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD), verifier
+        )
         name = "content-length" if self._decoder is None else "x-amz-decoded-content-length"
         self.declared_size = whole_number(name, headers[name]) if name in headers else None
         self._expected_md5 = _content_md5(headers.get("content-md5"))
@@ -117,18 +118,18 @@ class Body:
             if expected not in (None, checksums.encoded(self.checksum)):
                 raise S3Error("BadDigest", f"{header} does not match the body")
 
-    def _choose_form(self, form: str, verifier: ChunkVerifier | None) -> None:
+    def _choose_form(self, form: str, verifier: ChunkVerifier | None) -> ChunkDecoder | None:
         self._expected_sha256 = form.lower()
         if form in _IS_SIGNED:
             if _IS_SIGNED[form] and verifier is None:
                 raise S3Error("InvalidRequest", "a presigned URL cannot have signed chunks")
-            self._decoder = ChunkDecoder(verifier if _IS_SIGNED[form] else None)
-        elif form.startswith("STREAMING-"):
+            return ChunkDecoder(verifier if _IS_SIGNED[form] else None)
+        if form.startswith("STREAMING-"):
             raise not_implemented(f"the payload form {form}")
-        elif self._trailer or "x-amz-decoded-content-length" in self._headers:
+        if self._trailer or "x-amz-decoded-content-length" in self._headers:
             # Otherwise the framing of the chunks would end up in the object.
             raise S3Error("InvalidRequest", "aws-chunked needs a STREAMING x-amz-content-sha256")
-        elif _SHA256.fullmatch(form):
+        if _SHA256.fullmatch(form):
             self._sha256 = hashlib.sha256()
             self.hashes.append(self._sha256)
         elif form != UNSIGNED_PAYLOAD:
@@ -136,6 +137,7 @@ class Body:
                 "InvalidArgument",
                 f"x-amz-content-sha256 must be a SHA-256 hash, {UNSIGNED_PAYLOAD} or STREAMING-...",
             )
+        return None
 
     def _declared_algorithm(self) -> Algorithm | None:
         names = list(self._headers.keys() & checksums.BY_HEADER)
