@@ -10,11 +10,12 @@ from holdfast._meta.credentials import BearerCredential
 from holdfast._meta.metadata import MetadataClient
 from holdfast._meta.tls import Tls
 from holdfast_kvstore.addresses import split_addresses
+from holdfast_proto import audit_pb2
 from holdfast_proto import gateway_pb2 as pb
 
 
 class GatewayClient:
-    """Looks up access keys, for a gateway that verifies signed requests. Thread-safe.
+    """A gateway's own calls: it looks up access keys, and reports refusals. Thread-safe.
 
     Every call raises Unauthenticated for an invalid token, Unavailable or DeadlineExceeded.
 
@@ -50,6 +51,11 @@ class GatewayClient:
         request = pb.AccessKeySecretRequest(id=key_id)
         reply = self._metadata.call(methods.GET_ACCESS_KEY_SECRET, request, self._deadline_s)
         return reply.tenant, reply.secret
+
+    def report_refusals(self, refusals: Iterable[audit_pb2.Refusal]) -> None:
+        """Adds up to 256 kinds of requests that the gateway has refused to the audit log."""
+        request = audit_pb2.RefusalReport(refusals=refusals)
+        self._metadata.call(methods.REPORT_REFUSALS, request, self._deadline_s)
 
     def close(self) -> None:
         """Closes every connection."""

@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 from google.protobuf.message import Message
 
 from holdfast_proto import activity_pb2 as activity
-from holdfast_proto import gateway_pb2
+from holdfast_proto import audit_pb2, gateway_pb2
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
 
@@ -50,6 +50,7 @@ LIST_ACCESS_KEYS = Method(_PREFIX + "Namespace/ListAccessKeys", ns.AccessKeyList
 REVOKE_ACCESS_KEY = Method(_PREFIX + "Namespace/RevokeAccessKey", ns.AccessKeyReply)
 
 FIND_ACCESS_KEYS = Method(_PREFIX + "Gateway/FindAccessKeys", gateway_pb2.AccessKeyIds)
+REPORT_REFUSALS = Method(_PREFIX + "Gateway/ReportRefusals", audit_pb2.AuditAck)
 GET_ACCESS_KEY_SECRET = Method(_PREFIX + "Gateway/GetAccessKeySecret", gateway_pb2.AccessKeySecret)
 
 STATUS = Method(_PREFIX + "Admin/Status", pb.StatusReply)

@@ -42,7 +42,8 @@ class AuditWriter:
                 await self._store_batch(only_due=True)
                 await self.maintain()
             except HoldfastError as error:
-                _LOG.debug("failed to update the audit log; retrying", error=error.message)
+                log = _LOG.debug if error.retryable else _LOG.warning
+                log("failed to update the audit log; retrying", error=error.message)
 
     async def drain(self, deadline_s: float) -> None:
         """Tries to store all waiting refusals, before the member stops."""

@@ -143,6 +143,8 @@ class _Call:
         self.token_holder: str | None = None
         """Set once the call's admin or gateway token is verified."""
         self._interceptor = interceptor
+        self._audit: AuditCall
+        """Set when the call begins."""
 
     def wrap(self, handler: Any) -> Any:
         """The handler with this call's checks around it; it gets the body as bytes."""

@@ -38,7 +38,7 @@ def wait_for_refusals(log, count, **filters):
 @pytest.fixture(scope="session")
 def audited_cluster():
     layout = holdfast.LocalLayout(
-        metadata_nodes=3, arena_mib=128, flash_mib=256, down_after_ms=60_000, serve="grpc"
+        metadata_nodes=3, arena_mib=128, flash_mib=256, down_after_ms=60_000, serve="grpc,s3"
     )
     with holdfast.LocalCluster(layout) as running:
         yield running

@@ -118,6 +118,14 @@ def test_operations_that_share_a_batch_keep_their_own_clients(tenant):
     assert all(record.claimed_address == record.path for record in records)
 
 
+def test_what_a_lifecycle_rule_deletes_is_recorded(tenant):
+    volume = tenant.cluster.volume("v", create=True, audit="writes")
+    volume.put("old", b"1")
+    volume.objects.configure(lifecycle=[holdfast.LifecycleRule(id="all", expire_after_ms=1)])
+    wait_for("the expiry", lambda: tenant.records(actor="lifecycle"), WAIT_S)
+    assert seen(tenant, "write", actor="lifecycle") == [("Delete", "v", "old")]
+
+
 def test_a_killed_leader_neither_loses_nor_repeats_records(tenant, audited_cluster):
     volume = tenant.cluster.volume("v", create=True, audit="all")
     volume.put("read", b"1")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -92,6 +93,14 @@ def _upstream(context: typer.Context) -> Upstream:
 def grpc_gateway(
     context: typer.Context,
     listen: Listen = "127.0.0.1:7310",
+    token: Annotated[
+        str,
+        typer.Option(
+            help="A gateway token, as file:PATH or env:NAME, for the audit log.",
+            metavar="REFERENCE",
+            show_default=False,
+        ),
+    ] = "",
     tls_cert: Certificate = None,
     tls_key: PrivateKey = None,
     max_calls: CallsMax = 128,
@@ -103,15 +112,16 @@ def grpc_gateway(
 ) -> None:
     """Serve the gRPC API holdfast.v1.Storage until SIGTERM.
 
-    The gateway needs only the cluster's address. It uses no key or secret of its own: each call
-    brings a key. Any number of gateways can run side by side.
+    The gateway needs only the cluster's address. Each call brings its own key. With --token, the
+    audit log trusts the callers' addresses. Any number of gateways can run side by side.
 
     Example: [bold]holdfast gateway grpc --address meta-1:7300 --ca-cert ca.pem[/]
     """
+    from holdfast.gateways._server.key_lookup import token_from
     from holdfast.gateways.grpc.daemon import serve  # Other commands start faster without it.
 
     listener = Listener(listen, tls_cert, tls_key)
-    upstream = _upstream(context)
+    upstream = replace(_upstream(context), token=token_from(token) if token else None)
     metrics = MetricsEndpoint(metrics_listen, metrics_token)
     serve(
         GatewayConfig(

@@ -21,6 +21,11 @@ _KEY = re.compile(r"[A-Za-z0-9_-]{1,256}")
 and variables."""
 
 
+def is_well_formed(key: str) -> bool:
+    """Returns whether the cluster will be asked about `key`."""
+    return _KEY.fullmatch(key) is not None
+
+
 @dataclass(eq=False, slots=True)
 class _Entry:
     name: tuple[str, str] = field(repr=False)
@@ -65,7 +70,7 @@ class ClientCache:
 
         Raises Unauthenticated, and the errors of connecting to the cluster.
         """
-        if not _KEY.fullmatch(key):
+        if not is_well_formed(key):
             raise Unauthenticated(
                 "the bearer token is malformed: pass a tenant's API key or an access key's token"
             )

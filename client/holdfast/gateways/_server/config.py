@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from holdfast import Cluster, Timeouts, Tls, connect
@@ -13,22 +16,53 @@ from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects.access import ANY_TENANT
 from holdfast_kvstore.tls_files import read_certificates, read_private_key
 
+_TOKEN_REREAD_S = 5.0
+
+
+class _CachedToken:
+    """Every call carries the token, so it is read only now and then. The first read can raise."""
+
+    def __init__(self, read: Callable[[], str]) -> None:
+        self._read = read
+        self._token, self._read_at_s = read(), time.monotonic()
+
+    def __call__(self) -> str:
+        if time.monotonic() - self._read_at_s > _TOKEN_REREAD_S:
+            self._read_at_s = time.monotonic()
+            with suppress(ConfigInvalid):  # Its file may be in the middle of being replaced.
+                self._token = self._read()
+        return self._token
+
 
 @dataclass(frozen=True, slots=True)
 class Upstream:
-    """How a gateway reaches its cluster. It has no credential: callers bring their own."""
+    """How a gateway reaches its cluster. Its callers bring their own keys."""
 
     address: str
     """The metadata nodes as `host:port`, separated by commas."""
     tls: Tls | None = None
     metadata_s: float = Timeouts().metadata_s
     """The deadline of one call to the metadata cluster."""
+    protocol: str = "native"
+    """What audit records name."""
+    token: Callable[[], str] | None = None
+    """Returns the gateway token, with which the audit log believes the callers' addresses."""
+
+    def serving(self, protocol: str, token: Callable[[], str] | None) -> Upstream:
+        """Returns the upstream of one kind of gateway. Raises ConfigInvalid for the token."""
+        return replace(self, protocol=protocol, token=token and _CachedToken(token))
 
     def connect(self, tenant: str, key: str) -> Cluster:
         """Returns a client for one caller. Nothing is sent until it is first used."""
         timeouts = Timeouts(metadata_s=self.metadata_s)
         return connect(
-            self.address, tenant=tenant or ANY_TENANT, key=key, tls=self.tls, timeouts=timeouts
+            self.address,
+            tenant=tenant or ANY_TENANT,
+            key=key,
+            tls=self.tls,
+            timeouts=timeouts,
+            protocol=self.protocol,
+            gateway_token=self.token,
         )
 
     def check(self) -> None:

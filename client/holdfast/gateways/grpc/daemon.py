@@ -15,6 +15,7 @@ from holdfast.gateways._server import process
 from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.config import GatewayConfig
 from holdfast.gateways._server.metrics import GatewayMetrics
+from holdfast.gateways._server.refusals import RefusalReporter
 from holdfast.gateways.grpc import batches, blocks, bodies, files, keys, uploads, volumes
 from holdfast.gateways.grpc.call import DATA_BYTES_MAX
 from holdfast.gateways.grpc.dispatch import SERVICE, Dispatcher
@@ -50,10 +51,12 @@ class GrpcGateway:
     """A server of `holdfast.v1.Storage`, health and reflection. Raises ConfigInvalid."""
 
     def __init__(self, config: GatewayConfig) -> None:
-        config.upstream.check()
+        upstream = config.upstream.serving("grpc", config.upstream.token)
+        upstream.check()
         self._config = config
         self._key_pair = config.listener.read_key_pair()
-        self._clients = ClientCache(config.upstream.connect, config.clients_max)
+        self._clients = ClientCache(upstream.connect, config.clients_max)
+        self._refusals = RefusalReporter(upstream)
         self._stalls = StallWatch(config.stall_s)
         self._stopping = Event()
         self._stopped = Event()
@@ -62,7 +65,7 @@ class GrpcGateway:
         self._threads = ThreadPoolExecutor(threads, "gateway-call")
         self.metrics = GatewayMetrics("grpc", config.metrics)
         dispatcher = Dispatcher(
-            _METHODS, self._clients, config.calls_max, self._stopping, self.metrics
+            _METHODS, self._clients, config.calls_max, self._stopping, self.metrics, self._refusals
         )
         self._server = grpc.server(
             self._threads,
@@ -94,6 +97,7 @@ class GrpcGateway:
         self._health.set(SERVICE.full_name, health_pb2.HealthCheckResponse.SERVING)
         self._server.start()
         self._sweeper.start()
+        self._refusals.start()
         return f"{address.rpartition(':')[0]}:{port}"
 
     def stop(self) -> None:
@@ -102,6 +106,7 @@ class GrpcGateway:
         self._stopping.set()
         self._server.stop(self._config.grace_s).wait()
         self._stopped.set()
+        self._refusals.stop()
         self.metrics.stop()
         self._clients.close()
         self._threads.shutdown()  # Each call to the cluster has a deadline.

@@ -16,6 +16,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
+from holdfast import on_behalf_of
 from holdfast.errors import (
     Busy,
     HoldfastError,
@@ -24,9 +25,11 @@ from holdfast.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-from holdfast.gateways._server.client_cache import ClientCache
+from holdfast.gateways._server.client_cache import ClientCache, is_well_formed
 from holdfast.gateways._server.metrics import GatewayMetrics, is_fault
+from holdfast.gateways._server.refusals import Refusal, RefusalReporter
 from holdfast.gateways.grpc.call import Call, Methods
+from holdfast_kvstore.audit import host_of_peer
 from holdfast_kvstore.bearer import AUTHORIZATION, bearer_token
 from holdfast_kvstore.request_metrics import OK
 from holdfast_kvstore.text import shortened
@@ -71,6 +74,7 @@ class Dispatcher:
         calls_max: int,
         stopping: Event,
         metrics: GatewayMetrics,
+        refusals: RefusalReporter,
     ) -> None:
         assert methods.keys() == set(SERVICE.methods_by_name), "each method has one function"
         self._methods = methods
@@ -79,6 +83,7 @@ class Dispatcher:
         self._slots = BoundedSemaphore(calls_max)
         self._stopping = stopping
         self._metrics = metrics
+        self._refusals = refusals
 
     def handler(self) -> grpc.GenericRpcHandler:
         """Returns the service for a gRPC server."""
@@ -94,14 +99,20 @@ class Dispatcher:
     def _reply(
         self, method: MethodDescriptor, bodies: Iterator[bytes], context: grpc.ServicerContext
     ) -> Any:
-        with self._observed(method, context) as tally, self._admitted(context, tally) as call:
+        with (
+            self._observed(method, context) as tally,
+            self._admitted(method, context, tally) as call,
+        ):
             argument = _argument(method, map(tally.received, bodies))
             return tally.sent(self._methods[method.name](call, argument))
 
     def _replies(
         self, method: MethodDescriptor, bodies: Iterator[bytes], context: grpc.ServicerContext
     ) -> Iterator[Any]:
-        with self._observed(method, context) as tally, self._admitted(context, tally) as call:
+        with (
+            self._observed(method, context) as tally,
+            self._admitted(method, context, tally) as call,
+        ):
             argument = _argument(method, map(tally.received, bodies))
             for reply in self._methods[method.name](call, argument):
                 yield tally.sent(reply)
@@ -127,9 +138,15 @@ class Dispatcher:
             )
 
     @contextmanager
-    def _admitted(self, context: grpc.ServicerContext, tally: _Tally) -> Iterator[Call]:
+    def _admitted(
+        self, method: MethodDescriptor, context: grpc.ServicerContext, tally: _Tally
+    ) -> Iterator[Call]:
         metadata = {name: value for name, value in context.invocation_metadata()}  # noqa: C416
         key = bearer_token(metadata.get(AUTHORIZATION))
+        host, tenant = host_of_peer(context.peer()), str(metadata.get(_TENANT, ""))
+        if key is None or not is_well_formed(key):  # The cluster records all other refusals.
+            reason = "the call has no well-formed key"
+            self._refusals.add(Refusal(host, tenant=tenant, action=method.name, reason=reason))
         if key is None:
             raise Unauthenticated(
                 "the call has no key: send the metadata `authorization: Bearer KEY`, with a "
@@ -138,7 +155,7 @@ class Dispatcher:
         if not self._slots.acquire(blocking=False):
             raise Busy(f"the gateway has reached its limit of {self._calls_max} calls: try again")
         try:
-            with self._clients.lease(str(metadata.get(_TENANT, "")), key) as client:
+            with on_behalf_of(host), self._clients.lease(tenant, key) as client:
                 tally.tenant = client.cluster.tenant
                 yield Call(client, context, self._stopping)
         finally:

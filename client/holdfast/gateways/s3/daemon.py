@@ -13,6 +13,7 @@ from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.http import HttpLimits, HttpServer
 from holdfast.gateways._server.key_lookup import KeyLookup
 from holdfast.gateways._server.metrics import GatewayMetrics
+from holdfast.gateways._server.refusals import RefusalReporter
 from holdfast.gateways.s3.backend import Backend
 from holdfast.gateways.s3.config import S3Config
 from holdfast.gateways.s3.dispatch import Dispatcher
@@ -26,7 +27,7 @@ class S3Gateway:
     """A server of the S3 API. Raises ConfigInvalid, and Unauthenticated for a refused token."""
 
     def __init__(self, config: S3Config) -> None:
-        shared, upstream = config.gateway, config.gateway.upstream
+        shared, upstream = config.gateway, config.gateway.upstream.serving("s3", config.token)
         upstream.check()
         self._client = GatewayClient(
             upstream.address, config.token, upstream.metadata_s, upstream.tls
@@ -36,7 +37,8 @@ class S3Gateway:
         self._backend = Backend(clients, _THREADS_PER_CALL * shared.calls_max)
         limits = HttpLimits(config.connections_max, shared.stall_s, shared.grace_s)
         self.metrics = GatewayMetrics("s3", shared.metrics)
-        dispatcher = Dispatcher(config, self._keys, self._backend, self.metrics)
+        self._refusals = RefusalReporter(upstream)
+        dispatcher = Dispatcher(config, self._keys, self._backend, self.metrics, self._refusals)
         self._server = HttpServer(shared.listener, dispatcher, limits)
         self._stopped = Event()
 
@@ -50,12 +52,14 @@ class S3Gateway:
             address = self._server.start()
             cleanup.pop_all()
         Thread(target=self._sweep, name="gateway-sweeper", daemon=True).start()
+        self._refusals.start()
         return address
 
     def stop(self) -> None:
         """Refuses new requests, and cancels those that outlast the grace period."""
         self._server.stop()
         self._stopped.set()
+        self._refusals.stop()
         self._client.close()
         self._backend.close()
         self.metrics.stop()

@@ -16,7 +16,9 @@ from holdfast.errors import HoldfastError, Unauthenticated
 from holdfast.gateways._server.http import Disconnected, Exchange, Response
 from holdfast.gateways._server.key_lookup import KeyLookup
 from holdfast.gateways._server.metrics import GatewayMetrics
+from holdfast.gateways._server.refusals import RefusalReporter
 from holdfast.gateways.s3.auth.authenticator import Identity, authenticate
+from holdfast.gateways.s3.auth.refusal import refusal_of
 from holdfast.gateways.s3.backend import Backend
 from holdfast.gateways.s3.call import Call
 from holdfast.gateways.s3.config import S3Config
@@ -40,6 +42,7 @@ class _Record:
     exchange: Exchange
     id: str
     operation: str = "Unknown"
+    request: Request | None = None
     identity: Identity | None = None
     code: str = OK
     """Or S3's error code, or "Disconnected"."""
@@ -51,9 +54,15 @@ class Dispatcher:
     """The handler of the HTTP server. A body is read only after its sender is authenticated."""
 
     def __init__(
-        self, config: S3Config, keys: KeyLookup, backend: Backend, metrics: GatewayMetrics
+        self,
+        config: S3Config,
+        keys: KeyLookup,
+        backend: Backend,
+        metrics: GatewayMetrics,
+        refusals: RefusalReporter,
     ) -> None:
         self._metrics = metrics
+        self._refusals = refusals
         self._config = config
         self._keys = keys
         self._backend = backend
@@ -86,7 +95,7 @@ class Dispatcher:
 
     async def _serve(self, record: _Record) -> None:
         exchange = record.exchange
-        request = Request(exchange, self._config.domains)
+        request = record.request = Request(exchange, self._config.domains)
         if exchange.path == HEALTH_PATH and not request.is_virtual_host:
             record.operation = "Health"
             return await _respond(record, Response(200, {"Content-Type": "text/plain"}, b"ok\n"))
@@ -140,6 +149,8 @@ class Dispatcher:
         exchange = record.exchange
         if isinstance(error, Unauthenticated) and record.identity is not None:
             self._keys.forget(record.identity.key.id)
+        if record.request and (refusal := refusal_of(record.request, record.identity, error)):
+            self._refusals.add(refusal)
         about = {"operation": record.operation, "request_id": record.id, "peer": exchange.peer}
         if isinstance(error, HoldfastError):
             error = translate(error)

@@ -25,6 +25,8 @@ from holdfast_proto import audit_pb2 as audit
 
 _SEARCHED_MAX = 4000
 """Rows that one page looks at, because Raft's messages share the event loop."""
+_POSITION_LEAD_MS_MAX = 60_000
+"""How far positions can run ahead of the time: 60 million records with one timestamp."""
 _Row = tuple[int, bytes | None]
 """A position, and the stored value unless the record is known not to match."""
 
@@ -49,14 +51,20 @@ def list_records(
         if searched == _SEARCHED_MAX or len(page.records) == limit:
             page.more = True
             break
+        record = _parsed(value)
+        if record is not None and not query.newest_first and 0 < query.until_ms <= record.time_ms:
+            break
         page.cursor = position
-        try:
-            record = audit.AuditRecord.FromString(value[HASH_BYTES:]) if value else None
-        except DecodeError:
-            continue
         if record is not None and _matches(record, query):
             page.records.append(record)
     return page
+
+
+def _parsed(value: bytes | None) -> audit.AuditRecord | None:
+    try:
+        return audit.AuditRecord.FromString(value[HASH_BYTES:]) if value else None
+    except DecodeError:
+        return None
 
 
 def _rows_of_tenant(reader: Reader, tenant_number: int, query: audit.AuditQuery) -> Iterator[_Row]:
@@ -79,7 +87,10 @@ def _rows_of_all(reader: Reader, query: audit.AuditQuery) -> Iterator[_Row]:
 
 def _scan(reader: Reader, prefix: bytes, query: audit.AuditQuery) -> Iterator[tuple[int, bytes]]:
     if query.newest_first:
-        rows = reader.scan_backwards(prefix, (query.cursor or POSITION_MAX).to_bytes(8, "big"))
+        end = query.cursor or POSITION_MAX
+        if query.until_ms:
+            end = min(end, (query.until_ms + _POSITION_LEAD_MS_MAX) * POSITIONS_PER_MS)
+        rows = reader.scan_backwards(prefix, end.to_bytes(8, "big"))
     else:
         first = min(max(query.cursor + 1, query.since_ms * POSITIONS_PER_MS), POSITION_MAX)
         rows = reader.scan(prefix, first.to_bytes(8, "big"))
