@@ -88,6 +88,7 @@ def test_bodies_of_every_framing_share_one_connection(tls, tmp_path):
                 ("PUT", "/a", bytes(5 << 20), b"/a" + bytes(5 << 20)),
                 ("PUT", "/b", iter([b"1", b"23"]), b"/b123"),
                 ("HEAD", "/c", None, b""),
+                ("GET", f"http{'s' * tls}://127.0.0.1:{site.address[1]}/d?e", None, b"/d"),
                 ("GET", "/stream?9", None, bytes(9 << 20)),
             ):
                 client.request(method, path, body)

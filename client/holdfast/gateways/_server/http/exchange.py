@@ -58,6 +58,10 @@ class Exchange:
         self, channel: Channel, method: str, target: str, headers: dict[str, str], keep_alive: bool
     ) -> None:
         self.method = method
+        if not target.startswith("/"):
+            # The absolute form, which the AWS Common Runtime sends (RFC 9112, section 3.2.2).
+            origin = f"{'https' if channel.is_tls else 'http'}://{headers.get('host')}"
+            target = target.removeprefix(origin) if target.startswith(f"{origin}/") else target
         self.path, _, self.query = target.partition("?")
         """Both are as they were sent, with their percent-encoding."""
         self.headers = headers

@@ -19,6 +19,9 @@ _SMALL_BYTES_MAX = 256 << 10
 """Objects up to this size are held in memory, and stored together with concurrent ones."""
 _HEADERS = (*attributes.HEADERS, *conditions.WRITE_HEADERS, "x-amz-checksum-algorithm")
 _METADATA_DIRECTIVE, _TAGGING_DIRECTIVE = "x-amz-metadata-directive", "x-amz-tagging-directive"
+_ANNOTATION_DIRECTIVE = "x-amz-object-annotation-directive"
+"""The aws CLI sends it unasked. No object has annotations, so both of its values are honored."""
+_DIRECTIVES = (_METADATA_DIRECTIVE, _TAGGING_DIRECTIVE, _ANNOTATION_DIRECTIVE)
 
 
 @operation("PutObject", "PUT /bucket/key", headers=_HEADERS)
@@ -53,10 +56,12 @@ async def put_object(call: Call) -> Response:
 @operation(
     "CopyObject",
     "PUT /bucket/key x-amz-copy-source",
-    headers=[*_HEADERS, *copy_source.HEADERS, _METADATA_DIRECTIVE, _TAGGING_DIRECTIVE],
+    headers=[*_HEADERS, *copy_source.HEADERS, *_DIRECTIVES],
 )
 async def copy_object(call: Call) -> Response:
     """The copy shares the source's data, and has its ETag."""
+    if call.headers.get(_ANNOTATION_DIRECTIVE, "COPY") not in ("COPY", "EXCLUDE"):
+        raise S3Error("InvalidArgument", f"{_ANNOTATION_DIRECTIVE} must be COPY or EXCLUDE")
     given, xattrs = attributes.from_headers(call.headers)
     name = call.headers.get("x-amz-checksum-algorithm")
     algorithm = None if name is None else algorithm_named(name)
