@@ -183,6 +183,8 @@ class MetadataClient:
             with GATE.inside():
                 reply: Reply | None = start(body, timeout=timeout_s, metadata=headers)
         except grpc.RpcError as error:
+            if error.code() is grpc.StatusCode.CANCELLED and not self._closed.is_set():
+                raise Unavailable(f"metadata node {address} stopped during the call") from None
             raise public_error(error, address) from None
         except ValueError:
             raise Closed(_CLOSED_MEANWHILE) from None

@@ -29,6 +29,12 @@ def test_an_act_is_recorded_by_the_time_its_call_returns(tenant, admin):
     assert list(admin.audit.records(tenant=tenant.name)) == records
 
 
+def test_a_leadership_transfer_is_recorded_although_it_is_no_command(admin):
+    successor = admin.status().leader_id % 3 + 1
+    admin.transfer_leader(successor)
+    assert f"id={successor}" in [it.target for it in admin.audit.records(action="TransferLeader")]
+
+
 def test_records_tell_a_tenants_two_keys_apart(tenant, admin, connect):
     newer = connect(tenant=tenant.name, key=admin.rotate_key(tenant.name).api_key)
     for cluster in (tenant.cluster, newer, tenant.cluster):

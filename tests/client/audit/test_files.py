@@ -40,6 +40,15 @@ def test_each_level_records_what_it_says(tenant):
     assert [it.action for it in tenant.records(volume="writes", prefix="lar")] == ["Put", "Rename"]
 
 
+def test_a_read_is_recorded_before_it_returns_whichever_member_is_asked(
+    tenant, connect, audited_cluster
+):
+    tenant.cluster.volume("v", create=True, audit="all").put("a", b"1")
+    for count, address in enumerate(audited_cluster.address.split(","), start=1):
+        assert connect(address, tenant=tenant.name, key=tenant.key).volume("v").get("a") == b"1"
+        assert seen(tenant, "read") == [("Open", "v", "a")] * count
+
+
 def test_snapshots_clones_and_copies_do_not_escape_the_level(tenant):
     volume = tenant.cluster.volume("private", create=True)
     other = tenant.cluster.volume("other", create=True)

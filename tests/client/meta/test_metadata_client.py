@@ -87,6 +87,15 @@ def test_a_dead_member_is_passed_over(member: Make) -> None:
     client.close()
 
 
+def test_a_member_that_cancels_the_call_as_it_stops_is_passed_over(member: Make) -> None:
+    def cancel(name: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+        context.abort(grpc.StatusCode.CANCELLED, "CANCELLED")
+
+    client = client_of(member(cancel).address, member(found).address)
+    assert describe(client).number == 7
+    client.close()
+
+
 def test_a_member_that_hangs_takes_a_part_of_the_deadline_only(member: Make) -> None:
     release = Event()
 
