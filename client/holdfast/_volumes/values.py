@@ -108,6 +108,8 @@ class Change:
     time_ms: int
     inode: int
     """The number of the file or directory that was changed."""
+    origin: int = 0
+    """The `Posix.origin` of the mount that made the change, or 0."""
 
 
 @dataclass(frozen=True, slots=True)

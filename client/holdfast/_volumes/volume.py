@@ -206,7 +206,9 @@ class Volume(Files):
             query.position = after
         result = self._namespace.read(query)
         changes = [
-            Change(c.position, c.kind, c.path, c.source, c.etag, c.size, c.time_ms, c.inode)
+            Change(
+                c.position, c.kind, c.path, c.source, c.etag, c.size, c.time_ms, c.inode, c.origin
+            )
             for c in result.changes
         ]
         return ChangePage(changes, result.position, result.more)

@@ -22,6 +22,7 @@ from holdfast.cli.commands import (
     kv,
     local,
     member,
+    mount,
     node,
     space,
     status,
@@ -114,6 +115,8 @@ app.command("mv")(copy.mv)
 app.command("sync")(copy.sync)
 app.command("rm")(files.rm)
 app.command("du")(files.du)
+app.command("mount")(mount.mount)
+app.command("umount")(mount.umount)
 app.add_typer(volume.app, name="volume")
 app.add_typer(access_key.app, name="key")
 app.add_typer(audit.app, name="audit")

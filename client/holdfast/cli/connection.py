@@ -75,7 +75,13 @@ class ConnectionOptions:
 
     @contextmanager
     def cluster(
-        self, transport: Transport = "auto", connections_per_node: int = 2, rdma_device: str = ""
+        self,
+        transport: Transport = "auto",
+        connections_per_node: int = 2,
+        rdma_device: str = "",
+        *,
+        timeouts: Timeouts | None = None,
+        protocol: str = "native",
     ) -> Iterator[Cluster]:
         """Connects as a tenant. Raises ConfigInvalid without an address, a tenant or its key."""
         address = self.required("address")
@@ -93,7 +99,8 @@ class ConnectionOptions:
             connections_per_node=connections_per_node,
             rdma_device=rdma_device,
             tls=self._tls,
-            timeouts=Timeouts(metadata_s=self.deadline_s),
+            timeouts=timeouts or Timeouts(metadata_s=self.deadline_s),
+            protocol=protocol,
         )
         with self._explaining_errors(), opened as cluster:
             yield cluster

@@ -52,10 +52,10 @@ class LockSession:
 
     def lock(
         self, file: FileRef, lock: FileLock, *, test_only: bool = False
-    ) -> tuple[FileLock | None, FileStat]:
+    ) -> tuple[FileLock | None, FileStat | None]:
         """Takes a lock without waiting. Returns the lock in its way or None, and the file's state.
 
-        After OutcomeUnknown, the same call can be repeated.
+        The state is None for a deleted file. After OutcomeUnknown, the same call can be repeated.
         """
         operation = self._operation(file.path, file.inode, lock)
         operation.by_number = file.by_number
@@ -67,7 +67,7 @@ class LockSession:
                 "shared" if held.mode == ns.FileLock.SHARED else "exclusive"
             )
             conflict = FileLock(mode, 0, held.start, held.end, held.is_flock, held.pid)
-        return conflict, stat_of(result.entry)
+        return conflict, stat_of(result.entry) if result.HasField("entry") else None
 
     def unlock(self, inode: int, lock: FileLock) -> None:
         """Releases what the lock's owner holds in its range, also if the file is gone."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Sequence
 from typing import Any, Unpack
 
@@ -21,7 +22,7 @@ from holdfast._volumes.posix.values import (
     StagedData,
     stat_of,
 )
-from holdfast.errors import HoldfastError, InvalidArgument
+from holdfast.errors import HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.objects.limits import INLINE_BYTES_MAX, RETURNED_EXTENTS_MAX, TARGET_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_proto import namespace_pb2 as ns
@@ -45,14 +46,16 @@ class Posix:
         self._writer = writer
         self._namespace = writer.namespace
         self._id = writer.volume.id
+        self.origin = secrets.randbits(63) + 1
+        """Marks this object's changes in the change log."""
 
     # ------------------------------------------------------------------------ reading
 
-    def stat(self, file: FileRef) -> FileStat:
+    def stat(self, file: FileRef | NameRef) -> FileStat:
         """Returns the file of a path, or else the directory."""
         return stat_of(self._namespace.read(self._query(ns.ReadOperation.STAT, file)).entry)
 
-    def open(self, file: FileRef) -> PinnedFile[FileStat]:
+    def open(self, file: FileRef | NameRef) -> PinnedFile[FileStat]:
         """As `stat`, with the present content for reading. The caller must close it."""
         found = self._reader.open_each([self._query(ns.ReadOperation.OPEN, file)])[0]
         if isinstance(found, HoldfastError):
@@ -72,8 +75,12 @@ class Posix:
         following = result.cursor if result.HasField("cursor") else None
         return [stat_of(entry) for entry in result.entries], following
 
-    def _query(self, kind: ns.ReadOperation.Kind.ValueType, file: FileRef) -> ns.ReadOperation:
+    def _query(
+        self, kind: ns.ReadOperation.Kind.ValueType, file: FileRef | NameRef
+    ) -> ns.ReadOperation:
         encode_literal(file.path)
+        if isinstance(file, NameRef):
+            return ns.ReadOperation(kind=kind, volume=self._id, path=file.path, parent=file.parent)
         return ns.ReadOperation(
             kind=kind, volume=self._id, path=file.path, inode=file.inode, by_number=file.by_number
         )
@@ -138,6 +145,7 @@ class Posix:
     ) -> ns.WriteOperation:
         encode_literal(name.path)
         operation = _Kind(kind=kind, volume=self._id, path=name.path, parent=name.parent)
+        operation.origin = self.origin
         return configured(operation, attributes=attributes)
 
     def _apply(self, operation: ns.WriteOperation) -> FileStat:
@@ -172,6 +180,7 @@ class Posix:
         *,
         kept_bytes: int | None = None,
         size: int | None = None,
+        size_min: int = 0,
         session: LockSession | None = None,
         **attributes: Unpack[Attributes],
     ) -> PinnedFile[FileStat]:
@@ -182,23 +191,34 @@ class Posix:
             writes: Up to 4,096 ranges, applied in order.
             kept_bytes: First drops what lies beyond this offset.
             size: Afterwards cuts or extends the file to this size.
+            size_min: Afterwards extends a smaller file to this size.
             session: Refuses the update if this session has lost its locks.
             attributes: Are set last. By default, `mtime_ns` is the cluster's time.
+
+        Raises:
+            NotFound: With `details["applied"]`, the file was moved just after the update.
         """
         operation = self._on_file(_Kind.UPDATE, file, attributes)
         if kept_bytes is not None:
             operation.kept_bytes = checked_offset("kept_bytes", kept_bytes)
         if size is not None:
             operation.new_size = checked_offset("size", size)
+        operation.size_min = checked_offset("size_min", size_min)
         if session is not None:
             operation.session = session._id
         data, began_s = _add_writes(operation, writes), now_s()
         result = self._writer.commit(operation, data) if data else self._namespace.write(operation)
         if result.extent_count > RETURNED_EXTENTS_MAX:
             compact_if_due(self._reader, self._writer, result)
-            return self.open(file)
-        updated = self._pinned(self._reader.layout_of(result.entry, began_s))
-        compact_if_due(self._reader, self._writer, result)
+            try:
+                updated = self.open(file)
+            except NotFound as error:
+                raise NotFound(error.message, **error.details, applied="true") from None
+        else:
+            updated = self._pinned(self._reader.layout_of(result.entry, began_s))
+            compact_if_due(self._reader, self._writer, result)
+        if updated.info.etag == result.entry.inode.etag:
+            updated.info = updated.info._replace(previous_etag=result.previous_etag)
         return updated
 
     def _on_file(
@@ -208,6 +228,7 @@ class Posix:
         operation = _Kind(
             kind=kind, volume=self._id, path=file.path, inode=file.inode, by_number=file.by_number
         )
+        operation.origin = self.origin
         return configured(operation, attributes=attributes)
 
     # ------------------------------------------------------------------------ locks

@@ -38,6 +38,17 @@ class FileStat(NamedTuple):
     """Together with `inode`, it identifies the content."""
     target: str
     xattrs: Mapping[str, bytes]
+    hole_bytes: int = 0
+    """How much of `size` is not stored."""
+    is_implicit: bool = False
+    """Whether it is a directory that disappears when its last object is deleted."""
+    previous_etag: str = ""
+    """After an update: of the content that it was applied to, unless another has followed it."""
+
+    @property
+    def is_dir(self) -> bool:
+        """Whether it is a directory."""
+        return stat.S_ISDIR(self.mode)
 
 
 def stat_of(named: ns.NamedInode) -> FileStat:
@@ -59,6 +70,8 @@ def stat_of(named: ns.NamedInode) -> FileStat:
         inode.etag,
         inode.target,
         dict(inode.xattrs),
+        inode.hole_bytes,
+        inode.implicit,
     )
 
 

@@ -4,6 +4,7 @@ from holdfast.cli.checks.capacity import check_durable_capacity
 from holdfast.cli.checks.clock import check_clock
 from holdfast.cli.checks.devices import check_direct_io, check_io_uring
 from holdfast.cli.checks.finding import Finding, Level
+from holdfast.cli.checks.fuse import check_fuse
 from holdfast.cli.checks.memory import check_huge_pages, check_limits, check_memory
 from holdfast.cli.checks.network import check_ports, check_reachable
 from holdfast.cli.checks.rdma import check_rdma
@@ -15,6 +16,7 @@ __all__ = [
     "check_clock",
     "check_direct_io",
     "check_durable_capacity",
+    "check_fuse",
     "check_huge_pages",
     "check_io_uring",
     "check_limits",

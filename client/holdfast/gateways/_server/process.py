@@ -32,7 +32,7 @@ def run(name: str, create: Callable[[], Gateway], ready_path: Path | None = None
         create: Returns the gateway.
         ready_path: A file to which the process id is written once the gateway serves.
     """
-    _configure_logging()
+    configure_logging()
     # A signal may be delivered to any thread, and the pipe wakes this one.
     readable, writable = os.pipe2(os.O_CLOEXEC)
     os.set_blocking(writable, False)
@@ -51,7 +51,8 @@ def run(name: str, create: Callable[[], Gateway], ready_path: Path | None = None
         gateway.stop()
 
 
-def _configure_logging() -> None:
+def configure_logging() -> None:
+    """Makes the process log JSON lines to standard error."""
     structlog.configure(
         processors=[
             structlog.processors.add_log_level,

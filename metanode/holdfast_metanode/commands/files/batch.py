@@ -121,6 +121,7 @@ def _apply_one(batch: Batch, operation: ns.WriteOperation, result: ns.OperationR
     if operation.parent and declared.needs:
         tree = batch.editor(operation.volume).tree
         tree.check_parent(encode_literal(operation.path), operation.parent)
+    batch.origin = operation.origin
     declared.handler(batch, operation, result)
 
 

@@ -37,6 +37,8 @@ class Batch:
         self.slices = Slices(writer, now_ms, command.grace_ms)
         self.other_work = 0
         """Work that neither the trees nor the slice table count."""
+        self.origin = 0
+        """Of the operation that is being applied."""
         self.is_audited = False
         """Whether it has opened a volume that has an audit level."""
         self._seed = command.seed
@@ -82,6 +84,7 @@ class Batch:
             self._editors[volume_id] = editor
             self.is_audited |= bool(volume.audit)
             self.other_work += editor.tree.rows.depth
+        editor.log.origin = self.origin
         return editor
 
     def tree(self, volume_id: int) -> Tree:

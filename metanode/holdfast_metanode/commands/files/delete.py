@@ -41,6 +41,8 @@ def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
     editor.unlink(node.number, inode)
     editor.log.append("delete", node)
     node.describe(result.entry)
+    if operation.parent:
+        result.entry.inode.ctime_ns = batch.now_ms * 1_000_000
     result.entry.inode.links = remaining
     if is_tree:
         batch.other_work += editor.sweep_orphans(_SWEPT_AT_ONCE)

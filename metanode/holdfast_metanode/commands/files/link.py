@@ -23,7 +23,10 @@ def link(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult)
     source = editor.tree.find_file(encode_literal(operation.source))
     path, inode = rules.free_path(editor, operation), source.inode
     if inode.links >= LINKS_MAX:
-        raise QuotaExceeded(f"{source.quoted} has {LINKS_MAX} hard links, which is the limit")
+        raise QuotaExceeded(
+            f"{source.quoted} has {LINKS_MAX} hard links, which is the limit",
+            reason="too_many_links",
+        )
     editor.charge(0, 1)
     inode.links += 1
     inode.ctime_ns = batch.now_ms * 1_000_000

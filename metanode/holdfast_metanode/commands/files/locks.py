@@ -6,6 +6,7 @@ from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
+from holdfast_metanode.state.namespace.tree import inode_key
 from holdfast_proto import namespace_pb2 as ns
 
 _LEASE_MS_MAX = 600_000
@@ -31,7 +32,7 @@ def renew_session(batch: Batch, operation: ns.WriteOperation, result: ns.Operati
 
 @declare(ns.WriteOperation.LOCK, needs=(Action.READ,), grows=False, audited=False)
 def lock(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
-    """Takes, tests or releases a lock without waiting. Releasing works on a deleted file too."""
+    """Takes, tests or releases a lock without waiting. A deleted file can be locked too."""
     locks, wanted = batch.locks(operation.volume), ns.FileLock()
     wanted.CopyFrom(operation.lock)
     wanted.session = operation.session
@@ -43,14 +44,17 @@ def lock(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult)
         return
     if wanted.mode == ns.FileLock.EXCLUSIVE and not wanted.test_only:
         batch.caller.require_path(operation.path, Action.WRITE)
-    node = rules.find_target(batch.editor(operation.volume).tree, operation)
-    node.describe(result.entry)
-    if (conflict := locks.conflict(node.number, wanted)) is not None:
+    tree, number = batch.editor(operation.volume).tree, operation.inode
+    if not 0 < number <= tree.volume.inode_last or tree.rows.get(inode_key(number)):
+        node = rules.find_target(tree, operation)
+        node.describe(result.entry)
+        number = node.number
+    if (conflict := locks.conflict(number, wanted)) is not None:
         result.conflict.CopyFrom(conflict)
         result.conflict.pid = conflict.pid if conflict.session == wanted.session else 0
         result.conflict.session, result.conflict.owner = b"", 0
     elif not wanted.test_only:
-        locks.set(node.number, wanted)
+        locks.set(number, wanted)
 
 
 def _lease_ms(operation: ns.WriteOperation) -> int:

@@ -140,7 +140,8 @@ def _set_xattrs(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
     total = sum(len(name.encode()) + len(value) for name, value in xattrs.items())
     if total > XATTR_BYTES_MAX or "" in xattrs:
         raise InvalidArgument(
-            f"extended attributes must have names, and at most {XATTR_BYTES_MAX} bytes together"
+            f"extended attributes must have names, and at most {XATTR_BYTES_MAX} bytes together",
+            reason="xattrs_full",
         )
     inode.xattrs.clear()
     inode.xattrs.update(xattrs)
@@ -243,6 +244,7 @@ def store_content(
     editor.count(size - inode.size, 0)
     inode.version = versions.begin_version(editor, node.path, old)
     inode.size, inode.edited = size, True
+    inode.hole_bytes = max(0, size - len(inode.inline) - sum(each.length for each in extents))
     inode.etag, inode.stored_at_ms = editor.log.next_etag(), editor.now_ms
     editor.update(node.number, inode)
     node.describe(result.entry)

@@ -81,9 +81,11 @@ def update(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
         layout.splice(extents, operation.offset, end, [])
         size = max(size, end)
     size = _write_ranges(batch, operation, inode, extents, size)
+    check_file_size(size := max(size, operation.size_min))
     if operation.HasField("new_size"):
         check_file_size(size := operation.new_size)
         extents = _cut(inode, extents, size)
+    result.previous_etag = inode.etag
     rules.store_content(editor, node, extents, size, result, operation.attributes, is_rewritten)
     if result.extent_count <= RETURNED_EXTENTS_MAX:
         node.describe(result.entry, with_content=True)

@@ -19,6 +19,8 @@ class ChangeLog:
         self._volume = volume
         self._now_ms = now_ms
         self._prefix = rows_prefix(volume.private_rows) + CHANGE
+        self.origin = 0
+        """Is recorded with the next changes."""
 
     def next_etag(self) -> str:
         """Returns the ETag of the content that the next change writes. It is never reused."""
@@ -27,7 +29,7 @@ class ChangeLog:
     def append(self, kind: str, node: Node | None = None, source: str = "") -> None:
         """Records one change. `node` is as the change left it, or as a delete found it."""
         position = self._volume.position = self._volume.position + 1
-        record = ns.ChangeRecord(kind=kind, source=source, time_ms=self._now_ms)
+        record = ns.ChangeRecord(kind=kind, source=source, time_ms=self._now_ms, origin=self.origin)
         if node is not None:
             record.path, record.inode = node.path.decode(), node.number
             if kind != "delete":

@@ -83,7 +83,8 @@ class Locks:
         inodes = [each for each in record.inodes if each != inode] + [inode] * holds
         if len(held) > _LOCKS_MAX or len(inodes) > _FILES_MAX:
             raise QuotaExceeded(
-                f"a file can have {_LOCKS_MAX} locks, and a client can lock {_FILES_MAX} files"
+                f"a file can have {_LOCKS_MAX} locks, and a client can lock {_FILES_MAX} files",
+                reason="too_many_locks",
             )
         self._put_locks(inode, held)
         record.inodes[:] = inodes

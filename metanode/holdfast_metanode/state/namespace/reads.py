@@ -90,6 +90,7 @@ class Reads:
             node = find_version(tree, path, version)
             describe_object(tree, node, entry, with_content=with_content)
         else:
+            tree.check_parent(path, operation.parent)
             node = tree.find_guarded(path, operation.inode, operation.by_number)
             node.describe(entry, with_content=with_content)
         tree.lookups += len(node.inode.extents) >> 14

@@ -1,0 +1,97 @@
+"""Puts the parts of a mount together, and routes the kernel's requests to them."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable
+from typing import Any
+
+import structlog
+
+from holdfast.errors import HoldfastError
+from holdfast.gateways.fuse.attributes import Attributes
+from holdfast.gateways.fuse.files import Files
+from holdfast.gateways.fuse.listings import Listings
+from holdfast.gateways.fuse.locks import Locks
+from holdfast.gateways.fuse.mounted import MountedVolume
+from holdfast.gateways.fuse.names import Names
+from holdfast.gateways.fuse.protocol import DEFERRED, number_of
+from holdfast.gateways.fuse.tree import Node
+from holdfast_native import FuseRequest
+
+_LOG = structlog.get_logger("mount")
+_LOGGED = (errno.EIO, errno.EACCES, errno.EDQUOT, errno.ENOSPC)
+"""The errors whose number does not tell the user enough."""
+
+
+class FileSystem:
+    """A handler gets the request, its node and its other arguments, and returns the reply."""
+
+    def __init__(self, mount: MountedVolume, lock_lease_s: float) -> None:
+        self._tree = mount.tree
+        self._resolver = mount.resolver
+        self.files = files = Files(mount)
+        self._locks = Locks(mount, files, lock_lease_s, self._answer)
+        attributes = Attributes(mount, files)
+        names = Names(mount, files, attributes)
+        operations: list[tuple[object, str]] = [
+            (names, "lookup create mknod mkdir symlink link unlink rmdir rename"),
+            (attributes, "getattr setattr readlink statfs getxattr listxattr setxattr removexattr"),
+            (Listings(mount, attributes), "opendir readdirplus fsyncdir releasedir"),
+            (files, "open read write fallocate lseek fsync"),
+            (self._locks, "getlk setlk flock"),
+            (self, "flush release"),
+        ]
+        self._handlers: dict[str, Callable[..., object]] = {
+            name: getattr(part, name) for part, listed in operations for name in listed.split()
+        }
+
+    def dispatch(
+        self, operation: str, request: FuseRequest | None, arguments: tuple[Any, ...]
+    ) -> None:
+        """Serves one request of the kernel."""
+        if operation == "interrupt":
+            self._locks.interrupt(*arguments)
+            return
+        node = self._tree.nodes[arguments[0]]
+        if request is None:
+            self._tree.release(node, arguments[1])
+        else:
+            handler = self._handlers[operation]
+            self._answer(request, operation, lambda: handler(request, node, *arguments[1:]))
+
+    def flush(self, _: FuseRequest, node: Node, handle: int, owner: int) -> None:
+        """Serves a `close`, which also ends the `fcntl` locks of its process on the file."""
+        try:
+            self.files.flush(handle)
+        finally:
+            self._locks.release_process(node, owner)
+
+    def release(self, _: FuseRequest, node: Node, handle: int, __: int | None) -> None:
+        """Serves the end of an open file description, and of its locks."""
+        try:
+            self._locks.release_handle(node, handle)
+        finally:
+            self.files.release(handle)
+
+    def close(self) -> None:
+        """Commits what is left, and then releases the locks."""
+        self.files.commit_all()
+        self._locks.close()
+
+    def _answer(self, request: FuseRequest, operation: str, serve: Callable[[], object]) -> None:
+        try:
+            value = serve()
+        except (OSError, HoldfastError) as error:
+            number = number_of(error)
+            if number in _LOGGED and isinstance(error, HoldfastError):
+                _LOG.warning("a request failed", operation=operation, error=str(error))
+            if number == errno.ESTALE:
+                self._resolver.note_sent_back(request)
+            request.fail(number)
+        except Exception:
+            _LOG.exception("a request failed unexpectedly", operation=operation)
+            request.fail(errno.EIO)
+        else:
+            if value is not DEFERRED:
+                request.reply(value)

@@ -1,0 +1,196 @@
+"""Finds, prepares and unmounts mount points."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import fcntl
+import os
+import re
+import shutil
+import subprocess
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from holdfast.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    Unsupported,
+)
+
+SUBTYPE = "holdfast"
+DEVICE = Path("/dev/fuse")
+_CAP_SYS_ADMIN = 21
+_MNT_FORCE, _MNT_DETACH = 1, 2
+_HELPER_S = 30.0
+_POLL_S = 0.02
+
+
+@dataclass(frozen=True, slots=True)
+class Mounted:
+    """A line of the kernel's mount table."""
+
+    path: Path
+    source: str
+    device: str
+    """`major:minor`."""
+
+
+def find(directory: Path) -> Mounted | None:
+    """Returns the Holdfast mount at a directory, without sending that mount a request."""
+    absolute = Path(os.path.normpath(directory.absolute()))
+    mounts = _mount_table()
+    found = mounts.get(absolute.parent.resolve() / absolute.name)
+    return found or mounts.get(Path(os.path.realpath(directory)))
+
+
+def _mount_table() -> dict[Path, Mounted | None]:
+    """Returns the topmost mount at each mount point, or None if it is not one of Holdfast."""
+    mounts: dict[Path, Mounted | None] = {}
+    for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
+        head, _, tail = line.partition(b" - ")
+        _, _, device, _, point = map(_unescaped, head.split(b" ")[:5])
+        kind, source = map(_unescaped, tail.split(b" ")[:2])
+        is_ours = kind in ("fuse", f"fuse.{SUBTYPE}") and source.startswith("holdfast://")
+        mounts[Path(point)] = Mounted(Path(point), source, device) if is_ours else None
+    return mounts
+
+
+def _unescaped(field: bytes) -> str:
+    return os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), field))
+
+
+def missing_requirement() -> tuple[str, str] | None:
+    """Returns why this process cannot mount, and what to do about it, or None if it can."""
+    try:
+        os.close(os.open(DEVICE, os.O_RDWR))
+    except PermissionError:
+        return (
+            f"this user may not open {DEVICE}",
+            f"run `chmod 666 {DEVICE}` as root, or start the container with --device {DEVICE}",
+        )
+    except OSError:
+        return (
+            f"{DEVICE} is missing",
+            f"run `modprobe fuse` as root, or start the container with --device {DEVICE} "
+            "--cap-add SYS_ADMIN",
+        )
+    if _may_call_mount() or (os.geteuid() and _helper()):
+        return None
+    if os.geteuid():
+        return "fusermount3 is not installed", "install the package fuse3, or mount as root"
+    return "the capability SYS_ADMIN is missing", "start the container with --cap-add SYS_ADMIN"
+
+
+def _may_call_mount() -> bool:
+    found = re.search(rb"^CapEff:\s*(\w+)", Path("/proc/self/status").read_bytes(), re.MULTILINE)
+    return found is not None and bool(int(found[1], 16) >> _CAP_SYS_ADMIN & 1)
+
+
+def _helper() -> str | None:
+    return shutil.which("fusermount3") or shutil.which("fusermount")
+
+
+def prepare(directory: Path) -> Path:
+    """Returns the real path of a directory that is ready for a mount.
+
+    A mount that a killed process has left there is removed.
+    """
+    if (missing := missing_requirement()) is not None:
+        raise Unsupported("cannot mount, because {}: {}".format(*missing))
+    while (mounted := find(directory)) is not None:
+        if _is_served(mounted):
+            raise FailedPrecondition(
+                f"{mounted.source} is already mounted at {directory}: run `holdfast umount` first"
+            )
+        _unmount(mounted, _MNT_DETACH)
+    path = Path(os.path.realpath(directory))
+    if not path.exists():
+        raise NotFound(f"the mount point {directory} does not exist: create the directory")
+    if not path.is_dir():
+        raise InvalidArgument(f"the mount point {directory} is not a directory")
+    return path
+
+
+def _is_served(mounted: Mounted) -> bool:
+    try:
+        os.getxattr(mounted.path, "security.none")  # not cached, and needs no cluster
+    except OSError as error:
+        return error.errno not in (errno.ENOTCONN, errno.ECONNABORTED)
+    return True
+
+
+def hold(directory: Path) -> None:
+    """Locks the directory that is about to be covered, so that `unmount` can wait for the exit."""
+    with contextlib.suppress(OSError):  # not every file system has locks
+        fcntl.flock(os.open(directory, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
+
+
+def unmount(directory: Path, *, lazy: bool = False, force: bool = False, wait_s: float) -> None:
+    """Unmounts, and waits until the server has stored what it still had and released its locks.
+
+    Args:
+        directory: The mount point.
+        lazy: Detach a mount that is in use. Its server runs until the last file is closed.
+        force: Detach it, and fail the calls on its open files.
+        wait_s: How long to wait for the server.
+    """
+    mounted = find(directory)
+    if mounted is None:
+        raise NotFound(f"no volume is mounted at {directory}")
+    is_served = not (force or lazy) and _is_served(mounted)
+    _unmount(mounted, 0 if is_served else _MNT_DETACH | (_MNT_FORCE if force else 0))
+    if is_served:
+        _wait_for_server(mounted.path, wait_s)
+
+
+def _unmount(mounted: Mounted, flags: int) -> None:
+    if _may_call_mount() or (helper := _helper()) is None:
+        if not ctypes.CDLL(None, use_errno=True).umount2(bytes(mounted.path), flags):
+            return
+        reason = os.strerror(ctypes.get_errno())
+    else:
+        if flags & _MNT_FORCE:
+            connection = mounted.device.partition(":")[2]
+            Path(f"/sys/fs/fuse/connections/{connection}/abort").write_text("1")
+        command = [helper, "-uz" if flags else "-u", "--", str(mounted.path)]
+        ended = subprocess.run(command, capture_output=True, timeout=_HELPER_S, check=False)
+        if not ended.returncode:
+            return
+        reason = ended.stderr.decode(errors="replace").strip()
+    if os.strerror(errno.EBUSY) in reason:
+        reason = "it is in use: close its files and leave its directories, or pass --lazy"
+    raise FailedPrecondition(f"cannot unmount {mounted.path}: {reason}")
+
+
+def _wait_for_server(directory: Path, wait_s: float) -> None:
+    deadline_s = time.monotonic() + wait_s
+    while _is_held(directory):
+        if time.monotonic() > deadline_s:
+            raise DeadlineExceeded(
+                f"{directory} is unmounted, but its server still runs after {wait_s:g} s: it "
+                "waits for the cluster, or the mount is still in use in a container"
+            )
+        time.sleep(_POLL_S)
+
+
+def _is_held(directory: Path) -> bool:
+    try:
+        with contextlib.ExitStack() as stack:
+            descriptor = os.open(directory, os.O_RDONLY)
+            stack.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
+def set_read_ahead(directory: Path, nbytes: int) -> None:
+    """Raises the kernel's read-ahead from its default of 128 KiB. Only root can."""
+    if (mounted := find(directory)) is not None:
+        with contextlib.suppress(OSError):
+            Path(f"/sys/class/bdi/{mounted.device}/read_ahead_kb").write_text(str(nbytes >> 10))

@@ -1,0 +1,132 @@
+"""The changes to a file's content that are not committed yet."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+_RANGE_COST_BYTES = 8192
+"""Counted for each range, so that a bound on the bytes of a commit also bounds its ranges."""
+
+
+@dataclass(slots=True)
+class Range:
+    """Written bytes, or a hole if `data` is None."""
+
+    start: int
+    end: int
+    data: bytearray | None
+
+
+class Overlay:
+    """Disjoint ranges over an earlier content, which may have been truncated first."""
+
+    def __init__(self) -> None:
+        self.ranges: list[Range] = []
+        """In order of their offsets."""
+        self.cut: int | None = None
+        """The smallest size that the file was truncated to."""
+        self.end = 0
+        """The size that the changes give the file at least."""
+        self.data_bytes = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.ranges or self.end or self.cut is not None)
+
+    @property
+    def nbytes(self) -> int:
+        """The cost of keeping and committing the changes."""
+        return self.data_bytes + len(self.ranges) * _RANGE_COST_BYTES
+
+    def size(self, below: int) -> int:
+        """Returns the size of the file if the earlier content has `below` bytes."""
+        return max(self.end, below if self.cut is None else min(below, self.cut))
+
+    def write(self, offset: int, data: bytes) -> None:
+        """Adds data. It joins the range that it overlaps or continues."""
+        end = offset + len(data)
+        self.end = max(self.end, end)
+        index = bisect_right(self.ranges, offset, key=_start) - 1
+        before = self.ranges[index] if index >= 0 else None
+        if before is None or before.data is None or before.end < offset:
+            self.ranges.insert(self._clear(offset, end), Range(offset, end, bytearray(data)))
+            self.data_bytes += len(data)
+            return
+        inside = min(end, before.end) - offset
+        view = memoryview(data)
+        before.data[offset - before.start : offset - before.start + inside] = view[:inside]
+        if end > before.end:
+            self._clear(before.end, end)
+            before.data += view[inside:]
+            self.data_bytes += end - before.end
+            before.end = end
+
+    def punch(self, start: int, end: int) -> None:
+        """Makes a range read as zeros, without changing the size."""
+        if start < end:
+            self.ranges.insert(self._clear(start, end), Range(start, end, None))
+
+    def truncate(self, size: int) -> None:
+        """Sets the size."""
+        if self.ranges and self.ranges[-1].end > size:
+            self._clear(size, self.ranges[-1].end)
+        self.cut = size if self.cut is None else min(self.cut, size)
+        self.end = size
+
+    def shift(self, distance: int) -> None:
+        """Moves appended data, because the file's end has moved."""
+        for each in self.ranges:
+            each.start, each.end = each.start + distance, each.end + distance
+        self.end += distance
+
+    def covers(self, start: int, end: int) -> bool:
+        """Returns whether a range is independent of the earlier content."""
+        end = end if self.cut is None else min(end, self.cut)
+        for each in self._within(start, end):
+            if each.start <= start:
+                start = each.end
+        return start >= end
+
+    def apply(self, offset: int, buffer: bytearray) -> None:
+        """Changes `buffer`, which holds the earlier content from `offset` on."""
+        end = offset + len(buffer)
+        if self.cut is not None and self.cut < end:
+            start = max(offset, self.cut)
+            buffer[start - offset :] = bytes(end - start)
+        for each in self._within(offset, end):
+            first, last = max(offset, each.start), min(end, each.end)
+            buffer[first - offset : last - offset] = (
+                bytes(last - first)
+                if each.data is None
+                else each.data[first - each.start : last - each.start]
+            )
+
+    def _within(self, start: int, end: int) -> Iterator[Range]:
+        first = bisect_right(self.ranges, start, key=_end)
+        return iter(self.ranges[first : bisect_left(self.ranges, end, key=_start)])
+
+    def _clear(self, start: int, end: int) -> int:
+        """Removes what lies within a range, and returns the index at which the range belongs."""
+        first = bisect_right(self.ranges, start, key=_end)
+        last = bisect_left(self.ranges, end, key=_start)
+        removed = self.ranges[first:last]
+        self.data_bytes -= sum(len(each.data or b"") for each in removed)
+        head = [_part(each, each.start, start) for each in removed[:1] if each.start < start]
+        tail = [_part(each, end, each.end) for each in removed[-1:] if each.end > end]
+        self.data_bytes += sum(len(each.data or b"") for each in head + tail)
+        self.ranges[first:last] = head + tail
+        return first + len(head)
+
+
+def _start(each: Range) -> int:
+    return each.start
+
+
+def _end(each: Range) -> int:
+    return each.end
+
+
+def _part(whole: Range, start: int, end: int) -> Range:
+    data = None if whole.data is None else whole.data[start - whole.start : end - whole.start]
+    return Range(start, end, data)

@@ -1,0 +1,90 @@
+"""What the kernel's FUSE protocol prescribes: flags, names and error numbers."""
+
+from __future__ import annotations
+
+import errno
+import os
+
+from holdfast import errors
+
+ROOT = 1
+"""The kernel's number for the root of a mount."""
+NAME_BYTES_MAX = 255
+
+CAPABILITIES = (
+    1 << 1  # POSIX_LOCKS
+    | 1 << 3  # ATOMIC_O_TRUNC
+    | 1 << 10  # FLOCK_LOCKS
+    | 1 << 13  # DO_READDIRPLUS
+    | 1 << 15  # ASYNC_DIO
+    | 1 << 18  # PARALLEL_DIROPS
+)
+"""WRITEBACK_CACHE is left out, because with it the kernel ignores sizes that others have set."""
+FOPEN_KEEP_CACHE = 1 << 1
+RENAME_NOREPLACE = 1
+FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, FALLOC_ZERO_RANGE = 1, 2, 16
+DIRECTORY_ENTRY_BYTES = 152
+"""Of one entry in a reply to `readdirplus`, before its name, which is padded to 8 bytes."""
+DEFERRED = object()
+"""What a handler returns if it answers its request later."""
+
+Stat = tuple[int, int, int, int, int, int, int, int, int, int, int]
+EntryReply = tuple[Stat, float, float]
+"""See `FuseRequest.reply`."""
+
+_NUMBERS: dict[type[BaseException], int] = {
+    errors.NotFound: errno.ENOENT,
+    errors.AlreadyExists: errno.EEXIST,
+    errors.NotEmpty: errno.ENOTEMPTY,
+    errors.IsADirectory: errno.EISDIR,
+    errors.NotADirectory: errno.ENOTDIR,
+    errors.PermissionDenied: errno.EACCES,
+    errors.Unauthenticated: errno.EACCES,
+    errors.QuotaExceeded: errno.EDQUOT,
+    errors.StorageFull: errno.ENOSPC,
+    errors.Unsupported: errno.EOPNOTSUPP,
+    errors.InvalidArgument: errno.EINVAL,
+}
+_REASONS = {
+    "too_long": errno.ENAMETOOLONG,
+    "no_xattr": errno.ENODATA,
+    "xattrs_full": errno.ENOSPC,
+    "too_many_links": errno.EMLINK,
+    "too_many_locks": errno.ENOLCK,
+}
+
+
+def failure(number: int) -> OSError:
+    """Returns the exception that answers a request with an error number."""
+    return OSError(number, os.strerror(number))
+
+
+def number_of(error: BaseException) -> int:
+    """Returns the error number that a program gets for an exception."""
+    if isinstance(error, OSError):
+        return error.errno or errno.EIO
+    if isinstance(error, errors.NotFound) and "stale" in error.details:
+        return errno.ESTALE
+    if isinstance(error, errors.HoldfastError) and error.details.get("reason") in _REASONS:
+        return _REASONS[error.details["reason"]]
+    return next((_NUMBERS[kind] for kind in type(error).__mro__ if kind in _NUMBERS), errno.EIO)
+
+
+def text_of(raw: bytes) -> str:
+    """Decodes a name or a link's target. Volumes store them as UTF-8."""
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        raise failure(errno.EILSEQ) from None
+
+
+def name_of(raw: bytes) -> str:
+    """Decodes the name of a directory entry."""
+    if len(raw) > NAME_BYTES_MAX:
+        raise failure(errno.ENAMETOOLONG)
+    return text_of(raw)
+
+
+def is_showable(name: str) -> bool:
+    """Returns whether a component of an S3 key can be the name of a directory entry."""
+    return name not in ("", ".", "..") and "\0" not in name and len(name.encode()) <= NAME_BYTES_MAX

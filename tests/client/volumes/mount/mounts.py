@@ -1,0 +1,118 @@
+"""Mounts that are served by processes of their own, and that cannot outlive or hang a test."""
+
+import contextlib
+import os
+import subprocess
+import sys
+import threading
+
+from holdfast import NotFound
+from holdfast.gateways.fuse import mount_points
+from holdfast.local_cluster.waiting import wait_for
+
+WAIT_S = 120
+_HANG_S = 280
+"""Shorter than pytest's timeout, whose signal cannot end a call that waits for a FUSE server."""
+_UNTIL_PARENT_EXITS = """
+import os, signal, threading
+from holdfast.cli import main
+def watch():
+    os.read(0, 1)
+    os.kill(os.getpid(), signal.SIGTERM)
+threading.Thread(target=watch, daemon=True).start()
+main()
+"""
+_running = set()
+
+
+def environment(cluster, key=None):
+    """Returns the variables with which `holdfast` reaches a cluster."""
+    return {
+        **os.environ,
+        "HOLDFAST_ADDRESS": cluster.address,
+        "HOLDFAST_TENANT": cluster.tenant,
+        "HOLDFAST_KEY": "env:TEST_KEY",
+        "TEST_KEY": key or cluster.key,
+        "COLUMNS": "200",
+    }
+
+
+def force_unmount(path):
+    with contextlib.suppress(NotFound):
+        mount_points.unmount(path, force=True, wait_s=WAIT_S)
+
+
+class Mount:
+    """`holdfast mount --foreground`. As a context manager, it gives the mount point."""
+
+    def __init__(self, cluster, source, path, *options, key=None):
+        self.path = path
+        path.mkdir(exist_ok=True)
+        self._log = path.with_suffix(".log")
+        arguments = ["mount", f"holdfast://{source}", path, "--foreground", "--deadline", "60"]
+        with self._log.open("wb") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-c", _UNTIL_PARENT_EXITS, *arguments, *options],
+                env=environment(cluster, key),
+                stdin=subprocess.PIPE,
+                stderr=log,
+            )
+        _running.add(self)
+
+    def log(self):
+        return self._log.read_text()
+
+    def stop(self):
+        force_unmount(self.path)
+        self.process.kill()
+        self.process.communicate(timeout=WAIT_S)
+        force_unmount(self.path)  # in case it was still starting
+        _running.discard(self)
+
+    def __enter__(self):
+        def is_ready():
+            assert self.process.poll() is None, self.log()
+            return '"mounted"' in self.log()
+
+        try:
+            wait_for("the mount", is_ready, WAIT_S)
+        except BaseException:
+            self.stop()
+            raise
+        return self.path
+
+    def __exit__(self, *exc_info):
+        self.stop()
+        print(self.log())
+        assert "Traceback" not in self.log()
+
+
+@contextlib.contextmanager
+def watchdog():
+    """Ends every mount if its block takes too long, which fails the calls that wait for one."""
+    timer = threading.Timer(_HANG_S, lambda: [force_unmount(each.path) for each in list(_running)])
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
+@contextlib.contextmanager
+def python(program, *arguments):
+    """Runs a program that has pipes for its input and output, and kills it at the end."""
+    command = [sys.executable, "-S", "-u", "-c", program, *arguments]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as run:
+        try:
+            yield run
+        finally:
+            run.kill()
+
+
+def errno_of(call, *arguments):
+    """Returns the error number of a call, or 0 if it succeeds."""
+    try:
+        call(*arguments)
+    except OSError as error:
+        return error.errno
+    return 0

@@ -1,0 +1,110 @@
+"""Mounts while quotas run out, daemons die and garbage is collected."""
+
+import errno
+import fcntl
+import os
+import random
+import signal
+
+import pytest
+
+import holdfast
+from holdfast.local_cluster.waiting import wait_for
+from tests.client.volumes.mount.mounts import WAIT_S, Mount, errno_of
+from tests.patience import PATIENT
+
+pytestmark = pytest.mark.process
+MIB = 1 << 20
+TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
+
+
+def test_a_full_quota_is_reported_by_close_fsync_write_and_statfs(shared):
+    volume, path = shared.volume, shared.a / "f"
+    quota = volume.info().used_bytes + MIB
+    volume.update(quota_bytes=quota)
+    try:
+        space = os.statvfs(shared.a)
+        assert (space.f_blocks, space.f_bavail) == (quota // space.f_frsize, MIB // space.f_frsize)
+        descriptor = os.open(path, os.O_CREAT | os.O_RDWR)
+        errno_of(os.write, descriptor, bytes(2 * MIB))
+        assert errno_of(os.close, os.dup(descriptor)) == errno.EDQUOT
+        assert errno_of(os.write, descriptor, b"x") == errno.EDQUOT
+        assert errno_of(os.close, descriptor) == errno.EDQUOT
+        with path.open("wb", buffering=0) as file:
+            errno_of(file.write, bytes(2 * MIB))
+            assert errno_of(os.fsync, file.fileno()) == errno.EDQUOT
+            file.truncate(0)
+            os.pwrite(file.fileno(), b"fits", 0)
+        assert path.read_bytes() == (shared.b / "f").read_bytes() == b"fits"
+    finally:
+        volume.update(quota_bytes=0)
+
+
+def test_a_paused_or_killed_mount_loses_its_locks_and_cannot_write_under_them(
+    flash_cluster, shared, tmp_path
+):
+    (shared.a / "f").write_bytes(b"start")
+    mount = Mount(flash_cluster, f"mounted/{shared.prefix}", tmp_path / "m", "--lock-lease", "1")
+    with mount as point, (shared.a / "f").open("r+b", buffering=0) as other:
+        holder = os.open(point / "f", os.O_RDWR)
+        try:
+            fcntl.flock(holder, TRY)
+            mount.process.send_signal(signal.SIGSTOP)
+            fcntl.flock(other, fcntl.LOCK_EX)
+            other.write(b"other")
+            fcntl.flock(other, fcntl.LOCK_UN)
+            mount.process.send_signal(signal.SIGCONT)
+            os.pwrite(holder, b"stale", 0)
+            assert errno_of(os.fsync, holder) == errno.EIO
+            assert errno_of(fcntl.flock, holder, fcntl.LOCK_SH) == errno.EIO
+            fcntl.flock(holder, fcntl.LOCK_UN)
+            fcntl.flock(holder, TRY)
+            assert os.pread(holder, 10, 0) == b"other"
+            mount.process.kill()
+            fcntl.flock(other, fcntl.LOCK_EX)
+        finally:
+            mount.process.kill()
+            errno_of(os.close, holder)
+
+
+def test_the_loss_of_the_leader_and_of_a_data_node_causes_no_error(tmp_path):
+    layout = holdfast.LocalLayout(data_nodes=3, metadata_nodes=3, arena_mib=64, flash_mib=128)
+    data = random.Random(0).randbytes(3 * MIB + 5)
+    with holdfast.LocalCluster(layout) as local, local.connect(timeouts=PATIENT) as cluster:
+        volume = cluster.volume("v", create=True)
+        volume.put("before", data)
+        with Mount(local, "v", tmp_path / "m") as point:
+            with (point / "before").open("rb") as old, (point / "during").open("wb") as new:
+                fcntl.flock(new, TRY)
+                new.write(data)
+                local.leader().kill()
+                local.data_nodes[0].kill()
+                assert old.read() == data
+                new.write(data)
+            (point / "during").rename(point / "after")
+        assert volume.get("after") == data * 2
+
+
+@pytest.mark.full
+def test_a_reader_outlasts_the_compaction_and_collection_of_what_it_opened(
+    collecting_cluster, tmp_path
+):
+    def stored_bytes():
+        nodes = collecting_cluster.admin.list_nodes().nodes
+        return sum(node.load.durable_used_bytes for node in nodes)
+
+    data = random.Random(0).randbytes(2 * MIB)
+    with collecting_cluster.connect(timeouts=PATIENT) as cluster:
+        volume = cluster.volume("compacted", create=True)
+        volume.put("f", data)
+        with Mount(collecting_cluster, "compacted", tmp_path / "m") as point:
+            with (point / "f").open("rb") as kept:
+                volume.write("f", 1000, data[1000:])  # leaves the first slice mostly dead
+                volume.delete("f")
+                volume.put("marker", data * 8)
+                peak = wait_for(
+                    "the marker", lambda: (n := stored_bytes()) > 18 * MIB and n, WAIT_S
+                )
+                volume.delete("marker")
+                wait_for("the collection", lambda: stored_bytes() < peak - 14 * MIB, WAIT_S)
+                assert kept.read() == data

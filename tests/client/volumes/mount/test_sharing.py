@@ -1,0 +1,151 @@
+"""Two mounts and the object API on one volume."""
+
+# These tests are about the system calls themselves.
+# ruff: noqa: PTH208
+
+import errno
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from holdfast.local_cluster.waiting import wait_for
+from tests.client.volumes.mount.mounts import WAIT_S, errno_of
+from tests.rounds import rounds
+
+pytestmark = pytest.mark.process
+
+
+def test_an_open_sees_what_was_closed_elsewhere_whatever_is_cached(shared):
+    first, second, key = shared.a / "f", shared.b / "f", shared.prefix + "f"
+
+    def overwrite_with_the_same_size_and_time(data):
+        times = first.stat()
+        first.write_bytes(data)
+        os.utime(first, ns=(times.st_atime_ns, times.st_mtime_ns))
+
+    def replace(data):
+        (shared.a / "new").write_bytes(data)
+        (shared.a / "new").rename(first)
+
+    assert not second.exists()
+    for write, data in [
+        (first.write_bytes, b"created"),
+        (first.write_bytes, b"longer" * 1000),
+        (overwrite_with_the_same_size_and_time, b"LONGER" * 1000),
+        (first.write_bytes, b"short"),
+        (replace, b"renamed"),
+        (lambda data: shared.volume.put(key, data), b"an object"),
+    ]:
+        write(data)
+        assert second.read_bytes() == data
+    first.rename(shared.a / "g")
+    assert errno_of(second.read_bytes) == errno.ENOENT
+    assert os.listdir(shared.b) == ["g"]
+
+
+def test_an_open_follows_a_directory_or_link_that_was_swapped_elsewhere(shared):
+    for name in ("current", "next"):
+        (shared.a / name).mkdir()
+        (shared.a / name / "f").write_text(name)
+    (shared.a / "link").symlink_to("current")
+    assert (shared.b / "link/f").read_text() == "current"
+    (shared.a / "current").rename(shared.a / "old")
+    (shared.a / "next").rename(shared.a / "current")
+    assert (shared.b / "current/f").read_text() == "next"
+    (shared.a / "link").unlink()
+    (shared.a / "link").symlink_to("old")
+    assert (shared.b / "link/f").read_text() == "current"
+
+
+def test_cached_attributes_follow_the_change_log(shared):
+    for name in ("changed", "deleted", "renamed", "implicit/f"):
+        shared.volume.put(shared.prefix + name, b"")
+        assert (shared.b / name).exists()
+    (shared.a / "changed").chmod(0o600)
+    (shared.a / "deleted").unlink()
+    shared.volume.delete(shared.prefix + "implicit/f")
+    with (shared.b / "renamed").open():
+        (shared.a / "renamed").rename(shared.a / "other")
+        for name in ("deleted", "renamed", "implicit"):
+            wait_for(f"the end of {name}", lambda n=name: not (shared.b / n).exists(), WAIT_S)
+    assert (shared.b / "changed").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_file_that_is_replaced_again_and_again_can_always_be_read(shared):
+    (shared.a / "f").write_bytes(b"0" * 2000)
+
+    def replace():
+        for number in range(rounds(40, 500)):
+            shared.volume.put(shared.prefix + "f", b"%d" % (number % 10) * 2000)
+
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(replace)
+        while not writer.done():
+            data = (shared.b / "f").read_bytes()
+            assert data == data[:1] * 2000
+        writer.result()
+
+
+def test_one_mount_wins_an_exclusive_create_or_a_rename(shared):
+    def create(path):
+        os.close(os.open(path, os.O_CREAT | os.O_EXCL))
+
+    with ThreadPoolExecutor(2) as pool:
+        for _ in range(rounds(10, 200)):
+            sides = (shared.a, shared.b)
+            outcomes = pool.map(lambda side: errno_of(create, side / "lock"), sides)
+            assert sorted(outcomes) == [0, errno.EEXIST]
+            outcomes = pool.map(lambda side: errno_of(os.rename, side / "lock", side / "x"), sides)
+            assert sorted(outcomes) == [0, errno.ENOENT]
+
+
+def test_appends_from_two_mounts_are_all_kept(shared):
+    def append(side, mark):
+        for number in range(10):
+            with (side / "log").open("a") as log:
+                log.write(f"{mark}{number}\n" * 100)
+
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(append, (shared.a, shared.b), "ab"))
+    expected = sorted(f"{mark}{number}" for mark in "ab" for number in range(10)) * 100
+    for side in (shared.a, shared.b):
+        assert sorted((side / "log").read_text().split()) == sorted(expected)
+
+
+def test_writes_of_two_mounts_to_different_ranges_are_merged(shared):
+    (shared.a / "f").write_bytes(b"....")
+    with (shared.a / "f").open("r+b") as first, (shared.b / "f").open("r+b") as second:
+        assert first.read() == second.read()
+        os.pwrite(first.fileno(), b"a", 0)
+        os.pwrite(second.fileno(), b"b", 3)
+    assert (shared.a / "f").read_bytes() == (shared.b / "f").read_bytes() == b"a..b"
+
+
+def test_a_file_deleted_elsewhere_stays_readable_but_close_reports_lost_writes(shared):
+    (shared.a / "f").write_bytes(b"x" * 5000)
+    descriptor = os.open(shared.b / "f", os.O_RDWR)
+    try:
+        (shared.a / "f").unlink()
+        assert os.read(descriptor, 6000) == b"x" * 5000
+        os.write(descriptor, b"lost")
+    finally:
+        assert errno_of(os.close, descriptor) == errno.ESTALE
+
+
+def test_a_directory_of_objects_stays_when_the_mount_empties_it(shared):
+    shared.volume.put(shared.prefix + "d/f", b"")
+    (shared.a / "d/f").unlink()
+    assert os.listdir(shared.b / "d") == []
+    (shared.a / "d").rmdir()
+
+
+def test_keys_that_cannot_be_names_are_hidden_and_never_deleted(shared):
+    for key in ("a", "a/b", "d//f", "d/" + "x" * 256):
+        shared.volume.put(shared.prefix + key, key.encode())
+    assert sorted(os.listdir(shared.a)) == ["a", "d"]
+    assert (shared.a / "a").read_bytes() == (shared.b / "a").read_bytes() == b"a"
+    assert os.listdir(shared.a / "d") == []
+    assert errno_of((shared.a / "d").rmdir) == errno.ENOTEMPTY
+    (shared.a / "a").unlink()
+    assert (shared.a / "a/b").read_bytes() == b"a/b"
