@@ -22,6 +22,7 @@ use crate::keys::{HeldKeys, sixteen};
 use crate::operation::{Operation, SIGNAL_PERIOD, operation_kind};
 use crate::owners::release_left_behind;
 use crate::segments::Segments;
+use crate::tls::trusting;
 
 /// (id, incarnation, tcp address, unix path or '', boot id, is up)
 type NodeTuple = (u64, u64, String, String, String, bool);
@@ -106,6 +107,11 @@ impl Client {
     fn set_tenant_ticket(&self, py: Python<'_>, ticket: &[u8]) -> PyResult<()> {
         py.detach(|| self.native.set_tenant_ticket(ticket))
             .map_err(raised)
+    }
+
+    fn set_node_ca(&self, py: Python<'_>, authorities: &[u8]) -> PyResult<()> {
+        let tls = trusting(authorities)?;
+        py.detach(|| self.native.set_node_ca(tls)).map_err(raised)
     }
 
     #[pyo3(signature = (*, tenant, space, block_bytes, copies, ticket, data=1, parity=0, write_quorum=0))]

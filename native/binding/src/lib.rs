@@ -2,6 +2,7 @@
 use pyo3::prelude::*;
 
 mod baseline;
+mod cipher;
 mod client;
 mod client_errors;
 mod durable_survey;
@@ -19,6 +20,7 @@ mod rdma_memory;
 mod rdma_ports;
 mod region;
 mod segments;
+mod tls;
 
 /// The compiled half of `holdfast_native`.
 #[pymodule]
@@ -27,6 +29,8 @@ mod _native {
 
     #[pymodule_export]
     use crate::baseline::{RawPeer, RawProbe, raw_copy, raw_fill};
+    #[pymodule_export]
+    use crate::cipher::EncryptionKey;
     #[pymodule_export]
     use crate::client::Client;
     #[pymodule_export]
@@ -74,6 +78,8 @@ mod _native {
     use crate::region::Region;
     #[pymodule_export]
     use crate::segments::Segments;
+    #[pymodule_export]
+    use crate::tls::NodeCertificate;
 
     /// The package says what is public; the stub of this module has no such list.
     #[pymodule_init]

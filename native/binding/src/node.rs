@@ -18,9 +18,11 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyMapping};
 
+use crate::cipher::{EncryptionKey, keys_of};
 use crate::errors::NativeError;
 use crate::node_stats::{DenialTuple, denial_tuple, stats_dict};
 use crate::rdma_ports::port_choice;
+use crate::tls::{NodeCertificate, trusting};
 
 create_exception!(
     holdfast_native,
@@ -66,6 +68,7 @@ impl Node {
         flash_durable_only = false,
         flash_distrusted = false,
         flash_failed_file = None,
+        flash_master_keys = None,
         rdma = false,
         rdma_device = "",
         rdma_pairs_max = 512,
@@ -99,6 +102,7 @@ impl Node {
         flash_durable_only: bool,
         flash_distrusted: bool,
         flash_failed_file: Option<PathBuf>,
+        flash_master_keys: Option<Vec<PyRef<'_, EncryptionKey>>>,
         rdma: bool,
         rdma_device: &str,
         rdma_pairs_max: u32,
@@ -115,6 +119,7 @@ impl Node {
             durable_only: flash_durable_only,
             distrusted: flash_distrusted,
             failed_file: flash_failed_file,
+            master_keys: keys_of(flash_master_keys),
         });
         let memory = (arena_bytes, extent_bytes, prefault, huge_pages);
         let priority = (rdma_traffic_class, rdma_service_level);
@@ -174,6 +179,15 @@ impl Node {
             .map(|(id, key)| Ok((id, exactly("public key", &key)?)))
             .collect::<PyResult<_>>()?;
         self.0.set_ticket_keys(&keys);
+        Ok(())
+    }
+
+    fn set_certificate(&self, certificate: &NodeCertificate) {
+        self.0.set_certificate(certificate.0.clone());
+    }
+
+    fn set_node_ca(&self, authorities: &[u8]) -> PyResult<()> {
+        self.0.set_node_ca(trusting(authorities)?);
         Ok(())
     }
 

@@ -516,10 +516,11 @@ class RaftLog:
         *,
         file_bytes: int = 16777216,
         purge_bytes: int = 134217728,
+        key: EncryptionKey | None = None,
     ) -> RaftLog:
         """Opens or creates. Log files have `file_bytes` each; beyond `purge_bytes` in all, files
-        are reclaimed by `compact_to`. Raises `RaftLogCorruptError`, `RaftLogInUseError`,
-        `RaftLogError`."""
+        are reclaimed by `compact_to`. `key` encrypts the entries. Raises `RaftLogCorruptError`,
+        `RaftLogInUseError`, `RaftLogError`."""
     def recovered(self) -> RaftRecovered:
         """What the log holds now (read from disk: call it once, at start)."""
     def bootstrap(self, voters: Sequence[int]) -> None:
@@ -847,6 +848,8 @@ class Client:
 
         `cluster`, `client`: 16 bytes. Raises ValueError for a setting out of its range."""
     def set_tenant_ticket(self, ticket: bytes) -> None: ...
+    def set_node_ca(self, authorities: bytes) -> None:
+        """Replaces the PEM certificates that verify `tls://` nodes. Raises ValueError."""
     def bind_space(
         self,
         *,
@@ -1024,6 +1027,31 @@ def crc32c(data: Buffer) -> int: ...
 
 # --------------------------------------------------------------------------- data node
 
+@final
+class EncryptionKey:
+    """A master key or a data key for encryption at rest: 32 uniformly random bytes."""
+
+    def __new__(cls, secret: bytes) -> Self: ...
+    @property
+    def secret(self) -> bytes: ...
+    def seal(self, context: bytes, plaintext: bytes) -> bytes:
+        """Encrypts `plaintext`. `context` is authenticated, but not stored."""
+    def open(self, context: bytes, message: bytes) -> bytes | None:
+        """Returns the plaintext, or None for another key or context, or a changed message."""
+    def wrap(self, data_key: EncryptionKey) -> bytes:
+        """Encrypts a data key with this master key."""
+    def unwrap(self, wrapped: bytes) -> EncryptionKey | None:
+        """Returns the data key, or None if another master key wrapped it."""
+
+@final
+class NodeCertificate:
+    """A data node's PEM certificate chain and key.
+
+    Raises ValueError unless a caller that trusts `authorities` would accept them at `address`.
+    """
+
+    def __new__(cls, chain: bytes, key: bytes, authorities: bytes, address: str) -> Self: ...
+
 class NodeError(NativeError):
     """A data node could not do what was asked; the message says why and what to do."""
 
@@ -1060,6 +1088,7 @@ class Node:
         flash_durable_only: bool = False,
         flash_distrusted: bool = False,
         flash_failed_file: str | os.PathLike[str] | None = None,
+        flash_master_keys: Sequence[EncryptionKey] | None = None,
         rdma: bool = False,
         rdma_device: str = "",
         rdma_pairs_max: int = 512,
@@ -1087,6 +1116,10 @@ class Node:
     @property
     def rdma_devices(self) -> list[tuple[str, str | None]]:
         """Devices that callers may have payload moved by, each with why it cannot be used, if so."""
+    def set_certificate(self, certificate: NodeCertificate) -> None:
+        """Refuses TCP connections without TLS from now on, and presents this certificate."""
+    def set_node_ca(self, authorities: bytes) -> None:
+        """Replaces the PEM certificates that verify `tls://` peers. Raises ValueError."""
     def set_ticket_keys(self, keys: Sequence[tuple[int, bytes]]) -> None:
         """Replaces the (key id, 32-byte Ed25519 public key) pairs that tickets are checked with."""
     def set_route(self, epoch: int, group_count: int, owned: bytes) -> None:

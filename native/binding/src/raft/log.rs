@@ -10,6 +10,7 @@ use super::effects::RaftEffects;
 use super::errors::log_error;
 use super::status::RaftCompaction;
 use super::values::{RaftConfiguration, RaftRecovered, entry_records, hard_state_record};
+use crate::cipher::EncryptionKey;
 
 /// One member's durable log in raft-engine. Every call that may touch the disk releases the GIL.
 #[pyclass(module = "holdfast_native", frozen)]
@@ -94,18 +95,20 @@ macro_rules! log_methods {
 
 log_methods!(RaftLog, {
     #[staticmethod]
-    #[pyo3(signature = (directory, *, file_bytes = 16_777_216, purge_bytes = 134_217_728))]
+    #[pyo3(signature = (directory, *, file_bytes = 16_777_216, purge_bytes = 134_217_728, key = None))]
     fn open(
         py: Python<'_>,
         directory: PathBuf,
         file_bytes: u64,
         purge_bytes: u64,
+        key: Option<&EncryptionKey>,
     ) -> PyResult<Self> {
         let config = EngineLogConfig {
             file_bytes,
             purge_bytes,
         };
-        py.detach(|| EngineLog::open(&directory, config))
+        let key = key.map(|key| key.0.clone());
+        py.detach(|| EngineLog::open_with_key(&directory, config, key))
             .map(Self)
             .map_err(log_error)
     }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_erasure::Scheme;
 use holdfast_quorum::Rules;
+use holdfast_transport::TlsClient;
 use holdfast_wire::limits::{DEADLINE_MS_MAX, KEYS_PER_REQUEST_MAX};
 use holdfast_wire::{SpaceKey, TICKET_BYTES};
 
@@ -69,6 +70,15 @@ impl Client {
     pub fn set_tenant_ticket(&self, ticket: &[u8]) -> Result<(), ClientError> {
         let ticket = ticket_of(ticket)?;
         self.lock()?.pool.set_tenant_ticket(ticket);
+        Ok(())
+    }
+
+    /// Replaces the CAs with which new connections verify data nodes that require TLS.
+    ///
+    /// # Errors
+    /// Closed, or forked.
+    pub fn set_node_ca(&self, tls: TlsClient) -> Result<(), ClientError> {
+        self.lock()?.pool.set_node_ca(tls);
         Ok(())
     }
 

@@ -1,8 +1,9 @@
 use std::path::PathBuf;
 
+use holdfast_cipher::{Key, TRAILER_BYTES};
 use thiserror::Error;
 
-use crate::layout::{Geometry, PAGE_BYTES};
+use crate::layout::{Geometry, PAGE_BYTES, pages_of};
 
 /// Fewest segments of a store: one open of each kind, two in reserve, two to take turns.
 pub const SEGMENTS_MIN: u32 = 6;
@@ -46,6 +47,9 @@ pub struct FlashConfig {
     pub failed_file: Option<PathBuf>,
     /// The store is reserved for durable blocks: its owner does not write cache blocks back to it.
     pub durable_only: bool,
+    /// Master keys of an encrypted store. Any of them opens it, and from then on the first does.
+    /// Whether a store is encrypted is decided when it is created.
+    pub master_keys: Vec<Key>,
     /// What is written at all.
     pub admission: AdmissionConfig,
     /// What stays when a segment is reused.
@@ -110,6 +114,7 @@ impl Default for FlashConfig {
             distrusted: false,
             durable_only: false,
             failed_file: None,
+            master_keys: Vec::new(),
             admission: AdmissionConfig::default(),
             reclaim: ReclaimConfig::default(),
         }
@@ -212,7 +217,19 @@ impl FlashConfig {
     /// Largest block, bytes.
     #[must_use]
     pub fn block_bytes_max(&self) -> u32 {
-        ((1 << self.segment_bytes.ilog2()) / 4 - PAGE_BYTES as u64) as u32
+        ((1 << self.segment_bytes.ilog2()) / 4 - PAGE_BYTES as u64) as u32 - self.trailer_bytes()
+    }
+
+    /// Pages that a block of this size takes on the disk.
+    pub(crate) fn stored_pages(&self, block_bytes: u32) -> u32 {
+        pages_of(u64::from(block_bytes) + u64::from(self.trailer_bytes()))
+    }
+
+    fn trailer_bytes(&self) -> u32 {
+        match self.master_keys.is_empty() {
+            true => 0,
+            false => TRAILER_BYTES as u32,
+        }
     }
 }
 

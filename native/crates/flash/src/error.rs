@@ -115,6 +115,24 @@ pub enum FlashError {
         /// Who asks.
         expected: String,
     },
+    /// The store is encrypted, and no master key was given.
+    #[error(
+        "the flash store is encrypted, but no key is configured: set encryption.key_file or \
+         encryption.key_command; the store was not changed"
+    )]
+    KeyMissing,
+    /// No master key unwraps the store's data key.
+    #[error(
+        "none of the configured encryption keys opens the flash store: add the key with which \
+         this node last ran; the store was not changed"
+    )]
+    KeyWrong,
+    /// A master key was given for a store that is not encrypted.
+    #[error(
+        "the flash store was created without encryption: remove [encryption], or drain and \
+         remove the node and start it with empty flash; the store was not changed"
+    )]
+    NotEncrypted,
     /// The store was created with another segment size.
     #[error(
         "segment_bytes is {configured}, but the store was created with {found}; use that value"

@@ -2,13 +2,14 @@
 //!
 //! A tier below the memory engine. Bytes are drawn in `docs/reference/formats.md`, choices in
 //! `docs/decisions/0015-flash-store.md`. No sockets, no clock: callers pass the time in. Payload
-//! is moved by one thread that owns the [`disk`]; nothing is copied on the way.
+//! is moved by one thread that owns the [`disk`]; only an encrypted store copies it.
 #![warn(missing_docs)]
 
 mod admission;
 mod blocking;
 mod config;
 pub mod disk;
+mod encryption;
 mod error;
 mod failures;
 mod heap_block;
@@ -33,6 +34,7 @@ pub use config::{
 pub use error::FlashError;
 pub use failures::{AppendFailure, AppendRefused, ReadFailure};
 pub use heap_block::HeapBlock;
+pub use holdfast_cipher::Key;
 pub use log::Log;
 pub use page_memory::PageMemory;
 pub use restart::{OpenReport, segment_bytes_of};

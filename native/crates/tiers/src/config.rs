@@ -4,7 +4,7 @@ use std::time::Duration;
 use holdfast_engine::Millis;
 use holdfast_flash::disk::{Disk, ThreadDisk, UringDisk};
 use holdfast_flash::layout::{Geometry, PAGE_BYTES};
-use holdfast_flash::{AdmissionConfig, FlashConfig, FlashError, FlashStore, OpenReport};
+use holdfast_flash::{AdmissionConfig, FlashConfig, FlashError, FlashStore, Key, OpenReport};
 
 /// Operations that may be under way at a time with io_uring.
 const OPERATIONS_MAX: u32 = 256;
@@ -38,6 +38,8 @@ pub struct FlashSettings {
     /// Made as soon as the disk fails, so that the next start opens it as a distrusted one. Not on
     /// the same disk.
     pub failed_file: Option<PathBuf>,
+    /// Master keys, the current one first. Without any, the store is not encrypted.
+    pub master_keys: Vec<Key>,
 }
 
 impl FlashSettings {
@@ -70,6 +72,7 @@ impl FlashSettings {
             durable_only: self.durable_only,
             distrusted: self.distrusted,
             failed_file: self.failed_file.clone(),
+            master_keys: self.master_keys.clone(),
             admission: AdmissionConfig {
                 write_bytes_per_s: self.write_bytes_per_s,
                 ..AdmissionConfig::default()

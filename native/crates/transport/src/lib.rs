@@ -1,8 +1,9 @@
 //! Sockets and shared memory under the block protocol: what both of its sides need of the kernel.
 //!
 //! A [`Stream`] is a nonblocking TCP or Unix connection with vectored I/O on raw memory and, on
-//! Unix sockets, descriptors that travel with the bytes. [`MemoryFile`] and [`Mapping`] are the
-//! memory that two processes share. Nothing here waits except [`wait`], which has a deadline.
+//! Unix sockets, descriptors that travel with the bytes. [`TlsClient`] and [`TlsServer`] encrypt a
+//! TCP stream. [`MemoryFile`] and [`Mapping`] are the memory that two processes share. Nothing here
+//! waits except [`wait`], which has a deadline.
 #![warn(missing_docs)]
 
 mod descriptors;
@@ -11,6 +12,7 @@ mod listener;
 mod low_water;
 mod memory;
 mod stream;
+mod tls;
 mod wait;
 mod zero_copy;
 
@@ -20,5 +22,6 @@ pub use listener::Listener;
 pub use low_water::LowWater;
 pub use memory::{Mapping, MemoryFile, RegionKind, classify_region, read_at};
 pub use stream::{Family, SocketOptions, Stream};
+pub use tls::{TlsClient, TlsServer, host_and_port};
 pub use wait::{Interest, wait};
 pub use zero_copy::PagePipe;

@@ -2,6 +2,7 @@ use std::os::fd::AsRawFd;
 
 use crate::Stream;
 use crate::stream::set_option;
+use crate::tls::READ_AHEAD_BYTES_MAX;
 
 /// What must have arrived before a stream that carries much payload counts as readable, bytes.
 /// Measured on loopback: woken for every segment a reader takes a third of the sender's core
@@ -26,6 +27,10 @@ impl LowWater {
     /// before waiting for the stream whenever that has changed. The mark is never above what is
     /// still to come, so nothing waits for bytes that nobody sends.
     pub fn follow(&mut self, stream: &Stream, remaining: u64) {
+        let remaining = match stream.is_encrypted() {
+            true => remaining.saturating_sub(READ_AHEAD_BYTES_MAX),
+            false => remaining,
+        };
         let low_water = u64::from(LOW_WATER_BYTES);
         let wanted = match self.set {
             1 if remaining >= 2 * low_water => LOW_WATER_BYTES,

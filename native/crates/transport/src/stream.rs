@@ -5,8 +5,11 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use parking_lot::Mutex;
+
 use crate::descriptors;
 use crate::io_vector::{IO_VECTORS_MAX, IoVector};
+use crate::tls::Session;
 
 /// What a stream runs over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,10 +30,14 @@ pub struct SocketOptions {
 }
 
 /// A nonblocking stream connection. Every call returns at once; `WouldBlock` says try later.
+///
+/// With TLS, a write may take bytes that the socket has no room for yet. Whoever writes must call
+/// [`Stream::flush`] whenever the socket is writable and [`Stream::has_unsent`] holds.
 #[derive(Debug)]
 pub struct Stream {
     descriptor: OwnedFd,
     family: Family,
+    tls: Option<Box<Mutex<Session>>>,
 }
 
 impl Stream {
@@ -92,7 +99,37 @@ impl Stream {
         if let Some(bytes) = options.receive_buffer_bytes {
             set_option(raw, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes as i32)?;
         }
-        Ok(Self { descriptor, family })
+        Ok(Self {
+            descriptor,
+            family,
+            tls: None,
+        })
+    }
+
+    pub(crate) fn with_session(mut self, session: Session) -> Self {
+        self.tls = Some(Box::new(Mutex::new(session)));
+        self
+    }
+
+    /// Whether it uses TLS. If so, nothing may be written to its descriptor directly.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// Whether bytes wait for [`Stream::flush`].
+    #[must_use]
+    pub fn has_unsent(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.lock().has_unsent())
+    }
+
+    /// Sends the bytes that wait. Returns false if the socket is full.
+    ///
+    /// # Errors
+    /// What broke the connection.
+    pub fn flush(&self) -> io::Result<bool> {
+        let tls = self.tls.as_ref();
+        tls.map_or(Ok(true), |tls| tls.lock().flush(self.as_raw_fd()))
     }
 
     /// Two connected Unix streams.
@@ -172,15 +209,11 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` when nothing is there, or what broke the connection.
     pub fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        // SAFETY: the buffer is borrowed for the call.
-        retry(|| unsafe {
-            libc::recv(
-                self.as_raw_fd(),
-                buffer.as_mut_ptr().cast(),
-                buffer.len(),
-                0,
-            )
-        })
+        if self.is_encrypted() {
+            // SAFETY: the buffer is borrowed for the call.
+            return unsafe { self.read_into(&[IoVector::of_mut(buffer)]) };
+        }
+        receive(self.as_raw_fd(), buffer)
     }
 
     /// Reads what is there into `pieces` in order (at most [`IO_VECTORS_MAX`] of them).
@@ -191,6 +224,10 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` when nothing is there, or what broke the connection.
     pub unsafe fn read_into(&self, pieces: &[IoVector]) -> io::Result<usize> {
+        if let Some(tls) = &self.tls {
+            // SAFETY: the caller vouches for the memory.
+            return unsafe { tls.lock().read(self.as_raw_fd(), pieces) };
+        }
         let count = pieces.len().min(IO_VECTORS_MAX) as libc::c_int;
         // SAFETY: the caller vouches for the memory; IoVector is laid out as iovec.
         retry(|| unsafe { libc::readv(self.as_raw_fd(), pieces.as_ptr().cast(), count) })
@@ -201,6 +238,10 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` when the kernel takes nothing now, or what broke the connection.
     pub fn write(&self, bytes: &[u8]) -> io::Result<usize> {
+        if self.is_encrypted() {
+            // SAFETY: the bytes are borrowed for the call.
+            return unsafe { self.write_from(&[IoVector::of(bytes)]) };
+        }
         // SAFETY: the bytes are borrowed for the call.
         retry(|| unsafe {
             libc::send(
@@ -221,12 +262,13 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` when the kernel takes nothing now, or what broke the connection.
     pub unsafe fn write_from(&self, pieces: &[IoVector]) -> io::Result<usize> {
-        // SAFETY: msghdr is plain data for which all zeroes is a valid value.
-        let mut message: libc::msghdr = unsafe { zeroed() };
-        message.msg_iov = pieces.as_ptr().cast_mut().cast();
-        message.msg_iovlen = pieces.len().min(IO_VECTORS_MAX) as _;
-        // SAFETY: the caller vouches for the memory; IoVector is laid out as iovec.
-        retry(|| unsafe { libc::sendmsg(self.as_raw_fd(), &raw const message, libc::MSG_NOSIGNAL) })
+        // SAFETY: the caller vouches for the memory.
+        unsafe {
+            match &self.tls {
+                Some(tls) => tls.lock().write(self.as_raw_fd(), pieces),
+                None => send(self.as_raw_fd(), pieces),
+            }
+        }
     }
 
     /// Like [`Stream::write`]; `descriptor` travels with the first byte, so it has been sent as
@@ -321,8 +363,25 @@ impl From<TcpStream> for Stream {
         Self {
             descriptor: stream.into(),
             family: Family::Tcp,
+            tls: None,
         }
     }
+}
+
+pub(crate) fn receive(socket: RawFd, buffer: &mut [u8]) -> io::Result<usize> {
+    // SAFETY: the buffer is borrowed for the call.
+    retry(|| unsafe { libc::recv(socket, buffer.as_mut_ptr().cast(), buffer.len(), 0) })
+}
+
+/// # Safety
+/// Every piece must be memory that is valid for reads.
+pub(crate) unsafe fn send(socket: RawFd, pieces: &[IoVector]) -> io::Result<usize> {
+    // SAFETY: msghdr is plain data for which all zeroes is a valid value.
+    let mut message: libc::msghdr = unsafe { zeroed() };
+    message.msg_iov = pieces.as_ptr().cast_mut().cast();
+    message.msg_iovlen = pieces.len().min(IO_VECTORS_MAX) as _;
+    // SAFETY: the caller vouches for the memory; IoVector is laid out as iovec.
+    retry(|| unsafe { libc::sendmsg(socket, &raw const message, libc::MSG_NOSIGNAL) })
 }
 
 pub(crate) fn check(result: libc::c_int) -> io::Result<libc::c_int> {

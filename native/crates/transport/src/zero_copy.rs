@@ -78,7 +78,11 @@ impl PagePipe {
     ///
     /// # Errors
     /// What broke the connection.
+    ///
+    /// # Panics
+    /// The stream uses TLS.
     pub fn send(&mut self, stream: &Stream) -> io::Result<()> {
+        assert!(!stream.is_encrypted(), "pages would bypass TLS");
         let (from, to) = (self.reader.as_raw_fd(), stream.as_raw_fd());
         without_sigpipe(|| {
             while self.bytes > 0 {

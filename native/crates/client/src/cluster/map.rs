@@ -13,7 +13,7 @@ pub struct NodeEntry {
     pub id: u64,
     /// Its incarnation: new whenever its memory started empty.
     pub incarnation: u64,
-    /// `host:port`.
+    /// `host:port`, or `tls://host:port` if it accepts only TLS.
     pub tcp_address: String,
     /// Its Unix socket; empty when it has none.
     pub unix_path: String,

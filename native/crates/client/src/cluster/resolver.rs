@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
+use holdfast_transport::host_and_port;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::NodeEntry;
@@ -68,7 +69,7 @@ impl Name {
 
 /// Asks the system's resolver.
 pub(crate) fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
-    let mut addresses: Vec<SocketAddr> = name.to_socket_addrs()?.collect();
+    let mut addresses: Vec<SocketAddr> = host_and_port(name).to_socket_addrs()?.collect();
     // A hosts file may list an address twice.
     let mut seen = HashSet::new();
     addresses.retain(|address| seen.insert(*address));
@@ -94,7 +95,7 @@ impl Resolver {
 
     /// Where a node listens, as far as that is known now.
     pub(crate) fn find(&self, address: &str) -> io::Result<SocketAddr> {
-        if let Ok(literal) = address.parse() {
+        if let Ok(literal) = host_and_port(address).parse() {
             return Ok(literal);
         }
         let cache = self.cache.lock();
@@ -220,7 +221,7 @@ impl Cache {
 }
 
 fn is_name(address: &str) -> bool {
-    address.parse::<SocketAddr>().is_err()
+    host_and_port(address).parse::<SocketAddr>().is_err()
 }
 
 #[cfg(test)]

@@ -384,7 +384,7 @@ impl Connection {
 
     /// Whether there is something to send.
     pub(crate) fn has_output(&self) -> bool {
-        !self.sender.is_empty()
+        !self.sender.is_empty() || self.stream.has_unsent()
     }
 
     /// Receives at most about `budget` bytes.

@@ -217,7 +217,7 @@ impl Connection {
         header.payload_bytes = blocks.len() as u64 * (segments.block_bytes() as u64 + 4);
         let mut head = Vec::new();
         header.encode(&[], &mut head);
-        let zero_copy = request.suits_zero_copy(blocks.len());
+        let zero_copy = request.suits_zero_copy(blocks.len()) && !self.stream.is_encrypted();
         request.is_zero_copy = zero_copy;
         self.sender
             .payload(number, head, segments, blocks, &sums, zero_copy);

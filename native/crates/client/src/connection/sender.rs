@@ -195,7 +195,10 @@ impl Sender {
                 return Ok(Flushed::Blocked);
             }
         }
-        Ok(Flushed::Idle)
+        Ok(match stream.flush()? {
+            true => Flushed::Idle,
+            false => Flushed::Blocked,
+        })
     }
 
     /// Makes the payload of a put independent of the caller's memory, copying at most

@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use holdfast_cipher::Key;
 use parking_lot::Mutex;
 use raft::eraftpb::Entry;
 use raft_engine::env::{DefaultFileSystem, FileSystem};
 use raft_engine::{Command, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
 use super::DurableLog;
+use super::encryption::{open_entry, seal_entry};
 use super::region::{Extent, decode_start, encode_start, misuse};
 use crate::core::panic_text;
 use crate::{Compaction, CoreError, EntryRecord, HardStateRecord, LogError, Recovered};
@@ -57,6 +59,8 @@ impl Default for EngineLogConfig {
 /// on disk is unknown until the log is opened again.
 pub struct EngineLog<F: FileSystem = DefaultFileSystem> {
     directory: PathBuf,
+    /// Encrypts the data of entries.
+    key: Option<Key>,
     state: Mutex<State<F>>,
     /// Beside the state, whose lock is held while the disk syncs: whoever asks does not wait for
     /// that.
@@ -82,6 +86,18 @@ impl EngineLog {
     pub fn open(directory: &Path, config: EngineLogConfig) -> Result<Self, LogError> {
         Self::open_on(directory, config, Arc::new(DefaultFileSystem))
     }
+
+    /// Opens or creates a log whose entries are encrypted with `key`, if there is one.
+    ///
+    /// # Errors
+    /// As [`EngineLog::open`]. A log that was written with another key is corrupt.
+    pub fn open_with_key(
+        directory: &Path,
+        config: EngineLogConfig,
+        key: Option<Key>,
+    ) -> Result<Self, LogError> {
+        Self::load(directory, config, Arc::new(DefaultFileSystem), key)
+    }
 }
 
 impl<F: FileSystem> EngineLog<F> {
@@ -93,6 +109,15 @@ impl<F: FileSystem> EngineLog<F> {
         directory: &Path,
         config: EngineLogConfig,
         file_system: Arc<F>,
+    ) -> Result<Self, LogError> {
+        Self::load(directory, config, file_system, None)
+    }
+
+    fn load(
+        directory: &Path,
+        config: EngineLogConfig,
+        file_system: Arc<F>,
+        key: Option<Key>,
     ) -> Result<Self, LogError> {
         if config.file_bytes == 0 || config.purge_bytes < config.file_bytes {
             return Err(misuse(
@@ -108,6 +133,7 @@ impl<F: FileSystem> EngineLog<F> {
         sync_directory(directory).map_err(|error| io(directory, "syncing it", &error))?;
         let log = Self {
             directory: directory.to_path_buf(),
+            key,
             state: Mutex::new(State {
                 engine: Some(engine),
                 failed: None,
@@ -200,6 +226,11 @@ impl<F: FileSystem> EngineLog<F> {
                 .fetch_entries_to::<StoredEntry>(GROUP, first, last + 1, None, &mut entries)
                 .map_err(|error| self.corrupt(format!("entries {first} to {last}: {error}")))?;
         }
+        if let Some(key) = &self.key {
+            for entry in &mut entries {
+                open_entry(key, entry).map_err(|reason| self.corrupt(reason))?;
+            }
+        }
         Ok(entries.into_iter().map(EntryRecord).collect())
     }
 }
@@ -255,7 +286,10 @@ impl<F: FileSystem> DurableLog for EngineLog<F> {
             self.put(&mut batch, HARD_STATE_KEY, hard_state_after.encode())?;
         }
         if !entries.is_empty() {
-            let entries: Vec<Entry> = entries.iter().map(|entry| entry.0.clone()).collect();
+            let mut entries: Vec<Entry> = entries.iter().map(|entry| entry.0.clone()).collect();
+            if let Some(key) = &self.key {
+                entries.iter_mut().for_each(|entry| seal_entry(key, entry));
+            }
             batch
                 .add_entries::<StoredEntry>(GROUP, &entries)
                 .map_err(|error| self.engine_error("encoding entries", &error))?;

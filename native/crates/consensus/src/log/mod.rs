@@ -1,5 +1,6 @@
 //! Where one member's log is kept: one seam, two implementations, one conformance suite.
 
+mod encryption;
 mod engine_log;
 mod memory_log;
 mod region;

@@ -1,3 +1,4 @@
+use holdfast_cipher::TRAILER_BYTES;
 use holdfast_wire::Stamp;
 
 use super::fields::{bytes_at, put, u32_at};
@@ -20,8 +21,11 @@ pub const FLAG_DEEPEST: u8 = 8;
 /// checksum a newer stamp.
 pub const FLAG_RESTAMP: u8 = 16;
 
+/// The payload is encrypted, and its trailer follows it.
+pub const FLAG_ENCRYPTED: u8 = 32;
+
 const FLAGS_KNOWN: u8 =
-    FLAG_TOMBSTONE | FLAG_DURABLE | FLAG_REINSERTED | FLAG_DEEPEST | FLAG_RESTAMP;
+    FLAG_TOMBSTONE | FLAG_DURABLE | FLAG_REINSERTED | FLAG_DEEPEST | FLAG_RESTAMP | FLAG_ENCRYPTED;
 const WHAT: &str = "entry";
 
 /// All that a store keeps of one record beside its payload.
@@ -50,7 +54,7 @@ pub struct Entry {
     /// Priority of its space then.
     pub priority: u8,
     /// [`FLAG_TOMBSTONE`], [`FLAG_DURABLE`], [`FLAG_REINSERTED`], [`FLAG_DEEPEST`],
-    /// [`FLAG_RESTAMP`].
+    /// [`FLAG_RESTAMP`], [`FLAG_ENCRYPTED`].
     pub flags: u8,
     /// The stamp of a record of a durable space; otherwise zero.
     pub stamp: Stamp,
@@ -72,7 +76,8 @@ impl Entry {
     /// Pages of the payload.
     #[must_use]
     pub fn payload_pages(&self) -> u32 {
-        pages_of(self.payload_bytes.into())
+        let has_trailer = self.flags & FLAG_ENCRYPTED != 0 && !self.is_tombstone();
+        pages_of(u64::from(self.payload_bytes) + u64::from(has_trailer) * TRAILER_BYTES as u64)
     }
 
     /// Writes it to the first [`ENTRY_BYTES`] of `bytes`, which are zeros.

@@ -1,10 +1,15 @@
 use holdfast_checksum::crc32c;
+use holdfast_cipher::WrappedKey;
 
 use super::fields::{bytes_at, check, put, u32_at, u64_at};
 use super::{FORMAT_VERSION, Geometry, LayoutError, PAGE_BYTES, StoreId};
 
 const MAGIC: [u8; 4] = *b"HFSB";
 const CRC_AT: usize = 72;
+/// The version of an encrypted store's superblock. Releases without encryption refuse it.
+const ENCRYPTED_VERSION: u16 = 0x8000 | FORMAT_VERSION;
+const KEY_AT: usize = 80;
+const KEY_CRC_AT: usize = KEY_AT + size_of::<WrappedKey>();
 const WHAT: &str = "superblock";
 
 /// Whose store a disk holds, and how it is divided. Page 0; page 1 is a copy.
@@ -20,6 +25,8 @@ pub struct Superblock {
     pub created_at: u64,
     /// How the disk is divided.
     pub geometry: Geometry,
+    /// The data key of an encrypted store.
+    pub wrapped_key: Option<WrappedKey>,
 }
 
 impl Superblock {
@@ -36,6 +43,11 @@ impl Superblock {
         put(&mut page, 56, &(PAGE_BYTES as u32).to_le_bytes());
         put(&mut page, 60, &self.geometry.segments().to_le_bytes());
         put(&mut page, 64, &self.geometry.segment_bytes().to_le_bytes());
+        if let Some(key) = &self.wrapped_key {
+            put(&mut page, 4, &ENCRYPTED_VERSION.to_le_bytes());
+            put(&mut page, KEY_AT, key);
+            put(&mut page, KEY_CRC_AT, &crc32c(key).to_le_bytes());
+        }
         let crc = crc32c(&page[..CRC_AT]);
         put(&mut page, CRC_AT, &crc.to_le_bytes());
         page
@@ -47,7 +59,13 @@ impl Superblock {
     /// It is not a superblock, is damaged, of another version, or divides the disk in a way that
     /// cannot be.
     pub fn decode(page: &[u8]) -> Result<Self, LayoutError> {
-        check(page, MAGIC, WHAT, CRC_AT)?;
+        let wrapped_key = match check(page, MAGIC, WHAT, CRC_AT) {
+            Err(LayoutError::Version {
+                found: ENCRYPTED_VERSION,
+                ..
+            }) => Some(decode_key(page)?),
+            checked => checked.map(|()| None)?,
+        };
         let page_bytes = u32_at(page, 56);
         if page_bytes as usize != PAGE_BYTES {
             return Err(LayoutError::Field {
@@ -68,6 +86,15 @@ impl Superblock {
             store: bytes_at(page, 32),
             created_at: u64_at(page, 48),
             geometry,
+            wrapped_key,
         })
     }
+}
+
+fn decode_key(page: &[u8]) -> Result<WrappedKey, LayoutError> {
+    let is_whole = page.len() >= KEY_CRC_AT + 4
+        && crc32c(&page[KEY_AT..KEY_CRC_AT]) == u32_at(page, KEY_CRC_AT);
+    is_whole
+        .then(|| bytes_at(page, KEY_AT))
+        .ok_or(LayoutError::Checksum { what: WHAT })
 }

@@ -1,5 +1,6 @@
 use crate::PageMemory;
 use crate::disk::Span;
+use crate::encryption::Encryption;
 use crate::layout::{PAGE_BYTES, SegmentHead};
 use crate::state::Pending;
 
@@ -9,7 +10,8 @@ pub(super) struct BatchMemory {
     head: Option<PageMemory>,
     /// Head and entries of the batch.
     entries: PageMemory,
-    /// Ends of payloads that are no whole pages, and payloads that lie at no page's boundary.
+    /// Encrypted payloads, ends of payloads that are no whole pages, and payloads that lie at no
+    /// page's boundary.
     copies: Vec<PageMemory>,
     /// All of it and the payloads.
     pub(super) pieces: Vec<Span>,
@@ -20,7 +22,12 @@ unsafe impl Send for BatchMemory {}
 
 impl BatchMemory {
     /// Puts the pieces of a batch together.
-    pub(super) fn new(head: Option<SegmentHead>, entries: PageMemory, items: &[Pending]) -> Self {
+    pub(super) fn new(
+        head: Option<SegmentHead>,
+        entries: PageMemory,
+        items: &[Pending],
+        encryption: &Encryption,
+    ) -> Self {
         let head = head.map(|head| {
             let mut page = PageMemory::new(PAGE_BYTES);
             page.copy_from_slice(&head.encode());
@@ -37,8 +44,15 @@ impl BatchMemory {
         }
         memory.pieces.push(Span::of(&memory.entries));
         for item in items {
-            if let Some(payload) = &item.payload {
-                memory.add(payload.as_slice());
+            let Some(payload) = &item.payload else {
+                continue;
+            };
+            match encryption.seal(&item.entry, payload.as_slice()) {
+                Some(sealed) => {
+                    memory.pieces.push(Span::of(&sealed));
+                    memory.copies.push(sealed);
+                }
+                None => memory.add(payload.as_slice()),
             }
         }
         memory

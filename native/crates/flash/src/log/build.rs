@@ -72,7 +72,8 @@ impl Log {
             let store = self.store;
             let mut writers = self.writers.iter_mut();
             let writer = writers.find(|writer| writer.segment == segment);
-            let Some((pieces, page)) = writer.and_then(|writer| writer.load(store, number)) else {
+            let loaded = writer.and_then(|writer| writer.load(store, number, &self.encryption));
+            let Some((pieces, page)) = loaded else {
                 continue;
             };
             let offset = geometry.offset(segment, page);
@@ -223,7 +224,7 @@ impl Log {
         for writer in &mut self.writers {
             if writer.is_ready_for_footer() {
                 writer.stage = Stage::Footing;
-                let (memory, page) = writer.footer(&geometry, closed_at);
+                let (memory, page) = writer.footer(&geometry, closed_at, &self.encryption);
                 ready.push((writer.segment, memory, page));
             }
         }

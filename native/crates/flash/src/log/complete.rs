@@ -23,7 +23,11 @@ impl Log {
         let result = completion.result;
         let shared = Arc::clone(&self.shared);
         match flight {
-            Flight::Read { queued, segment } => self.end_read(&shared, queued, segment, &result),
+            Flight::Read {
+                queued,
+                segment,
+                sealed,
+            } => self.end_read(&shared, queued, segment, sealed, &result),
             Flight::Batch { segment, number } => {
                 self.end_batch(&mut shared.state.lock(), segment, number, result);
             }

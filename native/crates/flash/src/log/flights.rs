@@ -20,8 +20,13 @@ pub(super) enum Flight {
         covered: Vec<(u32, u32)>,
         wiped: Vec<u32>,
     },
-    /// A block for a caller; it lies in this segment.
-    Read { queued: QueuedRead, segment: u32 },
+    /// A block for a caller; it lies in this segment. An encrypted one is read into `sealed`,
+    /// because the caller's buffer has no room for its trailer.
+    Read {
+        queued: QueuedRead,
+        segment: u32,
+        sealed: Option<PageMemory>,
+    },
     /// Last pages of a segment that is reused.
     Footing { memory: PageMemory },
     /// A block of a segment that is reused, by its place in the group that is read.

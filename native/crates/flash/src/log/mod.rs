@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 
 use crate::PageMemory;
 use crate::disk::{Action, Completion, Disk, Operation};
+use crate::encryption::Encryption;
 use crate::failures::{AppendFailure, ReadFailure};
 use crate::layout::{Geometry, SegmentKind, StoreId};
 use crate::random::random_number;
@@ -56,6 +57,7 @@ pub struct Log {
     shared: Arc<Shared>,
     geometry: Geometry,
     store: StoreId,
+    encryption: Encryption,
     /// Random at first, and one more with each segment that is opened.
     salt: u64,
     /// Operations that the disk had no room for.
@@ -105,15 +107,16 @@ fn make_durably(path: &Path) -> io::Result<()> {
 impl Log {
     /// A log that goes on from this state.
     pub(crate) fn new(disk: Box<dyn Disk>, shared: Arc<Shared>) -> Self {
-        let (geometry, store) = {
+        let (geometry, store, encryption) = {
             let state = shared.state.lock();
-            (state.geometry, state.store)
+            (state.geometry, state.store, state.encryption.clone())
         };
         Self {
             disk,
             shared,
             geometry,
             store,
+            encryption,
             salt: random_number(),
             operations: VecDeque::new(),
             flights: Flights::default(),

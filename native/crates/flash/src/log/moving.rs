@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use holdfast_checksum::crc32c;
 use holdfast_index::Slot;
 
 use super::flights::Flight;
@@ -91,7 +90,7 @@ impl Log {
         &mut self,
         shared: &Arc<Shared>,
         place: usize,
-        memory: PageMemory,
+        mut memory: PageMemory,
         result: &io::Result<()>,
     ) {
         let geometry = self.geometry;
@@ -108,8 +107,7 @@ impl Log {
         }
         reclaim.reading -= 1;
         reclaim.unreadable |= stays;
-        let bytes = &memory[..moving.entry.payload_bytes as usize];
-        let well = result.is_ok() && crc32c(bytes) == moving.entry.crc;
+        let well = result.is_ok() && self.encryption.open_and_check(&moving.entry, &mut memory);
         let mut state = shared.state.lock();
         if well {
             moving.memory = Some(memory);

@@ -5,6 +5,7 @@ use holdfast_checksum::Crc32c;
 
 use super::flights::Flight;
 use super::{Log, READ_ERRORS_MAX, READ_TRIES_MAX, Shared};
+use crate::PageMemory;
 use crate::disk::{Action, Span};
 use crate::failures::ReadFailure;
 use crate::layout::{PAGE_BYTES, SegmentKind};
@@ -53,10 +54,16 @@ impl Log {
         self.reads_flying += 1;
         self.read_bytes_flying += location.buffer_bytes() as u64;
         let buffer = &mut queued.read.buffer.as_mut_slice()[..location.buffer_bytes()];
-        let into = Span::of_mut(buffer);
+        let pages = state.config.stored_pages(location.payload_bytes) as usize;
+        let mut sealed = (self.encryption.is_on()).then(|| PageMemory::new(pages * PAGE_BYTES));
+        let into = Span::of_mut(sealed.as_deref_mut().unwrap_or(buffer));
         let offset = self.geometry.offset(segment, page);
         self.fly(
-            Flight::Read { queued, segment },
+            Flight::Read {
+                queued,
+                segment,
+                sealed,
+            },
             Action::Read { offset, into },
         );
     }
@@ -67,6 +74,7 @@ impl Log {
         shared: &Arc<Shared>,
         queued: QueuedRead,
         segment: u32,
+        sealed: Option<PageMemory>,
         result: &io::Result<()>,
     ) {
         self.reads_flying -= 1;
@@ -76,10 +84,12 @@ impl Log {
         };
         let QueuedRead { mut read, done, .. } = queued;
         let location = read.location;
+        let is_authentic = result.is_ok() && sealed.is_none_or(|it| self.decrypt(it, &mut read));
         let result = match result {
             Err(error) => Err(ReadFailure::Io {
                 errno: error.raw_os_error().unwrap_or(libc::EIO),
             }),
+            Ok(()) if !is_authentic => Err(ReadFailure::Corrupt),
             Ok(()) if read.verify => {
                 let bytes = &read.buffer.as_mut_slice()[..location.payload_bytes as usize];
                 // By pieces, which reads long memory that no cache holds at several places at once.
@@ -117,6 +127,17 @@ impl Log {
         }
         drop(state);
         self.reads_ended.push((done, end(read, result)));
+    }
+
+    /// Decrypts a block into the caller's buffer. Returns false if it was changed on the disk.
+    fn decrypt(&self, mut sealed: PageMemory, read: &mut ReadInto) -> bool {
+        let block = (read.location.spec.space, &read.location.id);
+        let length = read.location.payload_bytes as usize;
+        let Some(payload) = self.encryption.open(block, length, &mut sealed) else {
+            return false;
+        };
+        read.buffer.as_mut_slice()[..length].copy_from_slice(payload);
+        true
     }
 }
 

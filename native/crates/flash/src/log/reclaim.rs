@@ -157,7 +157,8 @@ impl Log {
             return;
         }
         let entries = tail.and_then(|tail| decode_footer(&tail, &memory, &self.geometry).ok());
-        if let Some(entries) = entries {
+        if let Some((tail, mut entries)) = tail.zip(entries) {
+            self.encryption.toggle_mask(tail.salt, &mut entries);
             reclaim.entries = entries;
             reclaim.phase = Phase::Moving;
         } else {

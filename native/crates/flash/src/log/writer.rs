@@ -2,6 +2,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::batch_memory::BatchMemory;
+use crate::encryption::Encryption;
 use crate::layout::{
     BATCH_ENTRIES_MAX, BatchHead, Entry, FooterTail, Geometry, PAGE_BYTES, SegmentHead,
     SegmentKind, StoreId, encode_batch, encode_footer,
@@ -120,7 +121,12 @@ impl Writer {
 
     /// Puts the memory of a batch together: the pieces of its write, and where it begins, pages
     /// from the beginning of the segment. The segment's head goes along with the first batch.
-    pub(super) fn load(&mut self, store: StoreId, number: u32) -> Option<(Vec<Span>, u32)> {
+    pub(super) fn load(
+        &mut self,
+        store: StoreId,
+        number: u32,
+        encryption: &Encryption,
+    ) -> Option<(Vec<Span>, u32)> {
         let (head, synced) = (self.head, self.synced);
         let page_next = self.page_next;
         let next = self
@@ -129,7 +135,8 @@ impl Writer {
             .find(|batch| batch.number == number + 1)
             .map_or(page_next, |batch| batch.start);
         let entries = self.batch(number)?.entries.clone();
-        let entries: Vec<Entry> = self.entries[entries].to_vec();
+        let mut entries: Vec<Entry> = self.entries[entries].to_vec();
+        encryption.toggle_mask(head.salt, &mut entries);
         let batch = self.batch(number)?;
         let batch_head = BatchHead {
             store,
@@ -144,7 +151,7 @@ impl Writer {
         let mut memory = PageMemory::new(head_pages as usize * PAGE_BYTES);
         encode_batch(&batch_head, &entries, &mut memory);
         let first = number == 0;
-        let memory = BatchMemory::new(first.then_some(head), memory, &batch.items);
+        let memory = BatchMemory::new(first.then_some(head), memory, &batch.items, encryption);
         let pieces = memory.pieces.clone();
         batch.memory = Some(memory);
         Some((pieces, if first { 0 } else { batch.start }))
@@ -194,7 +201,12 @@ impl Writer {
     }
 
     /// The footer and where it begins, pages from the beginning of the segment.
-    pub(super) fn footer(&self, geometry: &Geometry, closed_at: u64) -> (PageMemory, u32) {
+    pub(super) fn footer(
+        &self,
+        geometry: &Geometry,
+        closed_at: u64,
+        encryption: &Encryption,
+    ) -> (PageMemory, u32) {
         let pages = FooterTail::footer_pages(self.entries.len());
         let mut memory = PageMemory::new(pages as usize * PAGE_BYTES);
         let tail = FooterTail {
@@ -206,7 +218,9 @@ impl Writer {
             closed_at,
             entries_crc: 0,
         };
-        encode_footer(&tail, &self.entries, &mut memory);
+        let mut entries = self.entries.clone();
+        encryption.toggle_mask(self.head.salt, &mut entries);
+        encode_footer(&tail, &entries, &mut memory);
         (memory, geometry.segment_pages() - pages)
     }
 

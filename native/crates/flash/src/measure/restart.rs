@@ -42,6 +42,7 @@ pub fn write_sparse_store(
         .open(path)?;
     file.set_len(geometry.disk_bytes())?;
     let superblock = Superblock {
+        wrapped_key: None,
         cluster: config.cluster,
         node: config.node,
         store: [7; 16],

@@ -1,5 +1,6 @@
 //! Opening a store: superblock, heads and footers are read, not data.
 
+mod data_key;
 mod disk_calls;
 mod replay;
 mod scan;
@@ -92,10 +93,11 @@ pub(crate) fn open_state(
     disk: &mut dyn Disk,
     now: Millis,
 ) -> Result<(State, OpenReport), FlashError> {
-    let (superblock, created) = find_or_create(config, disk, now / 1000)?;
+    let (superblock, encryption, created) = find_or_create(config, disk, now / 1000)?;
     let geometry = superblock.geometry;
     let mut state = State::new(config, geometry, superblock.store, now)
         .map_err(|source| FlashError::Index { source })?;
+    state.encryption = encryption;
     let mut report = OpenReport {
         created,
         store: superblock.store,
@@ -247,7 +249,7 @@ impl Opening<'_> {
         let Some(newest) = used.last().copied().filter(|_| is_jammed) else {
             return Ok(());
         };
-        let found = scan(self.disk, &self.geometry, self.store, &newest)?;
+        let found = scan(self.disk, self.state, &newest)?;
         let is_moved = |entry: &Entry| entry.flags & FLAG_REINSERTED != 0;
         let footer = self.read_window(&[newest])?.pop().flatten();
         if found.cut || !footer.unwrap_or(found.entries).iter().all(is_moved) {
@@ -273,8 +275,7 @@ impl Opening<'_> {
                     self.state.replay(used.segment, &entries, self.report);
                     continue;
                 }
-                let (geometry, store) = (self.geometry, self.store);
-                let found = scan(self.disk, &geometry, store, used)?;
+                let found = scan(self.disk, self.state, used)?;
                 self.report.segments_scanned += 1;
                 self.report.segments_truncated += u32::from(found.cut);
                 self.report.torn += found.torn;
@@ -336,7 +337,9 @@ impl Opening<'_> {
                 .and_then(|memory| self.tail_of(&window[at], memory));
         }
         let entries = |(tail, memory): (FooterTail, PageMemory)| {
-            decode_footer(&tail, &memory, &geometry).ok()
+            let mut entries = decode_footer(&tail, &memory, &geometry).ok()?;
+            self.state.encryption.toggle_mask(tail.salt, &mut entries);
+            Some(entries)
         };
         Ok(found
             .into_iter()
@@ -365,7 +368,9 @@ impl Opening<'_> {
             closed_at: self.state.now / 1000,
             entries_crc: 0,
         };
-        encode_footer(&tail, &found.entries, &mut memory);
+        let mut masked = found.entries.clone();
+        self.state.encryption.toggle_mask(used.salt, &mut masked);
+        encode_footer(&tail, &masked, &mut memory);
         let page = self.geometry.segment_pages() - pages;
         let offset = self.geometry.offset(used.segment, page);
         if found.cut || write(self.disk, vec![(offset, memory)]).is_err() {

@@ -1,5 +1,3 @@
-use holdfast_checksum::crc32c;
-
 use super::Used;
 use super::disk_calls::read_all;
 use crate::disk::Disk;
@@ -7,6 +5,7 @@ use crate::layout::{
     BATCH_ENTRIES_MAX, BatchHead, ENTRY_BYTES, Entry, Geometry, HEAD_BYTES, LayoutError,
     PAGE_BYTES, SegmentKind, StoreId, decode_batch, pages_of,
 };
+use crate::state::State;
 use crate::{FlashError, PageMemory};
 
 /// Pages that are read at a time.
@@ -27,12 +26,8 @@ pub(super) struct Scanned {
 }
 
 /// Reads a segment batch by batch, up to the first that is not its own next one.
-pub(super) fn scan(
-    disk: &mut dyn Disk,
-    geometry: &Geometry,
-    store: StoreId,
-    used: &Used,
-) -> Result<Scanned, FlashError> {
+pub(super) fn scan(disk: &mut dyn Disk, state: &State, used: &Used) -> Result<Scanned, FlashError> {
+    let (geometry, store) = (&state.geometry, state.store);
     let segment = used.segment;
     let mut window = Window::default();
     let mut page = 1;
@@ -45,7 +40,7 @@ pub(super) fn scan(
             cut = used.kind == SegmentKind::Durable;
             break;
         };
-        let Ok((head, entries)) = decode_batch(bytes, geometry) else {
+        let Ok((head, mut entries)) = decode_batch(bytes, geometry) else {
             break;
         };
         let next = batches.len() as u32;
@@ -54,6 +49,7 @@ pub(super) fn scan(
         }
         synced = head.synced;
         page += head.pages;
+        state.encryption.toggle_mask(used.salt, &mut entries);
         batches.push((head.number, entries));
     }
     let (sure, unsure): (Vec<_>, Vec<_>) = batches
@@ -69,7 +65,7 @@ pub(super) fn scan(
         torn: 0,
         cut,
     };
-    keep_whole(disk, geometry, used, &unsure, &mut scanned)?;
+    keep_whole(disk, state, used, &unsure, &mut scanned)?;
     Ok(scanned)
 }
 
@@ -81,11 +77,12 @@ fn is_next(head: &BatchHead, store: StoreId, used: &Used, number: u32) -> bool {
 /// Adds the records whose payload matches its checksum.
 fn keep_whole(
     disk: &mut dyn Disk,
-    geometry: &Geometry,
+    state: &State,
     used: &Used,
     unsure: &[Entry],
     scanned: &mut Scanned,
 ) -> Result<(), FlashError> {
+    let geometry = &state.geometry;
     let mut start = 0;
     while start < unsure.len() {
         let mut end = start;
@@ -116,9 +113,8 @@ fn keep_whole(
                     read_one(disk, geometry, used.segment, entry.page, pages)?
                 }
             };
-            let checksum = payload.map(|payload| crc32c(&payload[..entry.payload_bytes as usize]));
-            match checksum {
-                Some(checksum) if checksum == entry.crc => scanned.entries.push(*entry),
+            match payload.map(|mut pages| state.encryption.open_and_check(entry, &mut pages)) {
+                Some(true) => scanned.entries.push(*entry),
                 // It may have been acknowledged, and may be read another time.
                 None if used.kind == SegmentKind::Durable => scanned.cut = true,
                 _ => scanned.torn += 1,

@@ -1,6 +1,8 @@
+use super::data_key;
 use super::disk_calls::{read_all, write_all};
 use crate::config::SEGMENTS_MIN;
 use crate::disk::Disk;
+use crate::encryption::Encryption;
 use crate::layout::{Geometry, LayoutError, PAGE_BYTES, StoreId, Superblock};
 use crate::random::random_number;
 use crate::{FlashConfig, FlashError, PageMemory};
@@ -8,12 +10,12 @@ use crate::{FlashConfig, FlashError, PageMemory};
 /// Heads that are zeroed at a time.
 const WINDOW: u32 = 256;
 
-/// The superblock of the disk, and whether it was made just now.
+/// The superblock of the disk, its data key, and whether it was made just now.
 pub(super) fn find_or_create(
     config: &FlashConfig,
     disk: &mut dyn Disk,
     now_s: u64,
-) -> Result<(Superblock, bool), FlashError> {
+) -> Result<(Superblock, Encryption, bool), FlashError> {
     if disk.size_bytes() < 2 * PAGE_BYTES as u64 {
         return Err(too_small(config, disk));
     }
@@ -33,17 +35,22 @@ pub(super) fn find_or_create(
     };
     let found: Vec<PageMemory> = [first, second].into_iter().flatten().collect();
     if found.len() == 2 && found.iter().all(|page| page.iter().all(|&byte| byte == 0)) {
-        return Ok((create(config, disk, now_s)?, true));
+        let (superblock, encryption) = create(config, disk, now_s)?;
+        return Ok((superblock, encryption, true));
     }
     let decoded: Vec<_> = found.iter().map(|page| Superblock::decode(page)).collect();
-    let error = match decoded.iter().find(|read| read.is_ok()) {
-        Some(Ok(superblock)) => {
-            check(config, disk, superblock)?;
-            upgrade(disk, superblock, &found)?;
-            return Ok((*superblock, false));
-        }
-        _ => decoded.into_iter().find_map(Result::err),
-    };
+    let copies: Vec<Superblock> = decoded.iter().flatten().copied().collect();
+    if let Some(first) = copies.first() {
+        check(config, disk, first)?;
+        let (encryption, wrapped_key) = data_key::unlock(&config.master_keys, &copies)?;
+        let superblock = Superblock {
+            wrapped_key,
+            ..*first
+        };
+        upgrade(disk, &superblock, &found)?;
+        return Ok((superblock, encryption, false));
+    }
+    let error = decoded.into_iter().find_map(Result::err);
     let source = error.unwrap_or(LayoutError::Magic { what: "superblock" });
     Err(match source {
         LayoutError::Version { .. } => FlashError::Version { source },
@@ -52,7 +59,8 @@ pub(super) fn find_or_create(
 }
 
 /// Rewrites superblocks of an older version, so that a program which knows no stamps refuses the
-/// store. One page is written at a time: a crash leaves the other one whole.
+/// store, and those of an older master key. One page is written at a time: a crash leaves the other
+/// one whole.
 fn upgrade(
     disk: &mut dyn Disk,
     superblock: &Superblock,
@@ -63,7 +71,12 @@ fn upgrade(
     if !found.iter().any(is_older) {
         return Ok(());
     }
-    for offset in [PAGE_BYTES as u64, 0] {
+    // A damaged page goes first, so that the only whole one is not at risk.
+    let mut offsets = [PAGE_BYTES as u64, 0];
+    if Superblock::decode(&found[0]).is_err() {
+        offsets.reverse();
+    }
+    for offset in offsets {
         let mut page = PageMemory::new(PAGE_BYTES);
         page.copy_from_slice(&current);
         write_all(disk, vec![(offset, page)])?;
@@ -124,19 +137,25 @@ fn too_small(config: &FlashConfig, disk: &dyn Disk) -> FlashError {
 }
 
 /// Makes a store: every segment free, then the superblock.
-fn create(config: &FlashConfig, disk: &mut dyn Disk, now_s: u64) -> Result<Superblock, FlashError> {
+fn create(
+    config: &FlashConfig,
+    disk: &mut dyn Disk,
+    now_s: u64,
+) -> Result<(Superblock, Encryption), FlashError> {
     let lead_in_bytes = Geometry::lead_in_bytes(config.segment_bytes);
     let segments = disk.size_bytes().saturating_sub(lead_in_bytes) / config.segment_bytes;
     let segments = u32::try_from(segments).unwrap_or(u32::MAX);
     let geometry = Geometry::new(config.segment_bytes, segments)
         .filter(|geometry| geometry.segments() >= SEGMENTS_MIN)
         .ok_or_else(|| too_small(config, disk))?;
+    let (encryption, wrapped_key) = data_key::create(&config.master_keys);
     let superblock = Superblock {
         cluster: config.cluster,
         node: config.node,
         store: random_id(),
         created_at: now_s,
         geometry,
+        wrapped_key,
     };
     for start in (0..segments).step_by(WINDOW as usize) {
         let end = segments.min(start + WINDOW);
@@ -151,7 +170,7 @@ fn create(config: &FlashConfig, disk: &mut dyn Disk, now_s: u64) -> Result<Super
         page.copy_from_slice(&superblock.encode());
     }
     write_all(disk, vec![(0, pages)])?;
-    Ok(superblock)
+    Ok((superblock, encryption))
 }
 
 /// Sixteen bytes that no other store has.

@@ -5,7 +5,7 @@ use holdfast_wire::{RecordKey, Stamp};
 use super::{End, Health, Payload, Pending, State, Target, of_kind};
 use crate::failures::AppendRefused;
 use crate::index::SpaceConflict;
-use crate::layout::{Entry, FLAG_DEEPEST, FLAG_DURABLE, SegmentKind};
+use crate::layout::{Entry, FLAG_DEEPEST, FLAG_DURABLE, FLAG_ENCRYPTED, SegmentKind};
 use crate::types::{Append, AppendDone, Appended, Durability};
 
 /// What became of the attempt to reserve a record.
@@ -242,6 +242,7 @@ impl State {
         let durable = durability == Durability::Durable;
         let durable_flag = if durable { FLAG_DURABLE } else { 0 };
         let deepest_flag = if deepest { FLAG_DEEPEST } else { 0 };
+        let encrypted_flag = FLAG_ENCRYPTED * u8::from(self.encryption.is_on());
         let entry = Entry {
             id: key.id,
             tenant: spec.tenant,
@@ -254,7 +255,7 @@ impl State {
             birth_s: (born / 1000) as u32,
             ttl_s: spec.ttl_s,
             priority: spec.priority,
-            flags: durable_flag | deepest_flag,
+            flags: durable_flag | deepest_flag | encrypted_flag,
             stamp,
         };
         let kind = of_kind(kind_of(durability));

@@ -9,7 +9,7 @@ use holdfast_engine::SpaceSpec;
 use super::packing::RECORD_BYTES;
 use super::{RESERVE_SEGMENTS, State};
 use crate::failures::AppendRefused;
-use crate::layout::{PAGE_BYTES, SegmentKind, pages_of};
+use crate::layout::{PAGE_BYTES, SegmentKind};
 
 /// Segments that stay for cache blocks and their tombstones, however many durable blocks there are.
 const CACHE_SEGMENTS_MIN: u32 = 1;
@@ -84,7 +84,7 @@ impl State {
         let (pages, charge_bytes) = match self.durable_used() {
             (0, _) => {
                 let block_bytes = NOMINAL_BLOCK_BYTES.min(self.config.block_bytes_max());
-                let pages = pages_of(block_bytes.into());
+                let pages = self.config.stored_pages(block_bytes);
                 (pages.into(), self.segments.packing().charge_bytes(pages))
             }
             used => used,
@@ -104,7 +104,7 @@ impl State {
         is_repair: bool,
     ) -> Result<(), AppendRefused> {
         let (pages, charge_bytes) = self.durable_used();
-        let needed = (self.segments.packing()).charge_bytes(pages_of(block_bytes.into()));
+        let needed = (self.segments.packing()).charge_bytes(self.config.stored_pages(block_bytes));
         if charge_bytes + needed > self.charge_bytes_max(is_repair) {
             return Err(AppendRefused::DurableFull {
                 used_bytes: pages * PAGE_BYTES as u64,
@@ -120,7 +120,8 @@ impl State {
             return (0, reason);
         }
         let (pages, charge_bytes) = self.durable_used();
-        let each = (self.segments.packing()).charge_bytes(pages_of(spec.block_bytes.into()));
+        let each =
+            (self.segments.packing()).charge_bytes(self.config.stored_pages(spec.block_bytes));
         let full = AppendRefused::DurableFull {
             used_bytes: pages * PAGE_BYTES as u64,
             limit_bytes: self.durable_limit_bytes(false),

@@ -25,8 +25,9 @@ use holdfast_wire::RecordKey;
 
 use crate::FlashConfig;
 use crate::admission::Admission;
+use crate::encryption::Encryption;
 use crate::index::{Index, Record};
-use crate::layout::{Geometry, PAGE_BYTES, SegmentKind, StoreId, pages_of};
+use crate::layout::{Geometry, PAGE_BYTES, SegmentKind, StoreId};
 use crate::stats::{Counters, FlashStats, KindStats};
 use crate::types::{ReadDone, ReadInto};
 
@@ -73,6 +74,7 @@ pub(crate) struct State {
     pub(crate) config: FlashConfig,
     pub(crate) geometry: Geometry,
     pub(crate) store: StoreId,
+    pub(crate) encryption: Encryption,
     pub(crate) index: Index,
     pub(crate) records: Records,
     pub(crate) segments: Segments,
@@ -124,6 +126,7 @@ impl State {
         Ok(Self {
             geometry,
             store,
+            encryption: Encryption::default(),
             index: Index::new(config.blocks_max)?,
             records: Records::default(),
             segments: Segments::new(
@@ -186,7 +189,8 @@ impl State {
 
     /// Pages of a block's payload.
     pub(crate) fn pages_of_record(&self, record: &Record) -> u32 {
-        pages_of(self.index.space_of(record).block_bytes.into())
+        self.config
+            .stored_pages(self.index.space_of(record).block_bytes)
     }
 
     /// Forgets a block that could be read.

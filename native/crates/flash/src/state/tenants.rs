@@ -3,7 +3,7 @@ use holdfast_index::{NumberMap, Slot};
 
 use super::{State, of_kind};
 use crate::failures::AppendRefused;
-use crate::layout::{Entry, PAGE_BYTES, SegmentKind, pages_of};
+use crate::layout::{Entry, PAGE_BYTES, SegmentKind};
 
 /// Records that are looked through for blocks of a tenant that is at its limit, for one of its
 /// appends.
@@ -83,7 +83,7 @@ impl State {
         let pages_max = account.pages_max?;
         let left = pages_max.saturating_sub(account.pages[of_kind(SegmentKind::Durable)]);
         let limit_bytes = pages_max * PAGE_BYTES as u64;
-        let blocks = left / u64::from(pages_of(spec.block_bytes.into()));
+        let blocks = left / u64::from(self.config.stored_pages(spec.block_bytes));
         Some((blocks, AppendRefused::TenantFull { limit_bytes }))
     }
 
@@ -106,7 +106,7 @@ impl State {
     /// the tenant, older ones first as far as records are used in turn.
     pub(crate) fn obey_limit(&mut self, spec: &SpaceSpec) -> Result<(), AppendRefused> {
         let tenant = spec.tenant;
-        let needed = u64::from(pages_of(spec.block_bytes.into()));
+        let needed = u64::from(self.config.stored_pages(spec.block_bytes));
         let mut looked = 0;
         loop {
             let account = self.tenants.by_number.get(&tenant);

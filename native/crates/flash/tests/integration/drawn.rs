@@ -37,6 +37,7 @@ fn entry() -> Entry {
 #[test]
 fn superblock() {
     let page = Superblock {
+        wrapped_key: None,
         cluster: [1; 16],
         node: 2,
         store: [3; 16],

@@ -14,6 +14,7 @@ fn geometry() -> Geometry {
 
 fn superblock() -> Superblock {
     Superblock {
+        wrapped_key: None,
         cluster: [1; 16],
         node: 2,
         store: [3; 16],

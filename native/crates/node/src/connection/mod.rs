@@ -180,7 +180,7 @@ impl Connection {
     fn next_turn(&self) -> Turn {
         let outgoing = &self.exchange.outgoing;
         let reads = (self.readable || self.has_frames) && !outgoing.is_backlogged();
-        let writes = self.writable && !outgoing.is_empty();
+        let writes = self.writable && (!outgoing.is_empty() || self.stream.has_unsent());
         if reads || writes || !self.exchange.copies.is_empty() || self.has_rdma_work() {
             Turn::Again
         } else {
@@ -191,7 +191,7 @@ impl Connection {
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         if let Phase::Closing(_) = self.phase {
             self.send(context)?;
-            if self.exchange.outgoing.is_empty() {
+            if self.exchange.outgoing.is_empty() && !self.stream.has_unsent() {
                 self.stream.shutdown_write();
             }
             return self.discard();
@@ -420,6 +420,7 @@ impl Connection {
                 context.counters.latency(info.kind, elapsed_us);
             }
         }
+        self.writable = self.writable && self.stream.flush()?;
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use holdfast_transport::{Interest, SocketOptions, Stream, wait};
+use holdfast_transport::{Interest, SocketOptions, Stream, host_and_port, wait};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, KEYS_PER_REQUEST_MAX};
 use holdfast_wire::{
     AnswerStatus, BlockAnswer, BlockId, FEATURE_STAMPS, GET_CHECKED, GetAnswer, HEADER_BYTES,
@@ -26,7 +26,7 @@ const PEER_MAP_PAUSE: Duration = Duration::from_millis(5);
 pub struct Peer {
     /// Its id.
     pub node: u64,
-    /// Its `host:port`.
+    /// Its address in the cluster map: `host:port` or `tls://host:port`.
     pub address: String,
     /// A node ticket of this node's.
     pub ticket: [u8; TICKET_BYTES],
@@ -71,7 +71,7 @@ impl<'a> PeerConnection<'a> {
         peer: &Peer,
         deadline_us: u64,
     ) -> Result<Self, PeerError> {
-        let addresses = peer.address.to_socket_addrs();
+        let addresses = host_and_port(&peer.address).to_socket_addrs();
         let addresses: Vec<_> = addresses.map_err(|_| PeerError::Address)?.collect();
         let mut result = Err(PeerError::Address);
         for (tried, address) in addresses.iter().enumerate() {
@@ -84,6 +84,7 @@ impl<'a> PeerConnection<'a> {
             }
         }
         let mut connection = result?;
+        connection.stream = shared.tls.connect(connection.stream, &peer.address)?;
         connection.deadline_us = deadline_us;
         connection.hello(peer)?;
         Ok(connection)
@@ -317,7 +318,11 @@ impl<'a> PeerConnection<'a> {
                 Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                 Ok(read) => return Ok(read),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.wait(Interest::Readable)?;
+                    // A read also sends what TLS still holds.
+                    self.wait(match self.stream.has_unsent() {
+                        true => Interest::Both,
+                        false => Interest::Readable,
+                    })?;
                 }
                 Err(error) => return Err(error.into()),
             }

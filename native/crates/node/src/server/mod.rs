@@ -4,4 +4,5 @@ pub(crate) mod clock;
 pub(crate) mod reactor;
 pub(crate) mod route;
 pub(crate) mod shared;
+pub(crate) mod tls;
 pub(crate) mod wakeup;

@@ -330,7 +330,11 @@ impl Reactor {
 
     /// Gives an accepted connection to the reactor whose turn it is.
     fn place(&mut self, stream: Stream) {
-        if self.shared.connection_slots.are_taken() {
+        let Ok(stream) = self.shared.tls.accept(stream) else {
+            return;
+        };
+        // With TLS, a refusal can only be sent after the handshake, in response to the hello.
+        if self.shared.connection_slots.are_taken() && !stream.is_encrypted() {
             self.inbox.counters.connections_refused.add(1);
             refuse(&stream, &self.shared.connection_slots.refusal());
             return;

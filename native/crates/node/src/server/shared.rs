@@ -16,6 +16,7 @@ use crate::rdma::{RdmaDevices, SEARCHES_MAX};
 use crate::repair::delete_log::DeleteLog;
 use crate::repair::rebalance_tombstones::RebalanceTombstones;
 use crate::server::route::Route;
+use crate::server::tls::Tls;
 use crate::shm::regions::RegionBudget;
 use crate::{Clock, NodeConfig};
 
@@ -46,6 +47,7 @@ pub(crate) struct Shared {
     /// Every connection, authenticated or not.
     pub(crate) connections: AtomicU32,
     pub(crate) connection_slots: ConnectionSlots,
+    pub(crate) tls: Tls,
     verifier: RwLock<Arc<TicketVerifier>>,
     route: RwLock<Arc<Route>>,
     tenants: Mutex<HashMap<u32, Arc<TenantBudgets>>>,
@@ -71,6 +73,7 @@ impl Shared {
             rdma_devices: Arc::new(RdmaDevices::open(config.rdma.clone(), engine.memory())),
             connections: AtomicU32::new(0),
             connection_slots: ConnectionSlots::new(config.connections_max),
+            tls: Tls::default(),
             verifier: RwLock::new(Arc::new(verifier)),
             route: RwLock::default(),
             tenants: Mutex::default(),

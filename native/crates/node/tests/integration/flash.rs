@@ -38,6 +38,7 @@ impl Flash {
                 durable_only: false,
                 distrusted: false,
                 failed_file: None,
+                master_keys: Vec::new(),
             });
             change(config);
         })
@@ -306,6 +307,7 @@ fn a_file_in_use_is_refused() {
         durable_only: false,
         distrusted: false,
         failed_file: None,
+        master_keys: Vec::new(),
     });
     let error = holdfast_node::Node::new(config, holdfast_node::Clock::system()).err();
     let text = error.expect("a refusal").to_string();

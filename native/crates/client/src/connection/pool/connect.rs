@@ -95,14 +95,15 @@ impl ConnectionPool {
                 }
             }
         }
+        let secure = |stream| self.tls.secure(stream, &peer.entry.tcp_address);
         if let Some(rail) = peer.rail(place) {
-            return Ok((Stream::connect_tcp(rail, &options)?, Some(rail)));
+            return Ok((secure(Stream::connect_tcp(rail, &options)?)?, Some(rail)));
         }
         loop {
             let address = self.resolver.find(&peer.entry.tcp_address)?;
             match Stream::connect_tcp(address, &options) {
                 Err(_) if self.resolver.skip(&peer.entry.tcp_address, address) => {}
-                connected => return Ok((connected?, Some(address))),
+                connected => return Ok((secure(connected?)?, Some(address))),
             }
         }
     }

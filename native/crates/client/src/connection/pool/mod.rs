@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use holdfast_transport::TlsClient;
 use holdfast_wire::{TICKET_BYTES, TransportKind};
 
 pub(crate) use failures::Interrupted;
@@ -52,6 +53,7 @@ pub(crate) struct ConnectionPool {
     resolver: Arc<Resolver>,
     random: Random,
     tenant: Option<Credential>,
+    tls: TlsClient,
     peers: Numbered<u64, Peer>,
     connections: Numbered<u64, Box<Connection>>,
     /// The number of connections that have not completed their handshake.
@@ -76,6 +78,7 @@ impl ConnectionPool {
             poller,
             resolver: Resolver::new(resolve),
             tenant: None,
+            tls: TlsClient::default(),
             peers: Numbered::default(),
             connections: Numbered::default(),
             handshaking: 0,
@@ -91,6 +94,10 @@ impl ConnectionPool {
 
     pub(crate) fn set_tenant_ticket(&mut self, ticket: [u8; TICKET_BYTES]) {
         self.tenant = Some(Credential::replacing(self.tenant.as_ref(), ticket));
+    }
+
+    pub(crate) fn set_node_ca(&mut self, tls: TlsClient) {
+        self.tls = tls;
     }
 
     /// Takes the nodes of a new map. Connections to nodes that moved or left are closed.
