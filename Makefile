@@ -61,11 +61,13 @@ bench-peers: install build/peers.stamp  ## measure beside the peers (ONLY=); wri
 	@$(PYTHON) -m bench.peers $(if $(ONLY),--only $(ONLY)) $(BENCH)
 
 cargo_test := cargo test $(NATIVE) --release --workspace --exclude holdfast-native --quiet
+# SECURE=1 turns on TLS and encryption at rest in the clusters of `test` and `chaos`.
+export HOLDFAST_SECURE := $(or $(SECURE),$(HOLDFAST_SECURE))
 # WORKERS= pytest processes (two for each core). tests/conftest.py makes the groups.
 parallel := --numprocesses $(or $(WORKERS),auto) --dist loadgroup --no-loadscope-reorder
 
 .PHONY: test test-native test-python build-tests
-test:  ## the Python and Rust tests, without the long passes
+test:  ## the Python and Rust tests, without the long passes (SECURE=1)
 	@$(MAKE) --keep-going test-python test-native
 
 # Needs no .venv, so it can run beside `make install`.
@@ -102,7 +104,7 @@ build/release.stamp: | install
 
 # SEED= (random), MINUTES= of faults (3), CHAOS= options, as "--faults kill disk" or "--out FILE".
 .PHONY: chaos
-chaos: install  ## durable spaces under faults (SEED= MINUTES= CHAOS=); writes build/chaos.json
+chaos: install  ## durable spaces under faults (SEED= MINUTES= CHAOS= SECURE=1); writes build/chaos.json
 	@$(PYTHON) -m tests.chaos $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \
 		$(CHAOS)
 

@@ -11,6 +11,7 @@ from rich.console import Console
 
 from bench import (
     encoding,
+    encryption,
     flash,
     gpu_gather,
     index_size,
@@ -43,6 +44,8 @@ def suites(quick: bool, plots: Path) -> dict[str, Callable[[], list[Figure]]]:
         "shm": lambda: shared_memory.measure(pairs, 20 * GIB // share),
         "encoding": lambda: encoding.measure(pairs),
         "flash": lambda: flash.measure(pairs, 2 * GIB // (4 if quick else 1)),
+        "tls": lambda: encryption.measure_tls(pairs),
+        "encryption": lambda: encryption.measure_flash(pairs),
         "stripes": lambda: stripes.measure(pairs, 2 * GIB // share, 400 // share),
         "rebuild": lambda: rebuild.measure(pairs, GIB, 300 // share),
         "index": lambda: index_size.measure(10_000_000 // share),

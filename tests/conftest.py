@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.rounds import FULL
+from tests.rounds import FULL, SECURE
 
 WORKERS_MAX = 8
 SESSION_CLUSTERS = {
@@ -52,6 +52,17 @@ def _private_context_file(tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
         patch.delenv("HOLDFAST_CONTEXT", raising=False)
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _secure_clusters() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        if SECURE:
+            # Not at the top: numpy must be imported after OPENBLAS_NUM_THREADS is set.
+            from tests.support.secure_clusters import secure_every_local_cluster
+
+            secure_every_local_cluster(patch)
         yield
 
 

@@ -6,6 +6,8 @@ import secrets
 import pytest
 
 FULL = os.environ.get("HOLDFAST_FULL") == "1"
+SECURE = os.environ.get("HOLDFAST_SECURE") == "1"
+"""Whether the clusters of tests use TLS for the block protocol, and encryption at rest."""
 
 
 def rounds(default, full):

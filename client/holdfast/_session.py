@@ -35,7 +35,7 @@ from holdfast.errors import (
 from holdfast_kvstore.cluster_map import HOLE
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.map_codec import decode_map
-from holdfast_kvstore.native_map import install_map
+from holdfast_kvstore.native_map import install_map, install_node_ca
 from holdfast_kvstore.spaces import DURABLE
 from holdfast_proto import meta_pb2 as pb
 
@@ -88,6 +88,7 @@ class Session:
             self.tenant = who.tenant or target.credential.tenant
             verbs = self._verbs(target)
             self.native = self._native_client(target, verbs)
+            install_node_ca(self.native, who.node_ca)
             self.native.set_tenant_ticket(who.ticket.bytes)
             self.install_map(self.metadata.call(GET_MAP, pb.MapRequest(), self._metadata_s))
         except holdfast_native.NativeError as error:
@@ -215,6 +216,7 @@ class Session:
         """A new tenant ticket; answers its lifetime, seconds."""
         who = self.metadata.call(AUTHENTICATE, pb.AuthenticateRequest(), self._metadata_s)
         self.metadata.members.learn(who.member_addresses)
+        install_node_ca(self.native, who.node_ca)
         self.native.set_tenant_ticket(who.ticket.bytes)
         return who.ticket.lifetime_ms / 1000
 

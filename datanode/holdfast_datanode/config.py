@@ -18,9 +18,10 @@ from pydantic import (
 
 from holdfast_kvstore.addresses import is_loopback, split_address
 from holdfast_kvstore.config_faults import config_faults
-from holdfast_kvstore.config_file import read_toml, resolve_moved_path
+from holdfast_kvstore.config_file import read_toml, resolve_moved_path, resolve_path
 from holdfast_kvstore.config_section import ConfigSection, LogLevel
 from holdfast_kvstore.errors import ConfigInvalid
+from holdfast_kvstore.master_keys import EncryptionSection, resolve_key_paths
 from holdfast_kvstore.policies import LIMITS
 from holdfast_kvstore.port_choice import PortChoice
 from holdfast_kvstore.secret import reference_beside
@@ -90,7 +91,10 @@ class RdmaConfig(_Section):
     """Whether network cards move payload between this node's memory and its callers'."""
 
     enabled: bool = True
-    """Offers RDMA to clients if the machine has a device."""
+    """Offers RDMA to clients if the machine has a device. With `[tls]`, it also takes
+    `rdma.insecure_network`."""
+    insecure_network: bool = False
+    """Allows RDMA on a node with `[tls]`. RDMA traffic is not encrypted."""
     device: PortChoice = ""
     """Ports to use, as comma-separated `DEVICE[:PORT[:GID_INDEX]]`. Empty means the ports that
     clients connect to. If a port is absent or down, the node logs a warning and serves over TCP."""
@@ -178,6 +182,18 @@ class FlashConfig(_Section):
         return self
 
 
+class TlsConfig(_Section):
+    """PEM files, which are read again when they change. With them, TCP connections require TLS."""
+
+    certificate: Path
+    """With `[tls]`: this node's PEM certificate. Its names must cover the host of `advertise`."""
+    key: Path
+    """With `[tls]`: the certificate's PEM private key."""
+    ca_file: Path | None = None
+    """PEM certificate of the CA that signed the data nodes' certificates, by default
+    `members_ca_file`."""
+
+
 class MetricsConfig(_Section):
     """Prometheus metrics over HTTP."""
 
@@ -185,6 +201,8 @@ class MetricsConfig(_Section):
     """HTTP address for Prometheus metrics."""
     token: str | None = None
     """`file:PATH` or `env:NAME` of the bearer token that each scrape must present."""
+    insecure_network: bool = False
+    """Allows a metrics address that other machines can reach. Metrics are not encrypted."""
 
 
 class LogConfig(_Section):
@@ -218,7 +236,8 @@ class DataNodeConfig(_Section):
     """Unix socket for shared memory with clients on this machine. Any user can connect; tickets
     control access."""
     insecure_network: bool = False
-    """Allows addresses that other machines can reach. The block protocol is not encrypted."""
+    """Allows unencrypted traffic with other machines: the block protocol without `[tls]`, metadata
+    without `members_ca_file`, and metrics."""
     host: Label = ""
     """The node's failure domain, by default the host name. A block's replicas and shards are placed
     on different hosts."""
@@ -250,6 +269,8 @@ class DataNodeConfig(_Section):
     fault_injection: bool = False
     """Lets tests corrupt stored blocks."""
     flash: FlashConfig = FlashConfig()
+    tls: TlsConfig | None = None
+    encryption: EncryptionSection | None = None
     rdma: RdmaConfig = RdmaConfig()
     serving: ServingConfig = ServingConfig()
     workers: WorkersConfig = WorkersConfig()
@@ -271,6 +292,16 @@ class DataNodeConfig(_Section):
         """The size of the largest tier that holds cache blocks."""
         return max(self.arena_mib, 0 if self.flash.durable_only else self.flash.size_mib)
 
+    @property
+    def nodes_ca_file(self) -> Path | None:
+        """The CA that verifies data nodes."""
+        return (self.tls.ca_file if self.tls else None) or self.members_authority
+
+    @property
+    def offers_rdma(self) -> bool:
+        """Whether clients may use RDMA. TLS rules it out unless the fabric is declared trusted."""
+        return self.rdma.enabled and (self.tls is None or self.rdma.insecure_network)
+
     @model_validator(mode="after")
     def _check(self) -> DataNodeConfig:
         if self.extent_mib & (self.extent_mib - 1):
@@ -286,6 +317,7 @@ class DataNodeConfig(_Section):
                 raise ValueError(
                     f"unix_path has {length} bytes, the kernel's limit is {_UNIX_PATH_BYTES_MAX}"
                 )
+        self._check_tls()
         self._check_reach()
         host = split_address(self.listen)[0]
         if self.advertise is None and host in ("0.0.0.0", "::"):
@@ -300,6 +332,18 @@ class DataNodeConfig(_Section):
             )
         return self
 
+    def _check_tls(self) -> None:
+        if self.tls is None:
+            return
+        if self.nodes_ca_file is None:
+            raise ValueError("[tls] needs the CA's certificate: set members_ca_file or tls.ca_file")
+        asks_for_rdma = "enabled" in self.rdma.model_fields_set or self.rdma.device
+        if asks_for_rdma and self.rdma.enabled and not self.offers_rdma:
+            raise ValueError(
+                "[tls] does not encrypt RDMA traffic: set rdma.insecure_network = true if the "
+                "fabric is trusted, or rdma.enabled = false"
+            )
+
     def _check_reach(self) -> None:
         """Refuses plain text between machines unless that was asked for."""
         if self.insecure_network:
@@ -311,14 +355,22 @@ class DataNodeConfig(_Section):
                     "cluster's CA certificate, or set insecure_network = true if that network is "
                     "trusted"
                 )
-        open_metrics = self.metrics.listen if self.metrics.token is None else None
-        for field, address in (("listen", self.listen), ("metrics.listen", open_metrics)):
-            if address is not None and not is_loopback(split_address(address)[0]):
-                raise ValueError(
-                    f"{field} {address!r} can be reached by other machines, and what is served "
-                    "there is not encrypted: listen on 127.0.0.1, or set insecure_network = true "
-                    "if everyone on that network may read and write every block"
-                )
+        if self.tls is None and not is_loopback(split_address(self.listen)[0]):
+            raise ValueError(
+                f"listen {self.listen!r} can be reached by other machines, and what is served "
+                "there is not encrypted: add [tls] with certificate and key, listen on 127.0.0.1, "
+                "or set insecure_network = true if everyone on that network may read and write "
+                "every block"
+            )
+        metrics = (
+            None if self.metrics.token or self.metrics.insecure_network else self.metrics.listen
+        )
+        if metrics is not None and not is_loopback(split_address(metrics)[0]):
+            raise ValueError(
+                f"metrics.listen {metrics!r} can be reached by other machines, and what is served "
+                "there is not encrypted: listen on 127.0.0.1, set metrics.token, or set "
+                "metrics.insecure_network = true if everyone on that network may read the metrics"
+            )
 
 
 def load_config(path: Path) -> DataNodeConfig:
@@ -344,6 +396,11 @@ def load_config(path: Path) -> DataNodeConfig:
     flash = values.get("flash")
     if isinstance(flash, dict) and isinstance(flash.get("path"), str):
         flash["path"] = resolve_moved_path(path, "flash.path", flash["path"], folder)
+    if isinstance(tls := values.get("tls"), dict):
+        tls.update(
+            {name: resolve_path(path, it) for name, it in tls.items() if isinstance(it, str)}
+        )
+    resolve_key_paths(path, values)
     try:
         return DataNodeConfig.model_validate(values)
     except ValidationError as error:

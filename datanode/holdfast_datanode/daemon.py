@@ -28,6 +28,7 @@ from holdfast_datanode.host.reservation import reserve_address
 from holdfast_datanode.identity import DataDirectory, Identity
 from holdfast_datanode.metrics import DataNodeCollector
 from holdfast_datanode.native.factory import native_node
+from holdfast_datanode.tls import NodeTls
 from holdfast_datanode.workers import (
     Budget,
     ExpireWorker,
@@ -43,8 +44,9 @@ from holdfast_datanode.workers import (
     WorkerThread,
 )
 from holdfast_datanode.workers.rebuild import rebuild_budget
-from holdfast_kvstore.addresses import split_address
+from holdfast_kvstore.addresses import TLS_SCHEME, split_address
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
+from holdfast_kvstore.master_keys import load_master_keys
 from holdfast_kvstore.metrics_server import MetricsServer, is_private
 from holdfast_kvstore.secret import load_secret
 from holdfast_kvstore.tls_files import is_unknown_issuer, read_certificates
@@ -119,6 +121,9 @@ class DataNode:
                 reserve_address(taken, config.metrics.listen)
         secret, ca_path = load_secret(config.secret), config.members_authority
         authority = None if ca_path is None else read_certificates(ca_path, "members_ca_file")
+        self._tls = NodeTls(config)
+        with taking_long():
+            self._master_keys = load_master_keys(config.encryption)
         directory = parts.enter_context(DataDirectory(config.data_directory))
         metadata = MetadataClient(config.members, secret, authority)
         parts.callback(metadata.close)
@@ -154,6 +159,8 @@ class DataNode:
         metrics = self._start_metrics(parts, node, view, membership)
         host, _ = split_address(self._config.listen)
         log_rdma_ports(node.rdma_devices, self._config.rdma.device, host)
+        if config.rdma.enabled and not config.offers_rdma:
+            _log.info("RDMA is off, because TLS does not cover it; see rdma.insecure_network")
         facts: dict[str, object] = {
             "node": identity.node,
             "incarnation": node.incarnation,
@@ -195,12 +202,19 @@ class DataNode:
                     "flash failed in an earlier run; verifying its contents before serving"
                 )
             with taking_long():
-                node = native_node(config, identity, incarnation, flash_failed_file=failed)
+                node = native_node(
+                    config,
+                    identity,
+                    incarnation,
+                    flash_failed_file=failed,
+                    master_keys=self._master_keys,
+                )
             if not node.stats().get("flash_failed", 0):
                 failed.unlink(missing_ok=True)
             self._node = node
             stop = parts.enter_context(ExitStack())
             stop.callback(node.stop, config.stop_deadline_ms)
+            stop.enter_context(self._tls.applied_to(node))
             node.set_trust(SyncState.RECOVERING, 0)  # until it is known better
             self._serve(node, listen)
             taken.close()
@@ -229,9 +243,10 @@ class DataNode:
 
     def _describe(self, incarnation: int, tcp_address: str) -> Description:
         config = self._config
+        scheme = "" if config.tls is None else TLS_SCHEME
         return Description(
             incarnation=incarnation,
-            tcp_address=config.advertise or tcp_address,
+            tcp_address=scheme + (config.advertise or tcp_address),
             unix_path=_as_text(config.unix_path) if config.unix_path is not None else "",
             boot_id=Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip(),
             host=config.host or socket.gethostname(),

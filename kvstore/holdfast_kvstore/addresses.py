@@ -6,6 +6,8 @@ import ipaddress
 from collections.abc import Sequence
 
 _PORT_MAX = 65_535
+TLS_SCHEME = "tls://"
+"""Precedes, in the cluster map, the `host:port` of a data node that accepts only TLS."""
 
 
 def split_address(address: str) -> tuple[str, int]:

@@ -1,6 +1,8 @@
-"""Hands a cluster map to a native block client."""
+"""Hands a cluster map, and the CA of its data nodes, to a native block client."""
 
 from __future__ import annotations
+
+import contextlib
 
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_native import Client
@@ -19,3 +21,11 @@ def install_map(client: Client, cluster_map: ClusterMap) -> None:
             for n in cluster_map.nodes
         ],
     )
+
+
+def install_node_ca(client: Client, pem: bytes) -> None:
+    """Makes `client` verify the data nodes that require TLS with these certificates, if any."""
+    if pem:
+        # A CA that only gRPC can use is no fault until a node requires TLS, and is reported then.
+        with contextlib.suppress(ValueError):
+            client.set_node_ca(pem)

@@ -14,7 +14,7 @@ import hmac
 import os
 import re
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from holdfast_kvstore.config_file import expand_home, resolve_path
@@ -123,13 +123,18 @@ def reference_beside(configuration: Path, reference: str) -> str:
     return f"file:{resolve_path(configuration, where)}"
 
 
-def _parse(reference: str, data: bytes, what: str) -> Secret:
-    values = []
+def value_lines(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yields the number and text of each line of a secret file that is not blank or a comment."""
     for number, raw in enumerate(as_utf8(data).splitlines(), start=1):
         # Concatenated files have byte order marks on later lines, too.
         line = raw.strip().removeprefix(codecs.BOM_UTF8).strip()
-        if not line or _COMMENT.match(line.decode(errors="replace")):
-            continue
+        if line and not _COMMENT.match(line.decode(errors="replace")):
+            yield number, line
+
+
+def _parse(reference: str, data: bytes, what: str) -> Secret:
+    values = []
+    for number, line in value_lines(data):
         if not SECRET_BYTES_MIN <= len(line) <= SECRET_BYTES_MAX:
             raise ConfigInvalid(f"{reference}: {_wrong_size(line, what)} (line {number})")
         values.append(line)

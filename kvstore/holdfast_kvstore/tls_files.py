@@ -65,6 +65,16 @@ def is_signed_by(chain: bytes, authorities: bytes) -> bool:
     )
 
 
+def only_certificates(pem: bytes) -> bytes:
+    """Returns `pem` without anything else that its file holds, such as a private key."""
+    return b"".join(block + b"\n" for block in _CERTIFICATE.findall(pem))
+
+
+def expiry_s(chain: bytes) -> float:
+    """Returns when the first certificate of a chain expires, in Unix seconds."""
+    return min(certificate.not_valid_after_utc.timestamp() for certificate in _parse(chain))
+
+
 def is_unknown_issuer(grpc_details: str) -> bool:
     """Whether a gRPC error says that no trusted CA signed the server's certificate."""
     return _UNKNOWN_ISSUER.search(grpc_details) is not None

@@ -16,6 +16,7 @@ from holdfast_kvstore.config_faults import config_faults
 from holdfast_kvstore.config_file import read_toml, resolve_moved_path, resolve_path
 from holdfast_kvstore.config_section import ConfigSection, LogLevel
 from holdfast_kvstore.errors import ConfigInvalid
+from holdfast_kvstore.master_keys import EncryptionSection, resolve_key_paths
 from holdfast_kvstore.policies import LIMITS, TIMES
 from holdfast_kvstore.secret import reference_beside
 from holdfast_metanode.identity import IDENTITY_FILE
@@ -149,6 +150,11 @@ class NodesSection(ConfigSection):
     except in a mass outage."""
     settle_ms: int = Field(default=250, ge=0, le=60_000)
     """Quiet time after a join before groups are reassigned."""
+    require_tls: bool = False
+    """Refuses the join of a data node that has no `[tls]`. The leader's value applies."""
+    ca_file: Path | None = None
+    """PEM certificate of the CA that signed the data nodes' certificates, by default `tls.ca_file`.
+    Clients are given it."""
 
     @model_validator(mode="after")
     def _check(self) -> NodesSection:
@@ -165,7 +171,7 @@ class VolumesSection(ConfigSection):
 
 
 class TlsSection(ConfigSection):
-    """PEM files. When they are set, every connection of the metadata cluster uses TLS."""
+    """PEM files, which are read again when they change. With them, every connection uses TLS."""
 
     certificate: Path
     """With `[tls]`: this node's PEM certificate. Its names must cover `advertise`."""
@@ -209,6 +215,7 @@ class MetanodeConfig(ConfigSection):
     ticket_life_s: int = Field(default=TIMES.ticket_life_s, ge=5, le=86_400)
     """Lifetime of a ticket."""
     tls: TlsSection | None = None
+    encryption: EncryptionSection | None = None
     metrics: MetricsSection = MetricsSection()
     log_level: LogLevel = "info"
     """`debug`, `info`, `warning` or `error`. Logs are JSON lines on standard error."""
@@ -229,9 +236,16 @@ class MetanodeConfig(ConfigSection):
                 f"{self.reached_at} is not an address that other machines can connect to: set "
                 "member.advertise to the host:port at which they reach this member"
             )
+        if self.nodes.require_tls and self.nodes_ca_file is None:
+            raise ValueError("nodes.require_tls needs nodes.ca_file or [tls]")
         if self.raft.heartbeat_ticks >= self.raft.election_ticks:
             raise ValueError("raft.heartbeat_ticks must be less than raft.election_ticks")
         return self
+
+    @property
+    def nodes_ca_file(self) -> Path | None:
+        """The CA that verifies data nodes."""
+        return self.nodes.ca_file or (self.tls.authority if self.tls else None)
 
     @property
     def reached_at(self) -> str:
@@ -266,6 +280,9 @@ def load_config(path: Path) -> MetanodeConfig:
             values[section][field] = reference_beside(path, text)
     if (text := _text_of(values, "member", "ready_file")) is not None:
         values["member"]["ready_file"] = resolve_path(path, text)
+    if (text := _text_of(values, "nodes", "ca_file")) is not None:
+        values["nodes"]["ca_file"] = resolve_path(path, text)
+    resolve_key_paths(path, values)
     # Earlier releases started these paths at the working directory.
     for section, field, marker in (
         ("member", "data", IDENTITY_FILE),

@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import sys
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -17,9 +18,11 @@ import uvloop
 
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition, HoldfastError
 from holdfast_kvstore.metrics_server import MetricsServer
+from holdfast_kvstore.reloading import Reloading, reloading_credentials
 from holdfast_kvstore.request_metrics import RequestMetrics
 from holdfast_kvstore.secret import load_secret
 from holdfast_kvstore.text import printable
+from holdfast_kvstore.tls_files import only_certificates, read_certificates
 from holdfast_metanode import identity, logs
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
@@ -34,6 +37,7 @@ from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.controller.audit_writer import AuditWriter
 from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.controller.reconciler import Reconciler
+from holdfast_metanode.data_key import open_log, unlock
 from holdfast_metanode.metrics import MemberCollector
 from holdfast_metanode.raft.channels import OPTIONS, Channels, TlsFiles
 from holdfast_metanode.raft.host import HostConfig, RaftHost
@@ -51,7 +55,7 @@ from holdfast_metanode.services.interceptor import AuthInterceptor
 from holdfast_metanode.services.registry import Health, add_services
 from holdfast_metanode.services.timing import TimingInterceptor
 from holdfast_metanode.store import LmdbStore
-from holdfast_native import NativeError, RaftConfig, RaftLog, RaftLogInUseError
+from holdfast_native import NativeError, RaftConfig, RaftLogInUseError
 
 _LOG = structlog.get_logger("daemon")
 _SWITCH_INTERVAL_S = 0.0005
@@ -69,18 +73,28 @@ class Metanode:
         self._config = config
         self._clock = SystemClock()
         self._secret = load_secret(config.cluster.secret)
-        self._tls = None if config.tls is None else TlsFiles.read(config.tls)
+        self._tls = None if config.tls is None else TlsFiles.follow(config.tls)
+        self._node_ca = _follow_node_ca(config)
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[None] = self._loop.create_future()
         self._tasks: list[asyncio.Task[None]] = []
         identity.claim(config.member.data, config.member.id, self._secret)
+        data_key = unlock(config)
         self._peer_addresses = PeerAddresses(
             {m.id: m.address for m in config.cluster.initial_members}
         )
         self._channels = Channels(self._secret, self._clock, self._tls)
         self._executor = ThreadPoolExecutor(_BACKGROUND_JOBS_MAX, "raft-job")
-        self._log = _open_log(config.member.data)
-        self._store = LmdbStore(config.member.data / "state", config.raft.state_bytes_max)
+        try:
+            self._log = open_log(config.member.data, data_key)
+        except RaftLogInUseError as error:
+            raise ConfigInvalid(
+                f"member.data {config.member.data} is in use by another member: give each member a "
+                "folder of its own"
+            ) from error
+        self._store = LmdbStore(
+            config.member.data / "state", config.raft.state_bytes_max, data_key=data_key
+        )
         self._machine = StateMachine(self._store)
         self._notifier = WatchNotifier(self._machine)
         self._host = self._make_host()
@@ -203,10 +217,11 @@ class Metanode:
     def _listen(self) -> str:
         listen = self._config.member.listen
         try:
-            if self._tls is None:
+            if (tls := self._tls) is None:
                 port = self._server.add_insecure_port(listen)
             else:
-                port = self._server.add_secure_port(listen, self._tls.server_credentials())
+                self._credentials = reloading_credentials(lambda: tls.current().key_pair)
+                port = self._server.add_secure_port(listen, self._credentials)
         except RuntimeError as error:
             # Not ConfigInvalid: after a power cut the address may come up later than this member.
             raise FailedPrecondition(
@@ -232,15 +247,15 @@ class Metanode:
             leadership=Leadership(lambda: self._host.role_status, self._clock, detector),
             tickets=TicketIssuer(self._clock, config.ticket_life_s),
             refusals=self._refusals,
+            node_ca=self._node_ca,
         )
 
     def _serve_metrics(self, member: MemberContext, garbage: Collector) -> MetricsServer | None:
         listen = self._config.metrics.listen
         if listen is None:
             return None
-        certificate = None if self._tls is None else self._tls.certificate
         collector = MemberCollector(
-            member, lambda: self._store.used_bytes, certificate, self._requests, garbage.counts
+            member, lambda: self._store.used_bytes, self._tls, self._requests, garbage.counts
         )
         return MetricsServer(listen, collector, token=self._config.metrics.token)
 
@@ -300,13 +315,11 @@ class Metanode:
         _LOG.info("stopped", clean=stopped)
 
 
-def _open_log(data: Path) -> RaftLog:
-    try:
-        return RaftLog.open(data / "raft")
-    except RaftLogInUseError as error:
-        raise ConfigInvalid(
-            f"member.data {data} is in use by another member: give each member a folder of its own"
-        ) from error
+def _follow_node_ca(config: MetanodeConfig) -> Callable[[], bytes]:
+    if (path := config.nodes_ca_file) is None:
+        return bytes
+    name = "nodes.ca_file" if config.nodes.ca_file else "tls.ca_file"
+    return Reloading([path], lambda: only_certificates(read_certificates(path, name))).current
 
 
 def _write_whole(path: Path, text: str) -> None:

@@ -15,7 +15,10 @@ from holdfast_kvstore.secret import UPGRADE_GUIDE, Secret
 _LOG = structlog.get_logger("identity")
 IDENTITY_FILE = "member.json"
 _SKIPS_COMMENTS = "skips_secret_comments"
+_WRAPPED_KEY = "wrapped_data_key"
 _VERSION = 1
+_ENCRYPTED_VERSION = 2
+"""Releases without encryption refuse it."""
 _OTHERS = 0o077
 """What a mode grants to everybody but the owner."""
 
@@ -41,12 +44,38 @@ def claim(folder: Path, member_id: int, secret: Secret | None = None) -> None:
                 "the earlier release signed requests with. This release does not, so the two would "
                 f"refuse each other. Remove it from the file on every machine: {UPGRADE_GUIDE}"
             )
+    _write(path, {"version": _VERSION, "member_id": member_id, _SKIPS_COMMENTS: True})
+
+
+def read_wrapped_key(folder: Path, member_id: int) -> bytes | None:
+    """Returns the wrapped data key of a claimed folder, or None if it is not encrypted."""
+    path = folder / IDENTITY_FILE
+    found = _read(path, member_id)
+    try:
+        return None if found["version"] == _VERSION else bytes.fromhex(str(found[_WRAPPED_KEY]))
+    except (ValueError, KeyError):
+        raise ConfigInvalid(f"{path} has no valid {_WRAPPED_KEY}: restore it") from None
+
+
+def store_wrapped_key(folder: Path, member_id: int, wrapped: bytes) -> None:
+    """Atomically sets the wrapped data key of a claimed folder."""
+    path = folder / IDENTITY_FILE
+    encrypted = {"version": _ENCRYPTED_VERSION, _WRAPPED_KEY: wrapped.hex()}
+    _write(path, _read(path, member_id) | encrypted)
+
+
+def _write(path: Path, content: dict[str, object]) -> None:
     partial = path.with_suffix(".partial")
     with partial.open("w") as file:
-        json.dump({"version": _VERSION, "member_id": member_id, _SKIPS_COMMENTS: True}, file)
+        json.dump(content, file)
         file.flush()
         os.fsync(file.fileno())
     partial.rename(path)
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
 
 
 def _read(path: Path, member_id: int) -> dict[str, object]:
@@ -55,9 +84,10 @@ def _read(path: Path, member_id: int) -> dict[str, object]:
         version, owner = found["version"], found["member_id"]
     except (ValueError, KeyError, TypeError) as error:
         raise ConfigInvalid(f"{path} is not readable ({error}): restore it") from error
-    if version != _VERSION:
+    if version not in (_VERSION, _ENCRYPTED_VERSION):
         raise ConfigInvalid(
-            f"{path} has version {version}, but this release supports version {_VERSION}"
+            f"{path} has version {version}, but this release supports versions {_VERSION} "
+            f"and {_ENCRYPTED_VERSION}"
         )
     if owner != member_id:
         raise ConfigInvalid(

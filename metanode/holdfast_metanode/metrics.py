@@ -7,17 +7,18 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 
-from cryptography import x509
 from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
 from holdfast_kvstore.cluster_map import NodeState
-from holdfast_kvstore.errors import ConfigInvalid
 from holdfast_kvstore.metrics import Metric, families
 from holdfast_kvstore.metrics_server import is_private
+from holdfast_kvstore.reloading import Reloading
 from holdfast_kvstore.request_metrics import RequestMetrics
+from holdfast_kvstore.tls_files import expiry_s
 from holdfast_metanode import usage_metrics
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.raft.channels import TlsFiles
 from holdfast_metanode.services.node_info import member_statuses
 from holdfast_metanode.services.survivals import Survivals
 from holdfast_metanode.state.namespace.slices import due_slices
@@ -96,17 +97,16 @@ class MemberCollector(Collector):
         self,
         member: MemberContext,
         state_bytes: Callable[[], int],
-        certificate: bytes | None,
+        tls: Reloading[TlsFiles] | None,
         requests: RequestMetrics,
         garbage: Mapping[str, int],
     ) -> None:
-        """`certificate` is the PEM text in use, None without TLS. Raises ConfigInvalid."""
         self._member = member
         self._requests = requests
         self._garbage = garbage
         self._survivals = Survivals()
         self._state_bytes = state_bytes
-        self._certificate_ends_ms = None if certificate is None else _end_ms(certificate)
+        self._tls = tls
 
     def collect(self) -> Iterable[Family]:
         """Returns the samples of one scrape."""
@@ -140,8 +140,8 @@ class MemberCollector(Collector):
             "state_bytes_max": member.config.raft.state_bytes_max,
             "data_nodes": {(state.name.lower(),): states[state] for state in NodeState},
         }
-        if self._certificate_ends_ms is not None:
-            left_ms = self._certificate_ends_ms - member.clock.unix_ms()
+        if self._tls is not None:
+            left_ms = expiry_s(self._tls.current().certificate) * 1000 - member.clock.unix_ms()
             values["certificate_days_left"] = left_ms / _DAY_MS
         return families(PREFIX, METRICS, values)
 
@@ -165,12 +165,3 @@ class MemberCollector(Collector):
         if settings.listen is not None and is_private(settings.listen, settings.token):
             values |= usage_metrics.usage_values(view, [node.load for node in nodes])
         return values
-
-
-def _end_ms(certificate: bytes) -> float:
-    """When the first certificate of a chain ends, Unix time."""
-    try:
-        chain = x509.load_pem_x509_certificates(certificate)
-    except ValueError as error:
-        raise ConfigInvalid(f"tls.certificate cannot be read: {error}") from error
-    return min(found.not_valid_after_utc.timestamp() for found in chain) * 1000

@@ -19,6 +19,7 @@ from tests.chaos.faults import FAULTS, NEED_NETWORK
 from tests.chaos.network import Network, enter_own_namespace
 from tests.chaos.run import Outcome, run
 from tests.chaos.world import World
+from tests.rounds import SECURE
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -44,6 +45,7 @@ def main() -> int:
     if not faults:
         return 2
     replay = f"make chaos SEED={arguments.seed} MINUTES={arguments.minutes:g}"
+    replay += " SECURE=1" if SECURE else ""
     if faults != list(FAULTS):
         replay += f" CHAOS='--faults {' '.join(faults)}'"
     print(f"seed {arguments.seed}; replay with: {replay}", flush=True)

@@ -12,14 +12,15 @@ import tomli_w
 
 import holdfast
 from holdfast._meta.admin import AdminClient
+from holdfast.local_cluster.certificates import Authority
 from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
-from tests.chaos.certificate import write_self_signed
 from tests.chaos.network import Network
 from tests.patience import PATIENT
+from tests.rounds import SECURE
 
 METADATA_HOSTS = ("meta-1", "meta-2", "meta-3")
 DATA_HOSTS = tuple(f"data-{number}" for number in range(1, 10))
@@ -65,8 +66,12 @@ class ChaosCluster:
         ports = zip(hosts, free_ports(len(hosts)), strict=True)
         self._addresses = {host: f"{ips[host]}:{port}" for host, port in ports}
         self._members = [self._addresses[host] for host in METADATA_HOSTS]
-        self._certificate = folder / "certificate.pem"
-        write_self_signed(set(ips.values()), self._certificate, folder / "key.pem")
+        self._certificate = folder / "ca.pem"
+        key_pair = folder / "certificate.pem", folder / "key.pem"
+        Authority(self._certificate).issue(*key_pair, set(ips.values()))
+        self._key_pair = {"certificate": str(key_pair[0]), "key": str(key_pair[1])}
+        write_private(folder / "master.key", secrets.token_hex(32))
+        self._at_rest = {"encryption": {"key_file": str(folder / "master.key")}} if SECURE else {}
         write_private(folder / "secret", secrets.token_hex(32))
         self._secret = f"file:{folder / 'secret'}"
         self._tls = holdfast.Tls(self._certificate)
@@ -154,11 +159,8 @@ class ChaosCluster:
                 "cluster": {"secret": self._secret, "initial_members": members, "groups": 128},
                 "nodes": {"down_after_ms": DOWN_AFTER_S * 1000, "out_after_ms": OUT_AFTER_S * 1000},
                 "volumes": {"gc_grace_s": GC_GRACE_S},
-                "tls": {
-                    "certificate": str(self._certificate),
-                    "key": str(self._folder / "key.pem"),
-                    "authority": str(self._certificate),
-                },
+                "tls": {**self._key_pair, "authority": str(self._certificate)},
+                **self._at_rest,
             }
         )
         return self._daemon(host, "holdfast_metanode", config)
@@ -172,7 +174,9 @@ class ChaosCluster:
                 "secret": self._secret,
                 "listen": self._addresses[host],
                 "unix_path": "socket",
-                "insecure_network": self.network is not None,
+                "insecure_network": self.network is not None and not SECURE,
+                **({"tls": self._key_pair} if SECURE else {}),
+                **self._at_rest,
                 "host": host,
                 "arena_mib": 32,
                 "extent_mib": 2,

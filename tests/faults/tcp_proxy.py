@@ -20,7 +20,10 @@ class TcpProxy:
     never. Each cut applies to every connection until it is set to None again.
     """
 
-    def __init__(self, target: str) -> None:
+    def __init__(self, target: str, record: bool = False) -> None:
+        self.recorded: list[bytearray] = []
+        """With `record`, the bytes of each direction of each connection."""
+        self._record = record
         host, _, port = target.rpartition(":")
         self._target = (host, int(port))
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -48,6 +51,8 @@ class TcpProxy:
             client.close()
             return
         passed = {client: 0, server: 0}
+        seen = {client: bytearray(), server: bytearray()}
+        self.recorded.extend(seen.values())
         with contextlib.suppress(OSError):
             while not self._stopping:
                 ready, _, _ = select.select([client, server], [], [], 0.2)
@@ -61,6 +66,7 @@ class TcpProxy:
                         else (client, self.cut_after_down)
                     )
                     passed[source] += len(piece)
+                    seen[source] += piece if self._record else b""
                     if limit is not None and passed[source] > limit:
                         self.cuts += 1
                         other.sendall(piece[: len(piece) // 2])

@@ -44,7 +44,9 @@ def ticket(kind: TicketKind, block_bytes: int = 0, rights: Rights = Rights.ALL) 
 
 
 @contextmanager
-def serving_node(arena_mib: int = 64, fault_injection: bool = False) -> Iterator[native.Node]:
+def serving_node(
+    arena_mib: int = 64, fault_injection: bool = False, **settings
+) -> Iterator[native.Node]:
     node = native.Node(
         cluster=CLUSTER,
         node=1,
@@ -53,6 +55,7 @@ def serving_node(arena_mib: int = 64, fault_injection: bool = False) -> Iterator
         prefault=False,
         huge_pages=False,
         fault_injection=fault_injection,
+        **settings,
     )
     public = public_key_bytes(SIGNER)
     node.set_ticket_keys([(key_id(public), public)])
@@ -66,16 +69,20 @@ def serving_node(arena_mib: int = 64, fault_injection: bool = False) -> Iterator
 
 
 def client_of(
-    tcp_address: str, unix_path: str | None, transport: str = "tcp", rights: Rights = Rights.ALL
+    tcp_address: str,
+    unix_path: str | None,
+    transport: str = "tcp",
+    rights: Rights = Rights.ALL,
+    block_bytes: int = BLOCK_BYTES,
 ) -> native.Client:
     client = native.Client(cluster=CLUSTER, client=bytes(16), boot_id="here", transport=transport)
     client.set_tenant_ticket(ticket(TicketKind.TENANT, rights=rights))
     client.bind_space(
         tenant=TENANT,
         space=SPACE,
-        block_bytes=BLOCK_BYTES,
+        block_bytes=block_bytes,
         copies=1,
-        ticket=ticket(TicketKind.SPACE, BLOCK_BYTES, rights),
+        ticket=ticket(TicketKind.SPACE, block_bytes, rights),
     )
     client.set_map(
         epoch=1,

@@ -9,6 +9,7 @@ import tomli_w
 from holdfast.local_cluster.directory import ClusterDirectory, Ports
 from holdfast.local_cluster.durable_flash import prepare_flash
 from holdfast.local_cluster.layout import LocalLayout
+from holdfast.local_cluster.security import CA_FILE, encryption_settings, tls_settings
 
 
 def loopback(port: int) -> str:
@@ -25,6 +26,7 @@ def member_config(
         {"id": number, "address": loopback(port)}
         for number, port in enumerate(ports.metadata, start=1)
     ]
+    tls = {"require_tls": True, "ca_file": str(directory.path / CA_FILE)} if layout.tls else {}
     text = tomli_w.dumps(
         {
             "ticket_life_s": layout.ticket_life_s,
@@ -43,7 +45,9 @@ def member_config(
                 "heartbeat_interval_ms": layout.heartbeat_interval_ms,
                 "down_after_ms": layout.down_after_ms,
                 "out_after_ms": layout.out_after_ms,
+                **tls,
             },
+            **encryption_settings(directory.path),
         }
     )
     return _write(folder, text)
@@ -64,6 +68,12 @@ def data_node_config(
     elif layout.durable_flash:
         size_mib = prepare_flash(folder, layout.data_nodes)
         flash = {"path": str(folder / "flash"), "size_mib": size_mib, "durable_only": True}
+    # No NIC has a loopback address, and RDMA would keep the arena locked in memory.
+    rdma = {"enabled": bool(layout.rdma_device), "device": layout.rdma_device}
+    security = encryption_settings(directory.path)
+    if layout.tls:
+        security["tls"] = tls_settings(directory.path)
+        rdma["insecure_network"] = bool(layout.rdma_device)
     text = tomli_w.dumps(
         {
             "data_directory": str(folder / "state"),
@@ -75,9 +85,9 @@ def data_node_config(
             "arena_mib": layout.arena_mib,
             "fault_injection": layout.fault_injection,
             "flash": flash,
-            # No NIC has a loopback address, and RDMA would keep the arena locked in memory.
-            "rdma": {"enabled": bool(layout.rdma_device), "device": layout.rdma_device},
+            "rdma": rdma,
             "serving": {"spin_us": layout.spin_us},
+            **security,
         }
     )
     return _write(folder, text)

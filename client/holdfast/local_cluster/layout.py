@@ -68,6 +68,11 @@ class LocalLayout:
     spaces only. It has 8 GiB, or less on a small disk."""
     serve: Sequence[str] = ()
     """The gateways to run, such as `["grpc"]`. Text may name several with commas, or be "all"."""
+    tls: bool = False
+    """Whether data nodes require TLS over TCP. Metadata nodes and gateways stay without it."""
+    encryption: bool = False
+    """Whether flash and metadata are encrypted at rest, with the directory's `master.key`. A
+    directory keeps the choice with which it was created."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "serve", _gateway_names(self.serve))

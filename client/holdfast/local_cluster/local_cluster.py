@@ -30,6 +30,7 @@ from holdfast.local_cluster.directory import ClusterDirectory, Ports, write_priv
 from holdfast.local_cluster.durable_flash import reset_if_removed
 from holdfast.local_cluster.gateways import gateway_process, is_serving
 from holdfast.local_cluster.layout import LocalLayout
+from holdfast.local_cluster.security import create_credentials
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.config_file import expand_home
 from holdfast_kvstore.secret import load_api_key, load_secret
@@ -52,6 +53,8 @@ def local(
     tenant: str = "local",
     spin_us: int = 0,
     serve: Sequence[str] = (),
+    tls: bool = False,
+    encryption: bool = False,
 ) -> LocalCluster:
     """Returns a cluster on this machine for notebooks and tests, with daemons as child processes.
 
@@ -71,6 +74,8 @@ def local(
         tenant: The name of the tenant that is created with the cluster.
         spin_us: Microseconds that data nodes poll for work before they sleep.
         serve: The gateways to run, such as `["grpc"]`. See `LocalCluster.gateway_address`.
+        tls: Whether data nodes require TLS over TCP.
+        encryption: Whether flash and metadata are encrypted at rest.
 
     Raises:
         InvalidArgument: An argument is out of range.
@@ -86,6 +91,8 @@ def local(
         tenant=tenant,
         spin_us=spin_us,
         serve=serve,
+        tls=tls,
+        encryption=encryption,
     )
     return LocalCluster(layout, directory)
 
@@ -217,6 +224,7 @@ class LocalCluster:
         self._directory = directory = ClusterDirectory(self._where)
         _running.add(self)
         directory.lock()
+        create_credentials(directory, self.layout)
         new = directory.is_new()
         ports = directory.create(self.layout) if new else directory.reopen(self.layout)
         self._ports = ports

@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from holdfast_datanode.config import MIB, DataNodeConfig
 from holdfast_datanode.identity import Identity
 from holdfast_kvstore.addresses import split_address
 from holdfast_native import Node
 
+if TYPE_CHECKING:
+    from holdfast_native import EncryptionKey
+
 
 def native_node(
-    config: DataNodeConfig, identity: Identity, incarnation: int, *, flash_failed_file: Path
+    config: DataNodeConfig,
+    identity: Identity,
+    incarnation: int,
+    *,
+    flash_failed_file: Path,
+    master_keys: Sequence[EncryptionKey] = (),
 ) -> Node:
     """The engine and its server, not serving yet.
 
@@ -20,6 +30,7 @@ def native_node(
     node's.
     """
     serving, flash = config.serving, config.flash
+    encryption: dict[str, Any] = {"flash_master_keys": master_keys} if master_keys else {}
     return Node(
         cluster=identity.cluster_id,
         node=identity.node,
@@ -43,11 +54,12 @@ def native_node(
         flash_durable_percent=flash.durable_percent,
         flash_distrusted=flash_failed_file.exists(),
         flash_failed_file=flash_failed_file,
-        rdma=config.rdma.enabled,
+        rdma=config.offers_rdma,
         rdma_device=config.rdma.device,
         rdma_traffic_class=config.rdma.traffic_class,
         rdma_service_level=config.rdma.service_level,
         rdma_pairs_max=config.rdma.pairs_max,
         rails=[split_address(rail) for rail in config.rails],
         fault_injection=config.fault_injection,
+        **encryption,
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from holdfast_kvstore.errors import NotLeader
@@ -41,6 +42,8 @@ class MemberContext:
     activity: ActivityHistory = field(default_factory=ActivityHistory, kw_only=True)
     leadership: Leadership
     tickets: TicketIssuer
+    node_ca: Callable[[], bytes]
+    """Returns the PEM certificates that verify data nodes, or nothing if none are configured."""
     refusals: Aggregator
 
     def has_level(self, level: int) -> bool:

@@ -12,11 +12,13 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from holdfast_kvstore.errors import Corrupt, FailedPrecondition, NotFound
 from holdfast_metanode import identity
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
+from holdfast_metanode.data_key import open_log, unlock
 from holdfast_metanode.raft.host import applied_entry
 from holdfast_metanode.raft.start import recover
 from holdfast_metanode.state.alone import continue_alone
@@ -29,6 +31,9 @@ from holdfast_native import (
     RaftLogInUseError,
     RaftRecovered,
 )
+
+if TYPE_CHECKING:
+    from holdfast_native import EncryptionKey
 
 _SCRATCH = "recovering"
 _COMMIT_FIELD = b"\x18"
@@ -45,7 +50,7 @@ class LogEnd:
 
 def look(config: MetanodeConfig) -> LogEnd:
     """Raises NotFound without a member in its folder, FailedPrecondition while it runs, Corrupt."""
-    with _held_log(config) as log:
+    with _held_log(config) as (log, _):
         recovered = log.recovered()
         entries = recovered.entries
         term = entries[-1][1] if entries else recovered.snapshot_term
@@ -56,12 +61,12 @@ def make_only_member(config: MetanodeConfig) -> None:
     """Applies the member's whole log and makes it the only voter. Raises as `look`."""
     data, bytes_max = config.member.data, config.raft.state_bytes_max
     scratch = data / _SCRATCH
-    with _held_log(config) as log:
-        store = LmdbStore(data / "state", bytes_max)
+    with _held_log(config) as (log, data_key):
+        store = LmdbStore(data / "state", bytes_max, data_key=data_key)
         try:
             recovered = recover(log, StateMachine(store), store, ())
             shutil.rmtree(scratch, ignore_errors=True)
-            beside = LmdbStore(scratch, bytes_max)
+            beside = LmdbStore(scratch, bytes_max, data_key=data_key)
             try:
                 _copy(store, beside)
                 machine = StateMachine(beside)
@@ -83,7 +88,7 @@ def make_only_member(config: MetanodeConfig) -> None:
 
 
 @contextmanager
-def _held_log(config: MetanodeConfig) -> Iterator[RaftLog]:
+def _held_log(config: MetanodeConfig) -> Iterator[tuple[RaftLog, EncryptionKey | None]]:
     """The log's lock is the member's: nobody else starts on the folder meanwhile."""
     data = config.member.data
     if not ((data / "raft").is_dir() and (data / "state").is_dir()):
@@ -95,14 +100,15 @@ def _held_log(config: MetanodeConfig) -> Iterator[RaftLog]:
             f"{data} belongs to the user with id {owner}: run this command as that user"
         )
     identity.claim(data, config.member.id)
+    data_key = unlock(config)
     try:
-        log = RaftLog.open(data / "raft")
+        log = open_log(data, data_key)
     except RaftLogInUseError as error:
         raise FailedPrecondition(f"{data} is in use by a running member: stop it first") from error
     except RaftLogError as error:
         raise Corrupt(f"{error}: use the folder of another member, or a copy") from error
     try:
-        yield log
+        yield log, data_key
     finally:
         log.close()
 

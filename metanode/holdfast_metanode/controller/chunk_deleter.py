@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from holdfast_kvstore.cluster_map import ClusterMap
-from holdfast_kvstore.native_map import install_map
+from holdfast_kvstore.native_map import install_map, install_node_ca
 from holdfast_kvstore.objects.slices import chunk_key
 from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_native import Client, KeyStatus, OperationKind
@@ -30,13 +30,14 @@ class Garbage:
     """The id of each slice, and its number of chunks."""
 
 
-def delete_chunks(cluster_map: ClusterMap, garbage: Garbage) -> Sequence[bytes]:
+def delete_chunks(cluster_map: ClusterMap, garbage: Garbage, node_ca: bytes) -> Sequence[bytes]:
     """Returns the slices whose deletes were all acknowledged. Blocks; raises NativeError."""
     spec = garbage.spec
     keys = [chunk_key(slice_id, i) for slice_id, chunks in garbage.slices for i in range(chunks)]
     client = Client(cluster=cluster_map.cluster_id, client=os.urandom(16), lanes=1, transport="tcp")
     try:
         client.set_tenant_ticket(garbage.tenant_ticket)
+        install_node_ca(client, node_ca)
         install_map(client, cluster_map)
         client.bind_space(
             tenant=spec.tenant_number,

@@ -107,9 +107,10 @@ class Collector:
             cluster_map = view.map()
             garbage, deleted = self._due_garbage(view)
         postponed: list[bytes] = []
+        node_ca = self._member.node_ca()
         for each in garbage:
             try:
-                done = set(await asyncio.to_thread(delete_chunks, cluster_map, each))
+                done = set(await asyncio.to_thread(delete_chunks, cluster_map, each, node_ca))
             except NativeError as error:
                 _LOG.warning("failed to delete unreferenced chunks", error=str(error))
                 done = set()

@@ -13,6 +13,7 @@ import grpc.aio
 import msgpack
 
 from holdfast_kvstore.errors import ConfigInvalid, Corrupt, HoldfastError, Unavailable, from_wire
+from holdfast_kvstore.reloading import Reloading
 from holdfast_kvstore.secret import NONCE_BYTES, Secret, body_digest, sign
 from holdfast_kvstore.tls_files import is_signed_by, read_certificates, read_private_key
 from holdfast_metanode.clock import Clock
@@ -59,9 +60,16 @@ class TlsFiles:
             )
         return cls(certificate, key, authority)
 
-    def server_credentials(self) -> grpc.ServerCredentials:
+    @classmethod
+    def follow(cls, section: TlsSection) -> Reloading[TlsFiles]:
+        """Like `read`, and reads the files again when they change."""
+        paths = (section.certificate, section.key, section.authority)
+        return Reloading(paths, lambda: cls.read(section))
+
+    @property
+    def key_pair(self) -> tuple[bytes, bytes]:
         """For the listening side."""
-        return grpc.ssl_server_credentials([(self.key, self.certificate)])
+        return self.key, self.certificate
 
     def channel_credentials(self) -> grpc.ChannelCredentials:
         """For the calling side."""
@@ -71,7 +79,7 @@ class TlsFiles:
 class Channels:
     """Makes channels, and the credentials of single calls."""
 
-    def __init__(self, secret: Secret, clock: Clock, tls: TlsFiles | None) -> None:
+    def __init__(self, secret: Secret, clock: Clock, tls: Reloading[TlsFiles] | None) -> None:
         self._secret = secret
         self._clock = clock
         self._tls = tls
@@ -80,13 +88,17 @@ class Channels:
         """A channel for the event loop that is running."""
         if self._tls is None:
             return grpc.aio.insecure_channel(address, options=OPTIONS)
-        return grpc.aio.secure_channel(address, self._tls.channel_credentials(), options=OPTIONS)
+        return grpc.aio.secure_channel(
+            address, self._tls.current().channel_credentials(), options=OPTIONS
+        )
 
     def open(self, address: str) -> grpc.Channel:
         """A channel for threads."""
         if self._tls is None:
             return grpc.insecure_channel(address, options=OPTIONS)
-        return grpc.secure_channel(address, self._tls.channel_credentials(), options=OPTIONS)
+        return grpc.secure_channel(
+            address, self._tls.current().channel_credentials(), options=OPTIONS
+        )
 
     def signed(self, method: str, body: bytes | None) -> tuple[tuple[str, str], ...]:
         """Metadata of one call. `body`: serialised request, None for a stream."""

@@ -150,6 +150,7 @@ class Snapshots:
             bytes=checkpoint.length_bytes,
             sha256=checkpoint.sha256,
             member=self._member_id,
+            data_key=checkpoint.data_key,
         )
         self._core.provide_snapshot(checkpoint.index, descriptor.SerializeToString())
         self._offered = checkpoint.index
@@ -220,7 +221,9 @@ class Snapshots:
 
 
 def _checkpoint(descriptor: records.CheckpointDescriptor) -> Checkpoint:
-    return Checkpoint(descriptor.index, descriptor.term, descriptor.bytes, descriptor.sha256)
+    return Checkpoint(
+        descriptor.index, descriptor.term, descriptor.bytes, descriptor.sha256, descriptor.data_key
+    )
 
 
 def checkpoint_of(snapshot_data: bytes) -> Checkpoint:

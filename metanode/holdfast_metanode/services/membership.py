@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
+from holdfast_kvstore.addresses import TLS_SCHEME
 from holdfast_kvstore.cluster_map import NodeState
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, WrongCluster
 from holdfast_kvstore.spaces import SpaceSpec
@@ -40,6 +41,7 @@ class MembershipService(MembershipServicer):
         cluster_id, level = cluster.cluster_id, cluster.level
         if request.cluster_id and request.cluster_id != cluster_id:
             raise WrongCluster(request.cluster_id.hex(), cluster_id.hex())
+        self._check_tls(request.tcp_address)
         command = records.Command(
             join_node=records.JoinNode(
                 id=request.id,
@@ -66,6 +68,19 @@ class MembershipService(MembershipServicer):
             member_addresses=member.peer_addresses.addresses(),
             epoch=result.node.epoch,
         )
+
+    def _check_tls(self, address: str) -> None:
+        has_tls = address.startswith(TLS_SCHEME)
+        if self._member.config.nodes.require_tls and not has_tls:
+            raise FailedPrecondition(
+                "this cluster accepts only data nodes with TLS (nodes.require_tls): add [tls] to "
+                "the data node's configuration"
+            )
+        if has_tls and not self._member.node_ca():
+            raise FailedPrecondition(
+                "the data node has [tls], but clients could not verify it: set nodes.ca_file on "
+                "the metadata nodes"
+            )
 
     @not_audited
     async def Heartbeat(self, request: meta.HeartbeatRequest, context: Any) -> meta.HeartbeatReply:

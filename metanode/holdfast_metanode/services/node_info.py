@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.addresses import TLS_SCHEME
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.durable_demand import DurableDemand
@@ -22,7 +23,8 @@ def node_infos(
         info = meta.NodeInfo(
             id=node.id,
             incarnation=node.incarnation,
-            tcp_address=node.tcp_address,
+            tcp_address=node.tcp_address.removeprefix(TLS_SCHEME),
+            tls=node.tcp_address.startswith(TLS_SCHEME),
             unix_path=node.unix_path,
             boot_id=node.boot_id,
             host=node.host,

@@ -54,6 +54,7 @@ class TenancyService(TenancyServicer):
             tenant_number=tenant.number,
             ticket=self._member.tickets.for_tenant(cluster, tenant.number, caller.key),
             tenant=tenant.name,
+            node_ca=self._member.node_ca(),
             member_addresses=self._member.peer_addresses.addresses(),
         )
 

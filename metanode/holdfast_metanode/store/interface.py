@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 PIECE_BYTES = 256 << 10
@@ -47,7 +47,10 @@ class Checkpoint:
     length_bytes: int
     """Length of its content."""
     sha256: bytes
-    """Of its content, 32 bytes."""
+    """Of its data key and content, 32 bytes. So a release without encryption refuses the content
+    of an encrypted store."""
+    data_key: bytes = field(default=b"", repr=False)
+    """The key of its values, if they are encrypted."""
 
 
 class Store(Protocol):

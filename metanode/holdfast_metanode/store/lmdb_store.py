@@ -19,8 +19,10 @@ from typing import BinaryIO
 
 import lmdb
 
+import holdfast_native
 from holdfast_kvstore.errors import Closed, Corrupt, NotFound
 from holdfast_metanode.store.applied import read_applied
+from holdfast_metanode.store.encryption import EncryptedView, reencrypt
 from holdfast_metanode.store.interface import PIECE_BYTES, Checkpoint, Reader, Writer
 
 _LIVE = "live-"
@@ -125,12 +127,20 @@ class _Live:
 class LmdbStore:
     """`Store` in a folder.
 
-    `bytes_max`: largest size of the state, address space only. Raises Corrupt when neither a live
-    environment nor a checkpoint can be read.
+    `bytes_max`: largest size of the state, address space only. `data_key` encrypts the values.
+    Raises Corrupt when neither a live environment nor a checkpoint can be read.
     """
 
-    def __init__(self, folder: Path, bytes_max: int, boot_id: str | None = None) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        bytes_max: int,
+        boot_id: str | None = None,
+        data_key: holdfast_native.EncryptionKey | None = None,
+    ) -> None:
         self._folder = folder
+        self._data_key = data_key
+        self._secret = b"" if data_key is None else data_key.secret
         self._bytes_max = bytes_max
         self._boot_id = machine_boot_id() if boot_id is None else boot_id
         self._closed = False
@@ -164,7 +174,7 @@ class LmdbStore:
         live = self._enter()
         try:
             with live.environment.begin(buffers=False) as transaction:
-                yield _View(live.environment, transaction)
+                yield self._decrypted(_View(live.environment, transaction))
         finally:
             live.leave()
 
@@ -181,7 +191,10 @@ class LmdbStore:
     def write(self) -> Iterator[Writer]:
         """See `Store.write`."""
         with self._live.environment.begin(write=True) as transaction:
-            yield _View(self._live.environment, transaction)
+            yield self._decrypted(_View(self._live.environment, transaction))
+
+    def _decrypted(self, view: _View) -> Writer:
+        return view if self._data_key is None else EncryptedView(view, self._data_key)
 
     # ------------------------------------------------------------------------ checkpoints
 
@@ -197,7 +210,7 @@ class LmdbStore:
                 live.leave()
             _sync(partial / _DATA)
             _sync(partial)
-            checkpoint = _describe(partial)
+            checkpoint = _describe(partial, self._secret)
             with self._publishing:
                 return self._publish(partial, checkpoint)
 
@@ -220,7 +233,7 @@ class LmdbStore:
         """See `Store.stage`."""
         partial = self._folder / f"{_INCOMING}{checkpoint.index}{_PARTIAL}"
         with _new_copy(partial):
-            digest, length = hashlib.sha256(), 0
+            digest, length = hashlib.sha256(checkpoint.data_key), 0
             with (partial / _DATA).open("wb") as file:
                 for piece in pieces:
                     file.write(piece)
@@ -236,10 +249,23 @@ class LmdbStore:
                     f"checkpoint of index {checkpoint.index} is incomplete: {length} of "
                     f"{checkpoint.length_bytes} bytes: fetch it again"
                 )
+            if checkpoint.data_key != self._secret:
+                self._adopt(partial, checkpoint.data_key)
             incoming = self._folder / f"{_INCOMING}{checkpoint.index}"
             with self._publishing:
                 shutil.rmtree(incoming, ignore_errors=True)
                 partial.rename(incoming)
+
+    def _adopt(self, received: Path, secret: bytes) -> None:
+        """Rewrites another member's checkpoint under this member's data key."""
+        their_key = holdfast_native.EncryptionKey(secret) if secret else None
+        copy = received / "copy"
+        copy.mkdir()
+        reencrypt(received, their_key, copy, self._data_key, self._bytes_max)
+        _sync(copy / _DATA)
+        (copy / _DATA).replace(received / _DATA)
+        copy.rmdir()
+        _sync(received)
 
     def discard_staged(self) -> None:
         """See `Store.discard_staged`."""
@@ -253,7 +279,7 @@ class LmdbStore:
         with self._publishing:
             if not incoming.is_dir():
                 raise NotFound(f"no checkpoint of index {index} was staged")
-            installed = self._publish(incoming, _describe(incoming))
+            installed = self._publish(incoming, _describe(incoming, self._secret))
             assert installed.index == index, "what is installed is not behind the own checkpoints"
             retired, self._live = self._live, self._live_from_checkpoint()
         retired.retire()
@@ -276,7 +302,7 @@ class LmdbStore:
         if newest and _checkpoint_index(newest[0]) >= checkpoint.index:
             shutil.rmtree(folder)
             # The same index holds the same state, but not always in the same bytes.
-            checkpoint = _describe(newest[0])
+            checkpoint = _describe(newest[0], self._secret)
         else:
             folder.rename(self._folder / f"{_CHECKPOINT}{checkpoint.index}")
         _sync(self._folder)
@@ -295,7 +321,7 @@ class LmdbStore:
             return None
         for older in found[:-1]:
             shutil.rmtree(older)
-        return _describe(found[-1])
+        return _describe(found[-1], self._secret)
 
     def _open_live(self) -> _Live:
         found = sorted(self._folder.glob(f"{_LIVE}*"), key=_live_number)
@@ -375,7 +401,7 @@ def _sync(path: Path) -> None:
         os.close(descriptor)
 
 
-def _describe(folder: Path) -> Checkpoint:
+def _describe(folder: Path, data_key: bytes) -> Checkpoint:
     """Reads a copy's position from itself. Raises Corrupt when it cannot be read."""
     try:
         environment = lmdb.open(os.fsencode(folder), readonly=True, lock=False, create=False)
@@ -387,8 +413,9 @@ def _describe(folder: Path) -> Checkpoint:
             f"checkpoint {folder} cannot be read ({error}): remove this member from the cluster "
             "and let it join again with an empty data folder"
         ) from error
-    digest = hashlib.sha256()
+    digest = hashlib.sha256(data_key)
     with (folder / _DATA).open("rb") as file:
         while piece := file.read(PIECE_BYTES):
             digest.update(piece)
-    return Checkpoint(applied.index, applied.term, (folder / _DATA).stat().st_size, digest.digest())
+    length_bytes = (folder / _DATA).stat().st_size
+    return Checkpoint(applied.index, applied.term, length_bytes, digest.digest(), data_key)

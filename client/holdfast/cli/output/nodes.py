@@ -68,7 +68,7 @@ def node_rows(nodes: Sequence[pb.NodeInfo]) -> list[tuple[object, ...]]:
         (
             node.id,
             _state(node),
-            node.tcp_address,
+            f"tls://{node.tcp_address}" if node.tls else node.tcp_address,
             node.host,
             node.groups,
             node.groups_to_move,
@@ -100,6 +100,7 @@ def node_values(node: pb.NodeInfo) -> dict[str, Any]:
         "id": node.id,
         "state": _state(node).plain,
         "address": node.tcp_address,
+        "tls": node.tls,
         "host": node.host,
         "rack": node.rack,
         "weight": node.weight,

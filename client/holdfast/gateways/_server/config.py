@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import TypeVar
 
 from holdfast import Cluster, Timeouts, Tls, connect
 from holdfast.errors import ConfigInvalid
@@ -14,8 +15,10 @@ from holdfast.gateways._server.metrics import MetricsEndpoint
 from holdfast_kvstore.addresses import is_loopback, split_address
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects.access import ANY_TENANT
+from holdfast_kvstore.reloading import Reloading
 from holdfast_kvstore.tls_files import read_certificates, read_private_key
 
+T = TypeVar("T")
 _TOKEN_REREAD_S = 5.0
 
 
@@ -94,15 +97,21 @@ class Listener:
                 "pass --tls-cert and --tls-key, or listen on 127.0.0.1"
             )
 
-    def read_key_pair(self) -> tuple[bytes, bytes] | None:
-        """Returns the PEM private key and certificate chain, or None without TLS.
+    def follow_key_pair(self, convert: Callable[[bytes, bytes], T]) -> Reloading[T] | None:
+        """Returns `convert` of the PEM private key and certificate chain, or None without TLS.
 
+        The files are read again when they change.
         Raises ConfigInvalid for a file that is missing or not PEM, and for a mismatched key.
         """
-        if self.certificate is None or self.private_key is None:
+        certificate, key = self.certificate, self.private_key
+        if certificate is None or key is None:
             return None
-        chain = read_certificates(self.certificate, "certificate file")
-        return read_private_key(self.private_key, "key file", self.certificate, chain), chain
+
+        def load() -> T:
+            chain = read_certificates(certificate, "certificate file")
+            return convert(read_private_key(key, "key file", certificate, chain), chain)
+
+        return Reloading([certificate, key], load)
 
 
 @dataclass(frozen=True, slots=True)

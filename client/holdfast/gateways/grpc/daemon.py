@@ -20,6 +20,7 @@ from holdfast.gateways.grpc import batches, blocks, bodies, files, keys, uploads
 from holdfast.gateways.grpc.call import DATA_BYTES_MAX
 from holdfast.gateways.grpc.dispatch import SERVICE, Dispatcher
 from holdfast.gateways.grpc.stalls import StallInterceptor, StallWatch
+from holdfast_kvstore.reloading import reloading_credentials
 
 _METHODS = {
     **batches.METHODS,
@@ -54,7 +55,7 @@ class GrpcGateway:
         upstream = config.upstream.serving("grpc", config.upstream.token)
         upstream.check()
         self._config = config
-        self._key_pair = config.listener.read_key_pair()
+        self._key_pair = config.listener.follow_key_pair(lambda key, chain: (key, chain))
         self._clients = ClientCache(upstream.connect, config.clients_max)
         self._refusals = RefusalReporter(upstream)
         self._stalls = StallWatch(config.stall_s)
@@ -86,8 +87,8 @@ class GrpcGateway:
             if self._key_pair is None:
                 port = self._server.add_insecure_port(address)
             else:
-                credentials = grpc.ssl_server_credentials([self._key_pair])
-                port = self._server.add_secure_port(address, credentials)
+                self._credentials = reloading_credentials(self._key_pair.current)
+                port = self._server.add_secure_port(address, self._credentials)
         except RuntimeError:
             raise Unavailable(
                 f"cannot listen on {address}: the port is in use, or the address is not one of "

@@ -14,7 +14,7 @@ from time import monotonic
 import structlog
 import uvloop
 
-from holdfast.errors import Unavailable
+from holdfast.errors import ConfigInvalid, Unavailable
 from holdfast.gateways._server.config import Listener
 from holdfast.gateways._server.http.connection import Connection, Handler
 from holdfast_kvstore.addresses import split_address
@@ -47,7 +47,7 @@ class HttpServer:
         self._listener = listener
         self._handler = handler
         self._limits = limits or HttpLimits()
-        self._tls = _tls_context(listener)
+        self._tls = listener.follow_key_pair(_tls_context)
         self._tasks: set[asyncio.Task[None]] = set()
         """One for each socket, including those in a TLS handshake."""
         self._connections: set[Connection] = set()
@@ -127,10 +127,11 @@ class HttpServer:
         stall_s = self._limits.stall_s
         connection = Connection(self._handler, stall_s, peer, self._tls is not None)
         handshake_s = None if self._tls is None else min(stall_s, _HANDSHAKE_S_MAX)
+        context = None if self._tls is None else self._tls.current()
         try:
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             await self._loop.connect_accepted_socket(
-                lambda: connection, accepted, ssl=self._tls, ssl_handshake_timeout=handshake_s
+                lambda: connection, accepted, ssl=context, ssl_handshake_timeout=handshake_s
             )
         except OSError:  # The handshake failed, or the client has gone.
             accepted.close()
@@ -149,14 +150,15 @@ class HttpServer:
                 connection.check_deadline(now_s)
 
 
-def _tls_context(listener: Listener) -> ssl.SSLContext | None:
-    if (pair := listener.read_key_pair()) is None:
-        return None
+def _tls_context(key: bytes, chain: bytes) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["http/1.1"])
     # `ssl` reads only files, and this is the text that was validated.
     with os.fdopen(os.memfd_create("tls"), "wb", buffering=0) as file:
-        file.write(b"\n".join(pair))
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        file.write(key + b"\n" + chain)
+        try:
+            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        except ssl.SSLError as error:
+            raise ConfigInvalid(f"the certificate file cannot be used: {error}") from None
     return context

@@ -7,7 +7,7 @@ use std::sync::mpsc::Receiver;
 
 use crate::support::{Stepped, config, spec};
 use holdfast_engine::SpaceSpec;
-use holdfast_flash::{AppendFailure, Appended, Durability, FlashConfig};
+use holdfast_flash::{AppendFailure, Appended, Durability, FlashConfig, Key};
 
 const CACHE_SPACE: u32 = 2;
 const DURABLE_SPACE: u32 = 3;
@@ -218,18 +218,19 @@ impl Work {
     }
 }
 
-fn settings(random: &mut Random) -> FlashConfig {
+fn settings(random: &mut Random, master_keys: &[Key]) -> FlashConfig {
     FlashConfig {
+        master_keys: master_keys.to_vec(),
         writes_in_flight_max: 1 + random.below(4) as u32,
         batch_bytes_max: 64 << (10 + random.below(4)),
         ..config()
     }
 }
 
-fn run(seed: u64) {
+fn run(seed: u64, master_keys: &[Key]) {
     let mut random = Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
     let mut work = Work {
-        bed: Stepped::create(settings(&mut random), 14, seed),
+        bed: Stepped::create(settings(&mut random, master_keys), 14, seed),
         random,
         blocks: BTreeMap::new(),
         deletes: Vec::new(),
@@ -246,7 +247,7 @@ fn run(seed: u64) {
             work.step();
             steps += 1;
         }
-        let settings = settings(&mut work.random);
+        let settings = settings(&mut work.random, master_keys);
         let (bed, _) = work.bed.crash(settings, seed ^ round << 32);
         work.bed = bed;
         work.deletes.clear();
@@ -260,6 +261,15 @@ fn run(seed: u64) {
 
 #[test]
 fn what_was_acknowledged_survives_any_crash() {
+    run_seeds(&[]);
+}
+
+#[test]
+fn what_was_acknowledged_survives_any_crash_of_an_encrypted_store() {
+    run_seeds(&[Key::generate()]);
+}
+
+fn run_seeds(master_keys: &[Key]) {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let seeds = match number("FLASH_SEED") {
         Some(seed) => seed..seed + 1,
@@ -267,6 +277,6 @@ fn what_was_acknowledged_survives_any_crash() {
     };
     for seed in seeds {
         println!("replay with FLASH_SEED={seed}");
-        run(seed);
+        run(seed, master_keys);
     }
 }

@@ -7,6 +7,7 @@ mod conformance;
 mod crashes;
 mod disks;
 mod drawn;
+mod encryption;
 mod faults;
 mod files;
 mod layout;
