@@ -202,7 +202,7 @@ class MetricsConfig(_Section):
     token: str | None = None
     """`file:PATH` or `env:NAME` of the bearer token that each scrape must present."""
     insecure_network: bool = False
-    """Allows a metrics address that other machines can reach. Metrics are not encrypted."""
+    """Allows a metrics address that other machines can reach without a token."""
 
 
 class LogConfig(_Section):

@@ -323,11 +323,14 @@ class DataNode:
         if listen is None:
             return ""
 
-        def membership_values() -> dict[str, int]:
-            return {
+        def membership_values() -> dict[str, float]:
+            values: dict[str, float] = {
                 "map_epoch": view.epoch,
                 "heartbeats_failed": membership.heartbeats_failed,
             }
+            if (expiry_s := self._tls.expiry_s) is not None:
+                values["certificate_days_left"] = (expiry_s - time.time()) / 86_400
+            return values
 
         token = self._config.metrics.token
         names = (lambda: view.tenant_names) if is_private(listen, token) else dict

@@ -215,6 +215,7 @@ METRICS = (
     Metric("epoch", "counter", "Epoch of the cluster map by which requests are routed"),
     Metric("map_epoch", "gauge", "Epoch of the newest cluster map that was applied"),
     Metric("heartbeats_failed", "gauge", "Heartbeats that have failed since the start"),
+    Metric("certificate_days_left", "gauge", "Days until tls.certificate expires"),
     Metric("chunks_to_rebuild", "gauge", "Chunks known to be missing here that can be rebuilt"),
     # Background workers
     Metric(
@@ -239,7 +240,7 @@ class DataNodeCollector(Collector):
         self,
         stats: Callable[[], Mapping[str, Any]],
         workers: Callable[[], Sequence[WorkerStatus]],
-        membership: Callable[[], Mapping[str, int]],
+        membership: Callable[[], Mapping[str, float]],
         tenant_names: Callable[[], Mapping[int, str]] = dict,
     ) -> None:
         self._tenant_names = tenant_names

@@ -40,7 +40,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} needs a larger raft.state_bytes_max"
       - alert: HoldfastCertificateEnds
-        expr: holdfast_metanode_certificate_days_left < 30
+        expr: holdfast_metanode_certificate_days_left < 30 or holdfast_datanode_certificate_days_left < 30
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanize }} days"

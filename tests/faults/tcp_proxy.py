@@ -13,6 +13,12 @@ _RESET = struct.pack("ii", 1, 0)
 PIECE_BYTES = 64 << 10
 
 
+def _flipped(piece: bytes, at: int) -> bytes:
+    if not 0 <= at < len(piece):
+        return piece
+    return piece[:at] + bytes([piece[at] ^ 1]) + piece[at + 1 :]
+
+
 class TcpProxy:
     """Passes bytes on in both directions; resets a connection after so many bytes of one.
 
@@ -30,6 +36,8 @@ class TcpProxy:
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.cut_after_down: int | None = None
         self.cut_after_up: int | None = None
+        self.flip_up_at: int | None = None
+        """The offset of a byte to change in what each client sends."""
         self.cuts = 0
         self._stopping = False
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
@@ -65,6 +73,8 @@ class TcpProxy:
                         if source is client
                         else (client, self.cut_after_down)
                     )
+                    if source is client and self.flip_up_at is not None:
+                        piece = _flipped(piece, self.flip_up_at - passed[source])
                     passed[source] += len(piece)
                     seen[source] += piece if self._record else b""
                     if limit is not None and passed[source] > limit:

@@ -217,7 +217,11 @@ def test_every_series_that_the_alerts_select_exists(query):
     )
     selectors = set(re.findall(r"\bholdfast_[a-z_]+(?:\{[^}]*\})?", rules))
     # These need TLS, and several data nodes: see test_process_metrics.py and the scenarios.
-    selectors -= {META + "certificate_days_left", META + 'groups_unreadable{redundancy!="single"}'}
+    selectors -= {
+        DATA + "certificate_days_left",
+        META + "certificate_days_left",
+        META + 'groups_unreadable{redundancy!="single"}',
+    }
     assert len(selectors) > 30
     for selector in sorted(selectors | {META + "groups_unreadable"}):
         wait_for(selector, lambda selector=selector: query(selector), WAIT_S)

@@ -95,6 +95,15 @@ def test_a_node_with_a_certificate_serves_no_plaintext(node):
     assert node.stats()["requests_hello"] == 0
 
 
+def test_a_changed_record_ends_the_connection(node, ca):
+    rows = np.ones((4, bed.BLOCK_BYTES), np.uint8)
+    with TcpProxy(node.tcp_address) as proxy, client_of(f"tls://{proxy.address}", ca[0]) as client:
+        proxy.flip_up_at = 30_000
+        assert STORED not in transfer(client, bed.PUT, rows)
+    assert node.stats()["protocol_errors"] > 0
+    assert node.stats()["blocks"] == 0
+
+
 def test_only_tls_1_3_is_spoken_and_garbage_does_no_harm(node, ca):
     host, port = node.tcp_address.split(":")
     context = ssl.create_default_context(cadata=ca[0].decode())

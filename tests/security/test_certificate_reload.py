@@ -1,7 +1,9 @@
 """Every server takes a renewed certificate without a restart, and survives a broken one."""
 
+import json
 import socket
 import ssl
+import urllib.request
 from contextlib import ExitStack
 
 import grpc
@@ -67,7 +69,7 @@ def test_daemons_reload_their_certificates(tmp_path):
         both = tmp_path / "both.pem"
         both.write_bytes(files.ca.read_bytes() + files.key.read_bytes())
         configure(member, tls={**tls, "ca_file": str(both)})
-        configure(node, tls=tls, members_ca_file=str(files.ca))
+        configure(node, tls=tls, members_ca_file=str(files.ca), metrics={"listen": "127.0.0.1:0"})
         member.restart()
         node.start()
         secret = load_secret(f"file:{local.secret_path}")
@@ -94,7 +96,11 @@ def test_daemons_reload_their_certificates(tmp_path):
             assert node_ca_of(local, files) == files.ca.read_bytes()
         with connect() as after:
             assert after.volume("v").get("f") == bytes(50_000)
-        assert member.running and node.running
+        ready = json.loads((node.config_path.parent / "state" / "ready.json").read_text())
+        with urllib.request.urlopen(
+            f"http://{ready['metrics_address']}/metrics", timeout=60
+        ) as page:
+            assert b"holdfast_datanode_certificate_days_left 3649." in page.read()
 
 
 def node_ca_of(local, files):

@@ -118,6 +118,7 @@ def test_wrong_keys_lose_nothing_and_a_rotation_retires_the_old_key(tmp_path):
         check_everything(local)
 
 
+@pytest.mark.full
 @pytest.mark.process
 def test_a_cluster_is_encrypted_by_replacing_its_members(tmp_path):
     """Checkpoints pass between members with different keys, and `member recover` reads them."""
