@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
@@ -47,7 +47,7 @@ def measure_flash(pairs: int) -> list[Figure]:
 def _compare(
     secure: holdfast.LocalLayout,
     plain: holdfast.LocalLayout,
-    workloads: dict[str, Workload],
+    workloads: Mapping[str, Workload],
     pairs: int,
 ) -> list[Figure]:
     figures = []

@@ -85,4 +85,5 @@ def reloading_credentials(key_pair: Callable[[], tuple[bytes, bytes]]) -> grpc.S
         return grpc.ssl_server_certificate_configuration([pair])
 
     initial = grpc.ssl_server_certificate_configuration([served])
-    return grpc.dynamic_ssl_server_credentials(initial, fetch)
+    # gRPC documents None as "unchanged", which its type stubs omit.
+    return grpc.dynamic_ssl_server_credentials(initial, fetch)  # type: ignore[arg-type]

@@ -194,7 +194,9 @@ class LmdbStore:
             yield self._decrypted(_View(self._live.environment, transaction))
 
     def _decrypted(self, view: _View) -> Writer:
-        return view if self._data_key is None else EncryptedView(view, self._data_key)
+        if self._data_key is None:
+            return view
+        return EncryptedView(view, self._data_key)
 
     # ------------------------------------------------------------------------ checkpoints
 
