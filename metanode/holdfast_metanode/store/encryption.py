@@ -40,6 +40,11 @@ class EncryptedView:
         for key, stored in self._view.scan(prefix, start):
             yield key, _open(self._data_key, key, stored)
 
+    def scan_backwards(self, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """See `Reader.scan_backwards`."""
+        for key, stored in self._view.scan_backwards(prefix, end):
+            yield key, _open(self._data_key, key, stored)
+
     def put(self, key: bytes, value: bytes) -> None:
         """See `Writer.put`."""
         self._view.put(key, _seal(self._data_key, key, value))

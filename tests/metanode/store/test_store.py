@@ -12,6 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+import holdfast_native
 from holdfast_kvstore.errors import Corrupt, NotFound
 from holdfast_metanode.store import Checkpoint, LmdbStore, MemoryDisk, MemoryStore, Store
 from holdfast_metanode.store.applied import APPLIED
@@ -21,7 +22,7 @@ Opener = Callable[[str], Store]
 SIZE = 64 << 20
 
 
-@pytest.fixture(params=["memory", "lmdb"])
+@pytest.fixture(params=["memory", "lmdb", "encrypted"])
 def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Opener:
     """Opens the store of a name; the same name opens the same disk, as after a loss of power."""
     disks: dict[str, MemoryDisk] = {}
@@ -31,7 +32,10 @@ def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Opener:
         return MemoryStore(disks.setdefault(name, MemoryDisk()))
 
     def open_lmdb(name: str) -> Store:
-        return LmdbStore(tmp_path / name, SIZE, boot_id=f"boot {next(boots)}")
+        key = None
+        if request.param == "encrypted":
+            key = holdfast_native.EncryptionKey(name.encode().ljust(32))
+        return LmdbStore(tmp_path / name, SIZE, boot_id=f"boot {next(boots)}", data_key=key)
 
     return open_memory if request.param == "memory" else open_lmdb
 
