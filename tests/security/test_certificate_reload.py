@@ -12,8 +12,10 @@ import pytest
 import holdfast
 from holdfast._meta.admin import AdminClient
 from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways._server.http import HttpServer
+from holdfast.gateways._server.key_lookup import token_from_secret
 from holdfast.gateways.grpc.daemon import GrpcGateway
+from holdfast.gateways.s3.config import S3Config
+from holdfast.gateways.s3.daemon import S3Gateway
 from holdfast.local_cluster.certificates import Authority
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.secret import load_secret
@@ -112,13 +114,11 @@ def node_ca_of(local, files):
 def test_gateways_reload_their_certificates(tmp_path):
     files = Files(tmp_path)
     listener = Listener("127.0.0.1:0", files.certificate, files.key)
-    servers = [
-        GrpcGateway(GatewayConfig(Upstream("127.0.0.1:1"), listener)),
-        HttpServer(listener, handler=None),
-    ]
-    with ExitStack() as stack:
+    with holdfast.local(data_nodes=0) as local, ExitStack() as stack:
+        config = GatewayConfig(Upstream(local.address, metadata_s=PATIENT.metadata_s), listener)
+        token = token_from_secret(f"file:{local.secret_path}")
         addresses = []
-        for server in servers:
-            addresses.append(server.start())
-            stack.callback(server.stop)
+        for gateway in (GrpcGateway(config), S3Gateway(S3Config(config, token))):
+            addresses.append(gateway.start())
+            stack.callback(gateway.stop)
         check_reload(files, addresses)
