@@ -1,0 +1,43 @@
+"""The JSON API behind the console's pages. It is private, and changes together with them.
+
+The roles only produce clear errors. The cluster decides what each credential may do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from holdfast.gateways.console.api import account, audit, cluster, tenants, volumes
+from holdfast.gateways.console.api.call import Call
+from holdfast.gateways.console.sessions import Role
+
+_OPERATOR = (Role.OPERATOR,)
+_TENANT = (Role.TENANT,)
+_ANY_KEY = (Role.TENANT, Role.ACCESS_KEY)
+
+ROUTES: dict[str, tuple[tuple[Role, ...], Callable[[Call], object]]] = {
+    "GET session": (tuple(Role), account.session),
+    "GET cluster": (_OPERATOR, cluster.describe),
+    "POST nodes/drain": (_OPERATOR, cluster.drain),
+    "POST nodes/undrain": (_OPERATOR, cluster.undrain),
+    "GET tenants": (_OPERATOR, tenants.list_all),
+    "POST tenants/create": (_OPERATOR, tenants.create),
+    "POST tenants/quotas": (_OPERATOR, tenants.set_quotas),
+    "POST tenants/qos": (_OPERATOR, tenants.set_qos),
+    "GET tenant": (_OPERATOR + _TENANT, tenants.describe),
+    "GET audit": (_OPERATOR + _TENANT, audit.page),
+    "POST audit/verify": (_OPERATOR + _TENANT, audit.verify),
+    "GET keys": (_ANY_KEY, account.list_keys),
+    "POST keys/create": (_TENANT, account.create_key),
+    "POST keys/revoke": (_TENANT, account.revoke_key),
+    "GET volumes": (_ANY_KEY, volumes.list_all),
+    "POST volumes/create": (_ANY_KEY, volumes.create),
+    "GET volume": (_ANY_KEY, volumes.describe),
+    "GET file": (_ANY_KEY, volumes.preview),
+    "POST file/link": (_ANY_KEY, volumes.download_link),
+    "POST snapshots/create": (_ANY_KEY, volumes.snapshot),
+    "POST snapshots/delete": (_ANY_KEY, volumes.delete_snapshot),
+    "POST snapshots/rollback": (_ANY_KEY, volumes.rollback),
+    "POST snapshots/clone": (_ANY_KEY, volumes.clone),
+}
+"""By method and path below /api/: who may call it, and the function that returns the response."""

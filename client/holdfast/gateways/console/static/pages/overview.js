@@ -1,0 +1,118 @@
+import { get } from "../api.js";
+import { h } from "../dom.js";
+import { bytes, count, counted, duration, NONE } from "../format.js";
+import { badge, empty, heading, link, meter, muted, section, table, tile } from "../widgets.js";
+import { traffic, trafficColumns } from "./traffic.js";
+
+const BUSIEST_MAX = 5;
+
+export const overview = {
+  title: "Overview",
+  isLive: true,
+  load: () => get("cluster"),
+  render: (cluster) => [
+    heading("Overview", `Cluster ${cluster.cluster_id.slice(0, 8)} · ${
+      counted(cluster.tenants, "tenant")} · ${counted(cluster.spaces, "space")}`),
+    health(cluster),
+    repair(cluster),
+    tiles(cluster),
+    traffic(cluster.activity),
+    h("div.pair", { "data-key": "tables" }, faultTolerance(cluster), busiest(cluster.activity)),
+  ],
+};
+
+function health({ findings }) {
+  const [tone, verdict] = {
+    critical: ["bad", "Requests are failing"],
+    warning: ["warn", "The cluster needs attention"],
+  }[findings[0]?.severity] ?? ["good", "The cluster is healthy"];
+  return h(`div.notice.health.${tone}`, { "data-key": "health" },
+    h("h2", { "aria-live": "polite" }, verdict),
+    findings.length
+      ? h("ul", findings.map((it) => h("li", h("strong", it.problem), " ", it.advice)))
+      : h("p", "Every node responds, and all data has its full redundancy."));
+}
+
+const sum = (items, value) => items.reduce((total, it) => total + value(it), 0);
+const servingOf = (cluster) => cluster.nodes.filter((it) => ["up", "draining"].includes(it.state));
+
+function tiles(cluster) {
+  const serving = servingOf(cluster);
+  const loads = serving.map((it) => it.load).filter(Boolean);
+  const capacityTile = (label, used, capacity, warns, absent) => {
+    if (!capacity) return tile(label, NONE, loads.length ? absent : "Not reported");
+    return tile(label, [bytes(used), h("small", ` of ${bytes(capacity)}`)],
+      meter(used, capacity, label, warns));
+  };
+  const total = (name) => sum(loads, (it) => it[name]);
+  const outOf = (part, all, word) => [String(part), h("small", ` of ${all.length} ${word}`)];
+  const hosts = new Set(cluster.nodes.map((it) => it.host || it.id)).size;
+  const reachable = cluster.members.filter((it) => it.reachable).length;
+  const hasLeader = cluster.leader_id !== 0;
+  return h("div.tiles", { "data-key": "tiles" },
+    tile(link("Data nodes", "nodes"), hasLeader ? outOf(serving.length, cluster.nodes, "up") : NONE,
+      `On ${counted(hosts, "host")}`),
+    tile(link("Metadata nodes", "nodes"), hasLeader ? outOf(reachable, cluster.members, "up") : NONE,
+      hasLeader ? `Node ${cluster.leader_id} leads` : "No leader"),
+    capacityTile("Block storage", total("used_bytes"), total("capacity_bytes"), false, ""),
+    capacityTile("Durable storage", total("durable_used_bytes"), total("durable_capacity_bytes"),
+      true, "No node has flash"));
+}
+
+/** The progress of a rebuild is measured from the most chunks that it has had to do. */
+function rebuildProgress(activity, left) {
+  const points = activity ? [...activity.history, activity.now] : [];
+  const run = points.slice(points.findLastIndex((it) => !it.chunks_to_rebuild) + 1);
+  const peak = Math.max(left, ...run.map((it) => it.chunks_to_rebuild));
+  const start = run.findLast((it) => it.chunks_to_rebuild === peak);
+  const elapsedS = start ? (run.at(-1).time_ms - start.time_ms) / 1000 : 0;
+  const estimate = peak > left && elapsedS && `, about ${duration(1 + (left * elapsedS) / (peak - left))}`;
+  return [
+    h("p", h("strong", "Rebuilding: "), `${counted(left, "chunk")} left`, estimate || ""),
+    meter(peak - left, peak, "Rebuilt", false),
+  ];
+}
+
+function repair(cluster) {
+  const serving = servingOf(cluster);
+  const chunks = sum(serving, (it) => it.load?.chunks_to_rebuild ?? 0);
+  const moving = serving.filter((it) => it.groups_to_move);
+  return (chunks > 0 || moving.length > 0) && h("div.card.repair", { "data-key": "repair" },
+    h("h2", "Repair"),
+    chunks > 0 && rebuildProgress(cluster.activity, chunks),
+    moving.length > 0 && h("p", h("strong", "Rebalancing: "),
+      link(counted(moving.length, "node"), "nodes"), " still to exchange up to ",
+      `${count(Math.max(...moving.map((it) => it.groups_to_move)))} of ${cluster.group_count} groups`));
+}
+
+function faultTolerance({ survivals, leader_id }) {
+  const state = (it) => {
+    if (!leader_id) return badge("Unknown");
+    if (it.groups_lost) return badge("Partly unreadable", "bad");
+    if (it.hosts_now < it.failures) return badge("Reduced", "warn");
+    return it.failures ? badge("Full", "good") : badge("No redundancy");
+  };
+  const columns = [
+    { name: "Redundancy", cell: (it) => h("code", it.redundancy) },
+    { name: "Hosts that may fail", style: "number",
+      cell: (it) => [String(it.hosts_now), muted(` of ${it.failures}`)] },
+    { name: "Racks", style: "number.optional", cell: (it) => (it.racks ? String(it.racks_now) : muted(NONE)) },
+    { name: "State", cell: state },
+  ];
+  return section("Fault tolerance", survivals.length
+    ? table({ name: "redundancies", columns, rows: survivals, key: (it) => it.redundancy })
+    : empty("Nothing is stored yet", "Each redundancy appears here once a space or volume uses it."));
+}
+
+function busiest(activity) {
+  const weight = ([, { rates }]) => rates.read_bytes + rates.written_bytes + rates.requests;
+  const rows = Object.entries(activity?.tenants ?? {})
+    .sort((a, b) => weight(b) - weight(a)).slice(0, BUSIEST_MAX);
+  const columns = [
+    { name: "Tenant", style: "name", cell: ([name]) => link(name, "tenant", { name }) },
+    ...trafficColumns(([, now]) => now).slice(0, 3),
+  ];
+  return section("Busiest tenants", rows.length
+    ? table({ name: "busiest tenants", columns, rows, key: ([name]) => name })
+    : empty("No tenant is active", "See the list of ", link("all tenants", "tenants"), "."));
+}
