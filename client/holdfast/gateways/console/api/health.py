@@ -69,20 +69,25 @@ def _of_nodes(status: pb.StatusReply) -> Iterator[Finding]:
 
 
 def _of_redundancies(status: pb.StatusReply) -> Iterator[Finding]:
-    is_rebuilding = any(node.load.chunks_to_rebuild for node in status.nodes)
     for each in status.survivals:
-        data = f"Data with redundancy {each.redundancy}"
         if each.groups_lost:
-            problem = f"{data} is unreadable in {each.groups_lost} of {status.group_count} groups."
-            severity: Literal["critical", "warning"] = "critical" if each.failures else "warning"
-            yield Finding(severity, problem, "Bring the missing data nodes back.")
-        elif each.hosts_now < each.failures:
-            problem = f"{data} survives {each.hosts_now} of {each.failures} host failures."
-            if each.hosts < each.failures:
-                advice = "Add data nodes on further hosts."
-            else:
-                advice = "Repair is under way." if is_rebuilding else "Take no further node down."
-            yield Finding("warning", problem, advice)
+            yield Finding(
+                "critical" if each.failures else "warning",
+                f"Data with redundancy {each.redundancy} is unreadable in {each.groups_lost} of "
+                f"{status.group_count} groups.",
+                "Bring the missing data nodes back.",
+            )
+    reduced = [it for it in status.survivals if it.hosts_now < it.failures and not it.groups_lost]
+    if not reduced:
+        return
+    if any(node.load.chunks_to_rebuild for node in status.nodes):
+        advice = "Repair is under way."
+    elif any(each.hosts < each.failures for each in reduced):
+        advice = "Add data nodes on further hosts."
+    else:
+        advice = "Take no further node down."
+    names = ", ".join(each.redundancy for each in reduced)
+    yield Finding("warning", f"Fault tolerance is reduced for {names}.", advice)
 
 
 def _name(node: pb.NodeInfo) -> str:

@@ -17,13 +17,21 @@ function valueTicks(peak, isBytes) {
   return Array.from({ length: Math.ceil(peak / step - 1e-9) + 1 }, (_, index) => index * step);
 }
 
+/** Returns powers of ten around the values, so that one slow request does not flatten the rest. */
+function logTicks(values) {
+  const low = Math.floor(Math.log10(Math.min(...values)));
+  const decades = Math.max(1, Math.ceil(Math.log10(Math.max(...values))) - low);
+  const step = Math.ceil(decades / 4);
+  return Array.from({ length: Math.ceil(decades / step) + 1 }, (_, it) => 10 ** (low + it * step));
+}
+
 class Chart extends HTMLElement {
   #model;
   #selectedMs = null;
   #observer = new ResizeObserver(() => this.#draw());
   #x;
 
-  /** {title, points, series: [{name, value(point)}], format, peakMin, isBytes, emptyText} */
+  /** {title, points, series: [{name, value(point)}], format, peakMin, isBytes, isLog, emptyText} */
   set model(model) {
     this.#model = model;
     if (this.isConnected) this.#draw();
@@ -73,15 +81,18 @@ class Chart extends HTMLElement {
   }
 
   #plot() {
-    const { points, series, format, peakMin, isBytes, emptyText } = this.#model;
+    const { points, series, format, peakMin, isBytes, isLog, emptyText } = this.#model;
     const width = Math.max(this.clientWidth, 200);
     const [right, bottom] = [width - MARGIN.right, HEIGHT - MARGIN.bottom];
     const endMs = points.at(-1).time_ms;
     const spanMs = Math.max(SPAN_MS_MIN, endMs - points[0].time_ms);
     const values = series.flatMap((it) => points.map(it.value)).filter((it) => it != null);
-    const ticks = valueTicks(Math.max(peakMin, ...values), isBytes);
+    const ticks = isLog
+      ? logTicks(values.length ? values : [peakMin, 100 * peakMin])
+      : valueTicks(Math.max(peakMin, ...values), isBytes);
+    const height = isLog ? (value) => Math.log(value / ticks[0]) : (value) => value;
     const x = (this.#x = (ms) => right - ((endMs - ms) / spanMs) * (right - MARGIN.left));
-    const y = (value) => bottom - (value / ticks.at(-1)) * (bottom - MARGIN.top);
+    const y = (value) => bottom - (height(value) / height(ticks.at(-1))) * (bottom - MARGIN.top);
     const stepMs = TIME_STEPS_MS.find((it) => x(it) - x(0) >= 64) ?? TIME_STEPS_MS.at(-1);
     const times = [];
     for (let ms = endMs - (endMs % stepMs); ms >= endMs - spanMs; ms -= stepMs) {

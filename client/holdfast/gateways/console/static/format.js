@@ -26,9 +26,8 @@ export const counted = (value, noun) => `${count(value)} ${noun}${value === 1 ? 
 
 export function latency(seconds) {
   if (seconds == null) return NONE;
-  if (seconds === 0) return "0";
-  if (seconds < 1e-3) return `${short(seconds * 1e6)} µs`;
-  return seconds < 1 ? `${short(seconds * 1e3)} ms` : `${short(seconds)} s`;
+  if (seconds < 0.9995e-3) return `${short(seconds * 1e6)} µs`;
+  return seconds < 0.9995 ? `${short(seconds * 1e3)} ms` : `${short(seconds)} s`;
 }
 
 export function duration(seconds) {

@@ -69,7 +69,7 @@ function details(it) {
   show(it.action, facts(
     ["Time", new Date(it.time_ms).toISOString()], ["Outcome", [it.outcome, it.code && ` (${it.code})`]],
     ["Repeated", it.count > 1 && repeats], ["Tenant", it.tenant], ["Actor", it.actor], ["Key", it.key],
-    ["Object", objectOf(it)], ["Detail", it.detail], ["Protocol", it.protocol], ["Address", it.address],
+    ["Object", objectOf(it)], ["Source", it.source], ["Detail", it.detail], ["Protocol", it.protocol], ["Address", it.address],
     ["Claimed address (not verified)", it.claimed_address], ["Gateway", it.gateway],
     ["Data node", it.node], ["Log", `${it.category}, record ${it.sequence}`]));
 }

@@ -96,9 +96,10 @@ function faultTolerance({ survivals, leader_id }) {
     { name: "Redundancy", cell: (it) => h("code", it.redundancy) },
     { name: "Hosts that may fail", style: "number",
       cell: (it) => [String(it.hosts_now), muted(` of ${it.failures}`)] },
-    { name: "Racks", style: "number.optional", cell: (it) => (it.racks ? String(it.racks_now) : muted(NONE)) },
+    survivals.some((it) => it.racks) &&
+      { name: "Racks", style: "number", cell: (it) => String(it.racks_now) },
     { name: "State", cell: state },
-  ];
+  ].filter(Boolean);
   return section("Fault tolerance", survivals.length
     ? table({ name: "redundancies", columns, rows: survivals, key: (it) => it.redundancy })
     : empty("Nothing is stored yet", "Each redundancy appears here once a space or volume uses it."));

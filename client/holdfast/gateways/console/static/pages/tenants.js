@@ -27,7 +27,7 @@ const COLUMNS = [
   ...trafficColumns((it) => it.now),
   { name: "Memory", style: "number.optional", sort: (it) => it.usage.memory_bytes,
     cell: (it) => bytes(it.usage.memory_bytes) },
-  { name: "Files", style: "number", sort: (it) => it.volumes.used_bytes,
+  { name: "Size of files", style: "number", sort: (it) => it.volumes.used_bytes,
     cell: ({ volumes }) => usage(volumes.used_bytes, volumes.quota_bytes, bytes) },
   { name: "QoS", style: "optional", sort: (it) => it.qos.weight, cell: ({ qos }) => {
     const limits = [qos.max_bandwidth && byteRate(qos.max_bandwidth), qos.max_ops && `${count(qos.max_ops)} ops/s`];

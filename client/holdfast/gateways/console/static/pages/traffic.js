@@ -14,7 +14,7 @@ const CHARTS = [
     ],
   },
   {
-    title: "Latency", format: latency, peakMin: 1e-4, emptyText: "No reads or writes",
+    title: "Latency", format: latency, isLog: true, peakMin: 1e-4, emptyText: "No reads or writes",
     series: [
       { name: "Read p99", value: (it) => it.read_p99_s || null },
       { name: "Write p99", value: (it) => it.write_p99_s || null },

@@ -67,7 +67,7 @@ export const volume = {
         isManager && !snapshot && button("Take snapshot", () => takeSnapshot(live), "primary")),
       snapshot && notice("info", `This is the read-only snapshot of ${dateTime(info.created_at_ms)}. `,
         link("Go to the live volume", "volume", { volume: live, prefix })),
-      h("section", { "data-key": "files" }, pathBar(info.name, prefix),
+      h("section", { "data-key": "files" }, pathBar(info.name, prefix, snapshots),
         data.denied ? denied(data, session) : files(data, prefix, token)),
       section("Snapshots", snapshots.length
         ? snapshotTable(live, snapshots, prefix, isManager)
@@ -80,7 +80,7 @@ const folderOf = (prefix) => prefix.slice(0, prefix.lastIndexOf("/") + 1);
 /** As in S3, a path may have an empty component. */
 const nameOr = (name) => name || muted("(empty name)");
 
-function pathBar(name, prefix) {
+function pathBar(name, prefix, snapshots) {
   const folder = folderOf(prefix);
   const parts = folder.split("/").slice(0, -1);
   const crumbs = parts.map((part, index) => [muted(" / "),
@@ -92,10 +92,18 @@ function pathBar(name, prefix) {
   const label = "Find names that start with…";
   return h("div.section-head",
     h("nav.crumbs", { "aria-label": "Path" }, link(name, "volume", { volume: name }), crumbs),
-    h("form", { onsubmit, role: "search" }, h("input", {
+    h("form.actions", { onsubmit, role: "search" }, versions(name, prefix, snapshots), h("input", {
       id: "start", name: "start", type: "search", value: prefix.slice(folder.length),
       placeholder: label, "aria-label": label, autocomplete: "off",
     })));
+}
+
+function versions(shown, prefix, snapshots) {
+  const onchange = ({ target }) => (location.hash = url("volume", { volume: target.value, prefix }));
+  const option = (value, text) => h("option", { value, selected: value === shown }, text);
+  return snapshots.length > 0 && h("select", { id: "version", onchange, "aria-label": "Version" },
+    option(shown.split("@")[0], "Live volume"),
+    snapshots.toReversed().map(({ name }) => option(name, `Snapshot ${name.split("@")[1]}`)));
 }
 
 function denied({ info, denied: reason }, { access_key: key }) {

@@ -1,0 +1,191 @@
+"""The console in headless Chromium, used as operators and tenants use it."""
+
+import re
+
+import pytest
+from playwright.sync_api import expect
+
+import holdfast
+from tests.client.gateways.console_browser import chromium, console_page, log_in
+from tests.client.gateways.test_console import admin_token
+from tests.patience import PATIENT
+from tests.support.monitored_cluster import repeating
+
+pytestmark = [pytest.mark.process, pytest.mark.full]
+MARKUP = "<img src=x onerror=alert(1)>"
+NAMES = (MARKUP, "\"'><svg onload=alert(1)>", "javascript:alert(1)", "#?&=%2f+ ü", "x" * 300)
+
+
+@pytest.fixture(scope="module")
+def local():
+    layout = holdfast.LocalLayout(
+        data_nodes=3, arena_mib=128, flash_mib=256, down_after_ms=10_000, serve="console"
+    )
+    with holdfast.LocalCluster(layout) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def cluster(local):
+    with local.connect(timeouts=PATIENT) as opened:
+        yield opened
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as launched:
+        yield launched
+
+
+@pytest.fixture
+def page(browser, local):
+    with console_page(browser, f"http://{local.gateway_address('console')}/") as opened:
+        yield opened
+
+
+def press(page, name):
+    dialogs = page.get_by_role("dialog")
+    (dialogs if dialogs.count() else page).get_by_role("button", name=name, exact=True).click()
+
+
+def follow(page, name):
+    page.get_by_role("link", name=name, exact=True).first.click()
+
+
+def test_a_new_tenant_gets_from_nothing_to_a_volume(page, local):
+    page.get_by_label("Key or token").fill("hf_wrong")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("API key is not known")
+    log_in(page, admin_token(local))
+    follow(page, "Tenants")
+    press(page, "New tenant")
+    page.keyboard.type("team/new\n")
+    key = page.get_by_label("API key", exact=True).input_value()
+    page.keyboard.press("Escape")
+    follow(page, "team/new")
+    press(page, "Edit quality of service")
+    page.get_by_label("Bandwidth").fill("fast")
+    press(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("is not a size")
+    page.get_by_label("Bandwidth").fill("500 MiB/s")
+    press(page, "Save")
+    expect(page.get_by_role("main")).to_contain_text("500 MiB/s")
+    press(page, "Log out")
+    log_in(page, key)
+    expect(page.get_by_role("navigation")).not_to_contain_text("Nodes")
+    follow(page, "Volumes")
+    expect(page.get_by_text("No volumes yet")).to_be_visible()
+    press(page, "New volume")
+    page.keyboard.type("first\n")
+    follow(page, "first")
+    page.reload()
+    expect(page.get_by_text("No files here")).to_be_visible()
+
+
+def test_hostile_names_stay_text_and_fit_a_narrow_window(page, local, cluster):
+    volume, content = cluster.volume("hostile", create=True), b"<script>alert(1)</script>"
+    for name in NAMES:
+        volume.put(f"{name}/{name}", content, metadata={MARKUP: MARKUP})
+    volume.put("photo\u202egpj.exe", content)
+    cluster.keys.create(prefixes=[MARKUP], description=MARKUP)
+    page.set_viewport_size({"width": 360, "height": 740})
+    log_in(page, local.key)
+    follow(page, "Volumes")
+    follow(page, "hostile")
+    expect(page.get_by_text("photo\\u202egpj.exe")).to_be_visible()
+    for name in NAMES:
+        follow(page, f"{name}/")
+        press(page, name)
+        expect(page.locator("pre")).to_have_text(content.decode())
+        with page.expect_download() as download:
+            press(page, "Download")
+        assert download.value.path().read_bytes() == content
+        press(page, "Close")
+        assert page.evaluate("document.documentElement.scrollWidth") == 360
+        follow(page, "hostile")
+    for title in ("Access keys", "Audit log"):
+        follow(page, title)
+        expect(page.get_by_role("table")).to_contain_text(MARKUP)
+        assert page.evaluate("document.documentElement.scrollWidth") == 360
+    assert page.locator("main img").count() == 0
+
+
+def test_a_snapshot_is_taken_browsed_and_rolled_back_to(page, local, cluster):
+    volume = cluster.volume("history", create=True)
+    volume.put("old", b"1")
+    log_in(page, local.key)
+    follow(page, "Volumes")
+    follow(page, "history")
+    press(page, "Take snapshot")
+    page.get_by_label("Name", exact=True).fill("before")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("link", name="before")).to_be_visible()
+    volume.rename("old", "new")
+    press(page, "Refresh")
+    expect(page.get_by_role("table", name="files")).to_contain_text("new")
+    page.get_by_label("Version").select_option("history@before")
+    expect(page.get_by_role("table", name="files")).to_contain_text("old")
+    press(page, "Roll back: before")
+    press(page, "Roll back")
+    expect(page.get_by_text("was rolled back")).to_be_visible()
+    assert volume.exists("old")
+
+
+def test_a_limited_key_is_shown_its_paths_and_is_logged_out_by_revocation(page, local, cluster):
+    cluster.volume("shared", create=True).put("public/a", b"1")
+    log_in(page, local.key)
+    follow(page, "Access keys")
+    press(page, "New key")
+    page.get_by_label("Volumes").fill("shared")
+    page.get_by_label("Path prefixes").fill("public/")
+    press(page, "Create")
+    token = page.get_by_label("Token", exact=True).input_value()
+    key_id = page.get_by_label("S3 access key ID", exact=True).input_value()
+    press(page, "Close")
+    press(page, "Log out")
+    log_in(page, token)
+    follow(page, "shared")
+    follow(page, "public/")
+    expect(page.get_by_role("button", name="a", exact=True)).to_be_visible()
+    follow(page, "Volumes")
+    cluster.keys.revoke(key_id)
+    expect(page.get_by_role("heading", name="Log in")).to_be_visible()
+
+
+def test_live_pages_keep_the_keyboards_place(page, local, cluster):
+    for number in range(10):
+        local.admin.create_tenant(f"many-{number}")
+    space = cluster.space("model", block_bytes=1 << 16, create=True)
+    blocks = space.allocate(1 << 16).blocks(indices=[0])
+    space.put([b"key"], blocks)
+    log_in(page, admin_token(local))
+    with repeating(lambda: space.get([b"key"], blocks)):
+        hit_rate = page.get_by_role("group", name="Hit rate")
+        expect(hit_rate).to_contain_text("Blocks found 100 %")
+    hit_rate.press("ArrowLeft")
+    expect(hit_rate.locator(".chart-head")).to_contain_text(re.compile(r"\d\d:\d\d:\d\d"))
+    follow(page, "Tenants")
+    expect(page.get_by_text("many-9")).to_be_visible()
+    page.keyboard.type("/many-")
+    local.admin.create_tenant("many-later")
+    expect(page.get_by_text("many-later")).to_be_visible()
+    page.keyboard.type("3")
+    expect(page.locator("tbody tr")).to_have_text([re.compile("many-3")])
+
+
+def test_failures_show_and_pass(page, local, cluster):
+    cluster.volume("redundant", create=True)
+    log_in(page, admin_token(local))
+    expect(page.get_by_text("The cluster is healthy")).to_be_visible()
+    local.data_nodes[2].kill()
+    expect(page.get_by_text("(data-3) is down")).to_be_visible()
+    expect(page.get_by_role("table", name="redundancies")).to_contain_text("Reduced")
+    local.data_nodes[2].start()
+    local.members[0].kill()
+    expect(page.get_by_role("alert")).to_contain_text("Not updated since")
+    follow(page, "Tenants")
+    expect(page.get_by_text("This page could not be loaded")).to_be_visible()
+    local.members[0].start()
+    expect(page.get_by_role("table", name="tenants")).to_be_visible()
+    follow(page, "Overview")
+    expect(page.get_by_text("The cluster is healthy")).to_be_visible()
