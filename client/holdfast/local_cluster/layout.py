@@ -18,7 +18,7 @@ from holdfast_kvstore.spaces import check_name
 
 MEMBER_COUNTS = (1, 3, 5)
 DATA_NODES_MAX = 64
-GATEWAYS = ("grpc", "s3")
+GATEWAYS = ("grpc", "s3", "console")
 FLASH_MIB_MIN = 64
 TICKET_LIFE_S_MIN = 5
 TICKET_LIFE_S_MAX = 86_400

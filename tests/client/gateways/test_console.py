@@ -194,12 +194,18 @@ def test_a_file_is_only_ever_a_download_or_text_within_json(served, tenant, volu
     response = tenant.send("GET", link, headers={"X-Holdfast-CSRF": None})
     assert response.body == page
     assert response.headers["Content-Type"] == "application/octet-stream"
-    assert re.fullmatch(r"attachment; filename\*=UTF-8''[\w%.-]+", response.headers["Content-Disposition"])
+    assert re.fullmatch(
+        r"attachment; filename\*=UTF-8''[\w%.-]+", response.headers["Content-Disposition"]
+    )
     assert "sandbox" in response.headers["Content-Security-Policy"]
     assert response.headers["X-Content-Type-Options"] == "nosniff"
     assert tenant.send("GET", link).status == 404
     tenant("POST file/link", 409, volume=volume.name, path="a")
-    for data, text in (("é\r\n".encode("utf-8-sig"), "é\r\n"), ("é".encode("utf-16"), "é"), (b"\0", None)):
+    for data, text in (
+        ("é\r\n".encode("utf-8-sig"), "é\r\n"),
+        ("é".encode("utf-16"), "é"),
+        (b"\0", None),
+    ):
         volume.put("saved", data)
         assert tenant("GET file", volume=volume.name, path="saved")["text"] == text
 

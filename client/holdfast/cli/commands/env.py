@@ -24,7 +24,7 @@ from holdfast.local_cluster.layout import GATEWAYS
 from holdfast_kvstore.objects.access import Action, split_token
 from holdfast_kvstore.secret import load_api_key
 
-_HTTP_GATEWAYS = ("s3",)
+_HTTP_GATEWAYS = ("s3", "console")
 _AWS_VARIABLES = {
     "AWS_ENDPOINT_URL": "s3",
     "S3_ENDPOINT_URL": "s3",  # for s5cmd

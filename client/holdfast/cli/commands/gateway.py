@@ -172,6 +172,55 @@ def s3_gateway(
     serve(S3Config(shared, source, domain or ["localhost"], region, max_connections))
 
 
+@app.command("console")
+def console_gateway(
+    context: typer.Context,
+    listen: Listen = "127.0.0.1:7330",
+    tls_cert: Certificate = None,
+    tls_key: PrivateKey = None,
+    session_idle: Annotated[
+        float,
+        typer.Option(
+            help="End a session after this long without a request.",
+            parser=duration(10),
+            metavar="TIME",
+            show_default="30m",
+        ),
+    ] = 1800.0,
+    session_life: Annotated[
+        float,
+        typer.Option(
+            help="End a session after this long in any case.",
+            parser=duration(10),
+            metavar="TIME",
+            show_default="12h",
+        ),
+    ] = 43_200.0,
+    max_calls: CallsMax = 128,
+    max_clients: ClientsMax = 64,
+    stall_timeout: StallTimeout = 60.0,
+    grace: Grace = 5.0,
+    metrics_listen: MetricsListen = None,
+    metrics_token: MetricsToken = None,
+) -> None:
+    """Serve the web console until SIGTERM.
+
+    The console needs only the cluster's address. Operators log in with a token from
+    `holdfast admin-token`, and tenants with their own keys.
+
+    Example: [bold]holdfast gateway console --address meta-1:7300 --ca-cert ca.pem[/]
+    """
+    from holdfast.gateways.console.daemon import serve
+    from holdfast.gateways.console.sessions import SessionLimits
+
+    listener = Listener(listen, tls_cert, tls_key)
+    metrics = MetricsEndpoint(metrics_listen, metrics_token)
+    config = GatewayConfig(
+        _upstream(context), listener, max_calls, max_clients, stall_timeout, grace, metrics=metrics
+    )
+    serve(config, SessionLimits(session_idle, session_life))
+
+
 @app.command("token")
 def gateway_token(
     context: typer.Context,

@@ -164,6 +164,9 @@ def _announce(cluster: LocalCluster, file: ContextFile, how_to_stop: str) -> Non
         )
     )
     say(styled("ready", "bold green", f" at {cluster.address}, tenant {cluster.tenant}"))
+    if "console" in cluster.gateways:
+        url = f"http://{cluster.gateway_address('console')}"
+        say(f"console at {url}: log in with the token that `holdfast admin-token` prints")
     if replaced is not None:
         say(
             f"this replaces the context of the cluster at {replaced.address or 'no address'} "
