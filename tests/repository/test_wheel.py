@@ -78,7 +78,7 @@ def test_the_wheel_holds_every_module(wheel_names: set[str]) -> None:
         for path in repository_files()
         if path.parts[0] in PACKAGE_FOLDERS
         and len(path.parts) > 2
-        and path.suffix in (".py", ".pyi", ".typed", ".proto")
+        and path.suffix in (".py", ".pyi", ".typed", ".proto", ".html", ".css", ".js", ".svg")
     }
     assert sorted(modules - wheel_names) == []
 

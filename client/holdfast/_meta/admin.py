@@ -42,6 +42,7 @@ class AdminClient:
         deadline_s: The deadline of each call in seconds.
         tls: TLS files, required for metadata nodes on other hosts.
         token: A token from `holdfast admin-token`, instead of the secret.
+        protocol: With a token: the protocol that audit records name.
     """
 
     def __init__(
@@ -52,6 +53,7 @@ class AdminClient:
         tls: Tls | None = None,
         *,
         token: str | None = None,
+        protocol: str = "native",
     ) -> None:
         if (secret is None) == (token is None):
             raise InvalidArgument("pass either the cluster secret or an admin token")
@@ -60,7 +62,9 @@ class AdminClient:
         if isinstance(secret, str):
             secret = load_secret(secret, what="cluster secret")
         self._secret = secret
-        credential = TokenCredential(token or "") if secret is None else ClusterCredential(secret)
+        credential = (
+            TokenCredential(token or "", protocol) if secret is None else ClusterCredential(secret)
+        )
         self._metadata = MetadataClient(addresses, credential, tls)
         self._deadline_s = deadline_s
 

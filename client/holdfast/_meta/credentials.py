@@ -60,6 +60,13 @@ def _client_address() -> Headers:
     return ((CLIENT_ADDRESS_HEADER, address),) if address else ()
 
 
+def _protocol(name: str) -> Headers:
+    check_text("protocol", name)
+    if not re.fullmatch(PROTOCOL_PATTERN, name):
+        raise InvalidArgument("protocol must be 1 to 16 lower-case letters, digits or '-'")
+    return () if name == "native" else ((PROTOCOL_HEADER, name),)
+
+
 class TenantCredential:
     """A tenant's name and API key.
 
@@ -83,11 +90,7 @@ class TenantCredential:
         self.tenant = tenant
         self._headers: Headers = (("holdfast-tenant", tenant), ("holdfast-key", checked_key(key)))
         self._gateway_token = gateway_token
-        check_text("protocol", protocol)
-        if not re.fullmatch(PROTOCOL_PATTERN, protocol):
-            raise InvalidArgument("protocol must be 1 to 16 lower-case letters, digits or '-'")
-        if protocol != "native":
-            self._headers += ((PROTOCOL_HEADER, protocol),)
+        self._headers += _protocol(protocol)
 
     def headers(self, method: str, body: bytes) -> Headers:
         """The same for every call, apart from the client that it is made for."""
@@ -102,12 +105,12 @@ class TenantCredential:
 class TokenCredential:
     """An operator's token from `holdfast admin-token`."""
 
-    def __init__(self, token: str) -> None:
-        self._headers = ((AUTHORIZATION, f"Bearer {checked_key(token)}"),)
+    def __init__(self, token: str, protocol: str) -> None:
+        self._headers = ((AUTHORIZATION, f"Bearer {checked_key(token)}"), *_protocol(protocol))
 
     def headers(self, method: str, body: bytes) -> Headers:
-        """The same for every call."""
-        return self._headers
+        """The same for every call, apart from the client that it is made for."""
+        return self._headers + _client_address()
 
 
 class ClusterCredential:

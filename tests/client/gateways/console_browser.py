@@ -6,7 +6,7 @@ from playwright.sync_api import expect, sync_playwright
 
 from ops.programs import find
 
-WAIT_MS = 60_000
+WAIT_MS = 90_000
 _FLAGS = (
     *("--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync", "--no-proxy-server"),

@@ -149,7 +149,7 @@ def test_an_operator_sets_quotas_and_qos_with_units(served, operator):
     assert (info.volumes.quota_bytes, info.limit_bytes) == (2 << 30, 64 << 20)
     (record,) = operator("GET audit", tenant=name, action="SetTenantQos")["records"]
     assert record["actor"].startswith("admin-token:")
-    assert record["claimed_address"] == "127.0.0.1"
+    assert (record["protocol"], record["claimed_address"]) == ("console", "127.0.0.1")
 
 
 def test_an_access_key_keeps_its_limits_and_its_session_ends_with_it(served, tenant, volume):

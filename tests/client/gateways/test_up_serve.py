@@ -30,10 +30,11 @@ def test_up_supervises_a_gateway_and_env_describes_it(tmp_path):
         return run_with(variables, *words, "--deadline", "60", expect=expect).output
 
     assert "choose from grpc" in run("up", "--serve", "grpc,ftp", expect=2)
-    up = [*HOLDFAST, "up", "-d", "--arena", "32", "--data", str(data), "--serve", "grpc,s3"]
+    up = [*HOLDFAST, "up", "-d", "--arena", "32", "--data", str(data), "--serve", "all"]
     subprocess.run(up, env=os.environ | variables, check=True, timeout=CALL_S)
     try:
         found = json.loads(run("env", "--json"))
+        assert b"<title>Holdfast" in send("GET", found["console"] + "/").body
         assert (data / "access.key").stat().st_mode & 0o777 == 0o600
         script = run("env") + 'echo "$HOLDFAST_GRPC $HOLDFAST_SECRET_ACCESS_KEY"'
         shown = subprocess.check_output(["sh", "-c", script], text=True, timeout=CALL_S)

@@ -43,7 +43,11 @@ class Backend:
         upstream = self._upstream
         with ExitStack() as cleanup:
             admin = AdminClient(
-                upstream.address, deadline_s=upstream.metadata_s, tls=upstream.tls, token=token
+                upstream.address,
+                deadline_s=upstream.metadata_s,
+                tls=upstream.tls,
+                token=token,
+                protocol=upstream.protocol,
             )
             cleanup.callback(admin.close)
             admin.status()  # It needs no leader, so an operator can log in during an outage.

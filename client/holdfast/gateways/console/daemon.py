@@ -22,12 +22,13 @@ class Console:
     """A server of the web console. Raises ConfigInvalid."""
 
     def __init__(self, config: GatewayConfig, limits: SessionLimits | None = None) -> None:
-        config.upstream.check()
+        upstream = config.upstream.serving("console", None)
+        upstream.check()
         self._sessions = Sessions(limits or SessionLimits())
-        self._clients = ClientCache(config.upstream.connect, config.clients_max)
+        self._clients = ClientCache(upstream.connect, config.clients_max)
         self._threads = ThreadPoolExecutor(config.calls_max, "console-call")
         self._metrics = GatewayMetrics("console", config.metrics)
-        backend = Backend(config.upstream, self._clients, self._sessions)
+        backend = Backend(upstream, self._clients, self._sessions)
         dispatcher = Dispatcher(
             backend, self._sessions, self._threads, config.calls_max, self._metrics
         )

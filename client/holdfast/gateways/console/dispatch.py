@@ -93,6 +93,8 @@ class Dispatcher:
         except Exception:
             _LOG.exception("request failed", operation=operation)
             failure = Internal("internal error in the console: see its log, and report the bug")
+        if isinstance(failure, Unauthenticated | PermissionDenied):
+            _LOG.warning("denied", operation=operation, peer=exchange.peer, code=failure.code)
         if failure is not None and not exchange.status:
             await _respond(exchange, _error_response(failure))
         self._metrics.observe(
@@ -190,7 +192,7 @@ class Dispatcher:
 
     async def _run(self, exchange: Exchange, function: Callable[[], _Result]) -> _Result:
         def for_client() -> _Result:
-            with on_behalf_of(exchange.peer.rpartition(":")[0]):
+            with on_behalf_of(exchange.host):
                 return function()
 
         return await asyncio.get_running_loop().run_in_executor(self._threads, for_client)

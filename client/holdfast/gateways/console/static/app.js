@@ -16,6 +16,7 @@ import { volume, volumes } from "./pages/volumes.js";
 import { button, forgetTables, heading, notice, url } from "./widgets.js";
 
 const REFRESH_MS = 3000;
+const SLOW_MS = 5000;
 const PAGES = {
   operator: { overview, nodes, tenants, tenant, audit },
   tenant: { overview: { ...tenant, title: "Overview", parent: null }, volumes, volume, keys, audit },
@@ -82,10 +83,15 @@ async function load() {
   if (!mine) return;
   const turn = ++mine.turn;
   clearTimeout(mine.timer);
+  mine.timer = setTimeout(() => {
+    mine.error ??= new Error("The cluster is slow to respond.");
+    if (mine.data) draw();
+  }, SLOW_MS);
   const outcome = await mine.page.load(mine.parameters).then(
     (data) => ({ data, error: null, loadedMs: Date.now() }),
     (error) => (error.isPermanent ? { error, data: null } : { error }));
   if (mine !== view || turn !== mine.turn) return;
+  clearTimeout(mine.timer);
   Object.assign(mine, outcome);
   draw();
   if (mine.error ? !mine.error.isPermanent : mine.page.isLive) {
