@@ -19,7 +19,13 @@ const REFRESH_MS = 3000;
 const SLOW_MS = 5000;
 const PAGES = {
   operator: { overview, nodes, tenants, tenant, audit },
-  tenant: { overview: { ...tenant, title: "Overview", parent: null }, volumes, volume, keys, audit },
+  tenant: {
+    overview: { ...tenant, title: "Overview", parent: null },
+    volumes,
+    volume,
+    keys,
+    audit,
+  },
   access_key: { volumes, volume, keys },
 };
 const root = document.getElementById("app");
@@ -37,19 +43,35 @@ function showLogin(message) {
 
 function enter(identity) {
   session = identity;
-  const leave = () => logOut().then(() => {
-    history.replaceState(null, "", location.pathname);
-    showLogin();
-  }, (error) => session && toast(error.message));
+  const leave = () =>
+    logOut().then(
+      () => {
+        history.replaceState(null, "", location.pathname);
+        showLogin();
+      },
+      (error) => session && toast(error.message),
+    );
   const skip = button("Skip to content", () => root.querySelector("h1").focus(), "skip");
-  const role = { operator: "Admin token", tenant: "Tenant", access_key: "Access key" }[session.role];
-  root.replaceChildren(h("div.frame", skip,
-    h("aside",
-      h("div.brand", h("img", { src: "icon.svg", alt: "" }), "Holdfast"),
-      h("nav", { "aria-label": "Pages" }),
-      h("div.account", h("div", h("strong", session.tenant || "Operator"), h("small", role)),
-        button("Log out", leave))),
-    h("main")));
+  const role = { operator: "Admin token", tenant: "Tenant", access_key: "Access key" }[
+    session.role
+  ];
+  root.replaceChildren(
+    h(
+      "div.frame",
+      skip,
+      h(
+        "aside",
+        h("div.brand", h("img", { src: "icon.svg", alt: "" }), "Holdfast"),
+        h("nav", { "aria-label": "Pages" }),
+        h(
+          "div.account",
+          h("div", h("strong", session.tenant || "Operator"), h("small", role)),
+          button("Log out", leave),
+        ),
+      ),
+      h("main"),
+    ),
+  );
   navigate();
 }
 
@@ -65,9 +87,18 @@ function navigate() {
   view = { page, parameters, turn: 0, focusId: isSamePage && document.activeElement.id };
   forgetTables();
   document.title = `${page.title} · Holdfast`;
-  patch(root.querySelector("nav"), Object.entries(pages).filter(([, it]) => !it.parent).map(
-    ([key, it]) => h("a", { href: url(key), "aria-current": key === (page.parent ?? name) && "page" },
-      it.title)));
+  patch(
+    root.querySelector("nav"),
+    Object.entries(pages)
+      .filter(([, it]) => !it.parent)
+      .map(([key, it]) =>
+        h(
+          "a",
+          { href: url(key), "aria-current": key === (page.parent ?? name) && "page" },
+          it.title,
+        ),
+      ),
+  );
   const main = root.querySelector("main");
   main.ariaBusy = "true";
   if (!isSamePage) {
@@ -89,7 +120,8 @@ async function load() {
   }, SLOW_MS);
   const outcome = await mine.page.load(mine.parameters).then(
     (data) => ({ data, error: null, loadedMs: Date.now() }),
-    (error) => (error.isPermanent ? { error, data: null } : { error }));
+    (error) => (error.isPermanent ? { error, data: null } : { error }),
+  );
   if (mine !== view || turn !== mine.turn) return;
   clearTimeout(mine.timer);
   Object.assign(mine, outcome);
@@ -106,17 +138,36 @@ function draw() {
   if (isFirst) main.replaceChildren();
   main.ariaBusy = null;
   if (data) {
-    const stale = error && h("div", { "data-key": "stale" }, notice("bad",
-      h("strong", `Not updated since ${clock(loadedMs)}. `), error.message, " Retrying…"));
+    const stale =
+      error &&
+      h(
+        "div",
+        { "data-key": "stale" },
+        notice(
+          "bad",
+          h("strong", `Not updated since ${clock(loadedMs)}. `),
+          error.message,
+          " Retrying…",
+        ),
+      );
     patch(main, stale, page.render(data, parameters, session));
   } else {
     const back = history.length > 1 && button("Go back", () => history.back());
-    patch(main, heading(page.title), h("div.card.empty", { role: "alert", "data-key": "error" },
-      h("strong", "This page could not be loaded"), h("p.muted", error.message),
-      h("div.actions", button("Try again", load, "primary"), back)));
+    patch(
+      main,
+      heading(page.title),
+      h(
+        "div.card.empty",
+        { role: "alert", "data-key": "error" },
+        h("strong", "This page could not be loaded"),
+        h("p.muted", error.message),
+        h("div.actions", button("Try again", load, "primary"), back),
+      ),
+    );
   }
   if (isFirst && !document.querySelector("dialog")) {
-    const target = (view.focusId && document.getElementById(view.focusId)) || main.querySelector("h1");
+    const target =
+      (view.focusId && document.getElementById(view.focusId)) || main.querySelector("h1");
     target.focus({ preventScroll: true });
   }
 }

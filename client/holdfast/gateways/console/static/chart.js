@@ -75,7 +75,8 @@ class Chart extends HTMLElement {
     const { title, series, format } = this.#model;
     const point = this.#shown();
     const legend = series.map(({ name, value }, index) =>
-      h(`span.key.series-${index}`, name, " ", h("b", format(value(point)))));
+      h(`span.key.series-${index}`, name, " ", h("b", format(value(point)))),
+    );
     const time = this.#selectedMs !== null && h("span.muted", clock(point.time_ms));
     patch(this, h("div.chart-head", h("h3", title), time), h("div.legend", legend), this.#plot());
   }
@@ -100,28 +101,39 @@ class Chart extends HTMLElement {
     }
     const cursor = x(this.#shown().time_ms);
     const middle = { x: (MARGIN.left + right) / 2, y: bottom / 2 - 2 };
-    return svg("svg", { viewBox: `0 0 ${width} ${HEIGHT}`, height: HEIGHT, "aria-hidden": "true" },
+    return svg(
+      "svg",
+      { viewBox: `0 0 ${width} ${HEIGHT}`, height: HEIGHT, "aria-hidden": "true" },
       ticks.map((tick) => [
         svg("line.grid", { x1: MARGIN.left, x2: right, y1: y(tick), y2: y(tick) }),
         svg("text.value-tick", { x: MARGIN.left - 8, y: y(tick) + 4 }, format(tick)),
       ]),
-      times.map((ms) => svg("text.time-tick", { x: x(ms), y: HEIGHT - 4 },
-        clock(ms).slice(0, stepMs < 60_000 ? 8 : 5))),
-      series.map(({ value }, index) =>
-        svg(`path.series-${index}`, { d: line(points, value, x, y) })).reverse(),
+      times.map((ms) =>
+        svg(
+          "text.time-tick",
+          { x: x(ms), y: HEIGHT - 4 },
+          clock(ms).slice(0, stepMs < 60_000 ? 8 : 5),
+        ),
+      ),
+      series
+        .map(({ value }, index) => svg(`path.series-${index}`, { d: line(points, value, x, y) }))
+        .reverse(),
       !values.length && svg("text.chart-empty", middle, emptyText),
       this.#selectedMs !== null &&
-        svg("line.cursor", { x1: cursor, x2: cursor, y1: MARGIN.top, y2: bottom }));
+        svg("line.cursor", { x1: cursor, x2: cursor, y1: MARGIN.top, y2: bottom }),
+    );
   }
 }
 
 /** Leaves gaps where there is no value. A value between two gaps becomes a dot. */
 function line(points, value, x, y) {
-  return points.map((point, index) => {
-    if (value(point) == null) return "";
-    const at = `${x(point.time_ms).toFixed(1)} ${y(value(point)).toFixed(1)}`;
-    return index && value(points[index - 1]) != null ? `L${at}` : `M${at}h0`;
-  }).join("");
+  return points
+    .map((point, index) => {
+      if (value(point) == null) return "";
+      const at = `${x(point.time_ms).toFixed(1)} ${y(value(point)).toFixed(1)}`;
+      return index && value(points[index - 1]) != null ? `L${at}` : `M${at}h0`;
+    })
+    .join("");
 }
 
 customElements.define("line-chart", Chart);

@@ -14,8 +14,12 @@ export function toast(text) {
 }
 
 function open(title, content, style = "") {
-  const dialog = h(`dialog.${style}`, { "aria-label": title, onclose: () => dialog.remove() },
-    h("h2", title), content);
+  const dialog = h(
+    `dialog.${style}`,
+    { "aria-label": title, onclose: () => dialog.remove() },
+    h("h2", title),
+    content,
+  );
   document.body.append(dialog);
   dialog.showModal();
   return dialog;
@@ -28,15 +32,27 @@ export function show(title, content, ...actions) {
 
 export function field(label, name, { hint, tag = "input", options = [], ...attributes } = {}) {
   const choices = options.map(([value, text]) =>
-    h("option", { value, selected: value === attributes.value }, text));
+    h("option", { value, selected: value === attributes.value }, text),
+  );
   const id = `${attributes.form ?? "field"}-${name}`;
   const described = hint ? `${id}-hint` : null;
-  return h("div.field", h("label", { for: id }, label),
-    h(tag, {
-      id, name, autocomplete: "off", spellcheck: "false", "aria-describedby": described,
-      ...attributes,
-    }, choices),
-    hint && h("small.muted", { id: described }, hint));
+  return h(
+    "div.field",
+    h("label", { for: id }, label),
+    h(
+      tag,
+      {
+        id,
+        name,
+        autocomplete: "off",
+        spellcheck: "false",
+        "aria-describedby": described,
+        ...attributes,
+      },
+      choices,
+    ),
+    hint && h("small.muted", { id: described }, hint),
+  );
 }
 
 /** Returns a form's fields. The values of checkboxes with one name become lines. */
@@ -68,23 +84,31 @@ export function form(content, buttons, submit) {
 export function ask({ title, content, action, isDangerous, submit, done }) {
   const cancel = button("Cancel", () => dialog.close());
   const confirm = h(isDangerous ? "button.danger" : "button.primary", action);
-  const dialog = open(title, form(content, [cancel, confirm], async (values) => {
-    const result = await submit(values);
-    dialog.close();
-    reload();
-    done(result, values);
-  }));
+  const dialog = open(
+    title,
+    form(content, [cancel, confirm], async (values) => {
+      const result = await submit(values);
+      dialog.close();
+      reload();
+      done(result, values);
+    }),
+  );
 }
 
 /** `secrets` are [label, text]. */
 export function showSecrets(title, ...secrets) {
   const rows = secrets.map(([label, text], index) => {
     const row = field(label, `secret-${index}`, { value: text, readonly: true });
-    const copy = button("Copy", async () => {
-      row.querySelector("input").select();
-      await navigator.clipboard.writeText(text);
-      copy.textContent = "Copied";
-    }, "", `Copy ${label}`);
+    const copy = button(
+      "Copy",
+      async () => {
+        row.querySelector("input").select();
+        await navigator.clipboard.writeText(text);
+        copy.textContent = "Copied";
+      },
+      "",
+      `Copy ${label}`,
+    );
     return h("div.secret", row, copy);
   });
   show(title, [notice("warn", "Copy it now. It cannot be shown again."), rows]);

@@ -24,6 +24,8 @@ export const rate = (value) => `${value < 10 ? short(value) : count(value)}/s`;
 export const percent = (share) => (share == null ? NONE : `${short(100 * share)} %`);
 export const counted = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 
+export const dotted = (...parts) => parts.filter(Boolean).join(" · ");
+
 export function latency(seconds) {
   if (seconds == null) return NONE;
   if (seconds < 0.9995e-3) return `${short(seconds * 1e6)} µs`;
@@ -31,7 +33,11 @@ export function latency(seconds) {
 }
 
 export function duration(seconds) {
-  const units = [[86_400, "day"], [3600, "hour"], [60, "minute"]];
+  const units = [
+    [86_400, "day"],
+    [3600, "hour"],
+    [60, "minute"],
+  ];
   const [size, name] = units.find(([it]) => seconds >= 2 * it) ?? [1, "second"];
   return counted(Math.round(seconds / size), name);
 }
@@ -46,7 +52,8 @@ export function clock(unixMs) {
 /** In the browser's time zone. */
 export function dateTime(unixMs) {
   const date = new Date(unixMs);
-  return `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())} ${clock(unixMs)}`;
+  const day = `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())}`;
+  return `${day} ${clock(unixMs)}`;
 }
 
 export function hitRate({ hits, misses }) {

@@ -26,15 +26,22 @@ export function button(text, onclick, style = "", label = null) {
 }
 
 export function heading(title, subtitle, ...actions) {
-  return h("header.page-head", { "data-key": "heading" },
+  return h(
+    "header.page-head",
+    { "data-key": "heading" },
     h("div", h("h1", { tabindex: -1 }, title), subtitle && h("p.muted", subtitle)),
-    h("div.actions", actions));
+    h("div.actions", actions),
+  );
 }
 
 export function section(title, ...content) {
   const [text, ...actions] = [title].flat();
-  return h("section", { "data-key": text },
-    h("div.section-head", h("h2", text), h("div.actions", actions)), content);
+  return h(
+    "section",
+    { "data-key": text },
+    h("div.section-head", h("h2", text), h("div.actions", actions)),
+    content,
+  );
 }
 
 export function empty(title, ...advice) {
@@ -54,20 +61,31 @@ export function meter(used, capacity, label, warns = true) {
 /** A table cell that shows how much of a capacity or quota is used. */
 export function usage(used, capacity, format, warns = true) {
   if (!capacity) return format(used);
-  return h("div.usage", { title: percent(used / capacity) },
+  return h(
+    "div.usage",
+    { title: percent(used / capacity) },
     h("span", format(used), muted(` / ${format(capacity)}`)),
-    meter(used, capacity, "Used", warns));
+    meter(used, capacity, "Used", warns),
+  );
 }
 
 export function tile(label, value, ...notes) {
-  return h("div.card.tile", h("h3", label), h("div.figure", value),
-    notes.map((note) => (typeof note === "string" ? h("p.muted", note) : note)));
+  return h(
+    "div.card.tile",
+    h("h3", label),
+    h("div.figure", value),
+    notes.map((note) => (typeof note === "string" ? h("p.muted", note) : note)),
+  );
 }
 
 /** `pairs` are [name, value]. Those without a value are left out. */
 export function facts(...pairs) {
-  return h("dl", pairs.filter(([, value]) => value).map(([name, value]) =>
-    h("div", h("dt", name), h("dd", value))));
+  return h(
+    "dl",
+    pairs
+      .filter(([, value]) => value)
+      .map(([name, value]) => h("div", h("dt", name), h("dd", value))),
+  );
 }
 
 /**
@@ -86,16 +104,48 @@ export function table({ name, columns, rows, key, search }) {
     redraw();
   };
   const placeholder = `Filter ${name}`;
-  return h("div.card.table", { "data-key": `table ${name}` },
-    search && (rows.length > 8 || wanted) && h("div.table-tools", { "data-key": "tools" },
-      h("input", { type: "search", placeholder, "aria-label": placeholder, oninput })),
-    h("div.scroll", { "data-key": "rows" }, h("table", { "aria-label": name },
-      h("thead", h("tr", columns.map((column) => header(column, state)))),
-      h("tbody", shown.slice(0, ROWS_MAX).map((row) => h("tr", { "data-key": key(row) },
-        columns.map(({ cell, style = "" }) => h(`td.${style}`, cell(row)))))))),
+  return h(
+    "div.card.table",
+    { "data-key": `table ${name}` },
+    search &&
+      (rows.length > 8 || wanted) &&
+      h(
+        "div.table-tools",
+        { "data-key": "tools" },
+        h("input", { type: "search", placeholder, "aria-label": placeholder, oninput }),
+      ),
+    h(
+      "div.scroll",
+      { "data-key": "rows" },
+      h(
+        "table",
+        { "aria-label": name },
+        h(
+          "thead",
+          h(
+            "tr",
+            columns.map((column) => header(column, state)),
+          ),
+        ),
+        h(
+          "tbody",
+          shown.slice(0, ROWS_MAX).map((row) =>
+            h(
+              "tr",
+              { "data-key": key(row) },
+              columns.map(({ cell, style = "" }) => h(`td.${style}`, cell(row))),
+            ),
+          ),
+        ),
+      ),
+    ),
     !shown.length && h("p.table-note", "Nothing matches the filter."),
-    shown.length > ROWS_MAX && h("p.table-note",
-      `These are ${ROWS_MAX} of ${count(shown.length)}. Filter or sort to see the others.`));
+    shown.length > ROWS_MAX &&
+      h(
+        "p.table-note",
+        `These are ${ROWS_MAX} of ${count(shown.length)}. Filter or sort to see the others.`,
+      ),
+  );
 }
 
 function header({ name, sort, style = "" }, state) {

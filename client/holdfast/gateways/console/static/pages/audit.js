@@ -1,14 +1,29 @@
 import { get, post } from "../api.js";
 import { field, show, toast, valuesOf } from "../dialogs.js";
 import { h } from "../dom.js";
-import { count, counted, dateTime, NONE } from "../format.js";
+import { count, counted, dateTime, dotted, NONE } from "../format.js";
 import {
-  badge, button, empty, facts, heading, link, muted, notice, reload, table, url,
+  badge,
+  button,
+  empty,
+  facts,
+  heading,
+  link,
+  muted,
+  notice,
+  reload,
+  table,
+  url,
 } from "../widgets.js";
 
 const OUTCOMES = { done: ["Done", "good"], failed: ["Failed", "warn"], denied: ["Denied", "bad"] };
 const CATEGORIES = ["operator", "admin", "write", "read", "refusal", "authentication"];
-const PERIODS = [["", "Any time"], ["1h", "Last hour"], ["1d", "Last 24 hours"], ["7d", "Last 7 days"]];
+const PERIODS = [
+  ["", "Any time"],
+  ["1h", "Last hour"],
+  ["1d", "Last 24 hours"],
+  ["7d", "Last 7 days"],
+];
 
 export const audit = {
   title: "Audit log",
@@ -18,17 +33,38 @@ export const audit = {
     const isOperator = session.role === "operator";
     const isFiltered = Object.keys(filters).length > 0;
     return [
-      heading("Audit log", "Newest first, in your time zone. Select a time to see the whole record.",
-        button("Refresh", reload), button("Verify", verify)),
+      heading(
+        "Audit log",
+        "Newest first, in your time zone. Select a time to see the whole record.",
+        button("Refresh", reload),
+        button("Verify", verify),
+      ),
       filterForm(filters, isOperator),
-      evicted.map((it) => notice("warn", `The ${it.category} log of ${it.tenant || "the cluster"} `,
-        `was full, and has lost its records up to ${dateTime(it.evicted_until_ms)}.`)),
+      evicted.map((it) =>
+        notice(
+          "warn",
+          `The ${it.category} log of ${it.tenant || "the cluster"} `,
+          `was full, and has lost its records up to ${dateTime(it.evicted_until_ms)}.`,
+        ),
+      ),
       records.length
-        ? table({ name: "audit records", columns: columns(isOperator), rows: records, key: (it) => it.position })
-        : empty(older ? "No matches so far" : "No records",
-          isFiltered ? link("Clear the filters", "audit") : "Administrative acts and refusals appear here."),
-      h("div.actions.pages", cursor && link("Newest", "audit", filters),
-        older && link("Older records", "audit", { ...filters, cursor: older })),
+        ? table({
+            name: "audit records",
+            columns: columns(isOperator),
+            rows: records,
+            key: (it) => it.position,
+          })
+        : empty(
+            older ? "No matches so far" : "No records",
+            isFiltered
+              ? link("Clear the filters", "audit")
+              : "Administrative acts and refusals appear here.",
+          ),
+      h(
+        "div.actions.pages",
+        cursor && link("Newest", "audit", filters),
+        older && link("Older records", "audit", { ...filters, cursor: older }),
+      ),
     ];
   },
 };
@@ -43,11 +79,18 @@ function filterForm(filters, isOperator) {
   const choice = (label, name, options) =>
     field(label, name, { tag: "select", options, value: filters[name] ?? "", onchange: apply });
   const anyOf = (names) => [["", "Any"], ...names.map((it) => [it, it])];
-  return h("form.filters", { onsubmit: apply, role: "search", "data-key": "filters" },
-    isOperator && text("Tenant", "tenant"), text("Actor", "actor"), text("Action", "action"),
-    text("Volume", "volume"), choice("Outcome", "outcome", anyOf(Object.keys(OUTCOMES))),
-    choice("Category", "category", anyOf(CATEGORIES)), choice("Period", "since", PERIODS),
-    h("button", "Filter"));
+  return h(
+    "form.filters",
+    { onsubmit: apply, role: "search", "data-key": "filters" },
+    isOperator && text("Tenant", "tenant"),
+    text("Actor", "actor"),
+    text("Action", "action"),
+    text("Volume", "volume"),
+    choice("Outcome", "outcome", anyOf(Object.keys(OUTCOMES))),
+    choice("Category", "category", anyOf(CATEGORIES)),
+    choice("Period", "since", PERIODS),
+    h("button", "Filter"),
+  );
 }
 
 const objectOf = (it) => it.target || (it.volume && `${it.volume}/${it.path}`);
@@ -55,31 +98,69 @@ const objectOf = (it) => it.target || (it.volume && `${it.volume}/${it.path}`);
 function columns(isOperator) {
   return [
     { name: "Time", cell: (it) => button(dateTime(it.time_ms), () => details(it), "link.time") },
-    isOperator && { name: "Tenant", style: "name.optional", cell: (it) => it.tenant || muted(NONE) },
-    { name: "Actor", style: "name.optional",
-      cell: (it) => [it.actor, h("small.muted", [it.protocol, it.address].filter(Boolean).join(" · "))] },
-    { name: "Action", style: "name", cell: (it) => [it.action, h("small.muted.clipped", objectOf(it))] },
-    { name: "Outcome",
-      cell: (it) => [badge(...OUTCOMES[it.outcome]), it.count > 1 && muted(` × ${count(it.count)}`)] },
+    isOperator && {
+      name: "Tenant",
+      style: "name.optional",
+      cell: (it) => it.tenant || muted(NONE),
+    },
+    {
+      name: "Actor",
+      style: "name.optional",
+      cell: (it) => [it.actor, h("small.muted", dotted(it.protocol, it.address))],
+    },
+    {
+      name: "Action",
+      style: "name",
+      cell: (it) => [it.action, h("small.muted.clipped", objectOf(it))],
+    },
+    {
+      name: "Outcome",
+      cell: (it) => [
+        badge(...OUTCOMES[it.outcome]),
+        it.count > 1 && muted(` × ${count(it.count)}`),
+      ],
+    },
   ].filter(Boolean);
 }
 
 function details(it) {
-  const repeats = `${count(it.count)} times, from ${dateTime(it.first_seen_ms)} to ${dateTime(it.last_seen_ms)}`;
-  show(it.action, facts(
-    ["Time", new Date(it.time_ms).toISOString()], ["Outcome", [it.outcome, it.code && ` (${it.code})`]],
-    ["Repeated", it.count > 1 && repeats], ["Tenant", it.tenant], ["Actor", it.actor], ["Key", it.key],
-    ["Object", objectOf(it)], ["Source", it.source], ["Detail", it.detail], ["Protocol", it.protocol], ["Address", it.address],
-    ["Claimed address (not verified)", it.claimed_address], ["Gateway", it.gateway],
-    ["Data node", it.node], ["Log", `${it.category}, record ${it.sequence}`]));
+  const period = `${dateTime(it.first_seen_ms)} to ${dateTime(it.last_seen_ms)}`;
+  const repeats = `${count(it.count)} times, from ${period}`;
+  show(
+    it.action,
+    facts(
+      ["Time", new Date(it.time_ms).toISOString()],
+      ["Outcome", [it.outcome, it.code && ` (${it.code})`]],
+      ["Repeated", it.count > 1 && repeats],
+      ["Tenant", it.tenant],
+      ["Actor", it.actor],
+      ["Key", it.key],
+      ["Object", objectOf(it)],
+      ["Source", it.source],
+      ["Detail", it.detail],
+      ["Protocol", it.protocol],
+      ["Address", it.address],
+      ["Claimed address (not verified)", it.claimed_address],
+      ["Gateway", it.gateway],
+      ["Data node", it.node],
+      ["Log", `${it.category}, record ${it.sequence}`],
+    ),
+  );
 }
 
 async function verify() {
   toast("Verifying the hash chains…");
   try {
     const { records, problems } = await post("audit/verify");
-    if (!problems.length) return toast(`The log is intact: ${counted(records, "record")} verified.`);
-    show("The audit log is damaged", h("ul", problems.map((it) => h("li", it))));
+    if (!problems.length)
+      return toast(`The log is intact: ${counted(records, "record")} verified.`);
+    show(
+      "The audit log is damaged",
+      h(
+        "ul",
+        problems.map((it) => h("li", it)),
+      ),
+    );
   } catch (error) {
     toast(`${error.message} For a large log, use "holdfast audit verify".`);
   }

@@ -5,7 +5,13 @@ import { dateTime } from "../format.js";
 import { badge, button, empty, heading, muted, table } from "../widgets.js";
 
 const ACTIONS = ["read", "list", "write", "delete", "manage"];
-const LIFETIMES = [["1h", "In 1 hour"], ["1d", "In 1 day"], ["30d", "In 30 days"], ["365d", "In 1 year"], ["", "Never"]];
+const LIFETIMES = [
+  ["1h", "In 1 hour"],
+  ["1d", "In 1 day"],
+  ["30d", "In 30 days"],
+  ["365d", "In 1 year"],
+  ["", "Never"],
+];
 
 export const keys = {
   title: "Access keys",
@@ -13,23 +19,49 @@ export const keys = {
   render(rows, _, session) {
     const isTenant = session.role === "tenant";
     const columns = [
-      { name: "Key", style: "name", sort: (it) => it.description,
-        cell: (it) => [it.description || muted("No description"), h("small.muted", h("code", it.id))] },
+      {
+        name: "Key",
+        style: "name",
+        sort: (it) => it.description,
+        cell: (it) => [
+          it.description || muted("No description"),
+          h("small.muted", h("code", it.id)),
+        ],
+      },
       { name: "Permits", style: "name", cell: scope },
-      { name: "Created", style: "optional", sort: (it) => it.created_at_ms, cell: (it) => dateTime(it.created_at_ms) },
-      { name: "Expires", style: "optional", sort: (it) => it.expires_at_ms || Infinity, cell: expiry },
-      { name: "Actions", style: "buttons",
-        cell: (it) => isTenant && button("Revoke", () => revoke(it), "small", `Revoke ${it.id}`) },
+      {
+        name: "Created",
+        style: "optional",
+        sort: (it) => it.created_at_ms,
+        cell: (it) => dateTime(it.created_at_ms),
+      },
+      {
+        name: "Expires",
+        style: "optional",
+        sort: (it) => it.expires_at_ms || Infinity,
+        cell: expiry,
+      },
+      {
+        name: "Actions",
+        style: "buttons",
+        cell: (it) => isTenant && button("Revoke", () => revoke(it), "small", `Revoke ${it.id}`),
+      },
     ];
     return [
-      heading("Access keys", "One key works for S3, gRPC, Python, mounts and this console.",
-        isTenant && button("New key", create, "primary")),
+      heading(
+        "Access keys",
+        "One key works for S3, gRPC, Python, mounts and this console.",
+        isTenant && button("New key", create, "primary"),
+      ),
       rows.length
         ? table({
-          name: "access keys", columns, key: (it) => it.id,
-          rows: rows.toSorted((a, b) => b.created_at_ms - a.created_at_ms),
-          search: (it) => [it.id, it.description, ...it.volumes, ...it.prefixes, ...it.spaces].join(" "),
-        })
+            name: "access keys",
+            columns,
+            key: (it) => it.id,
+            rows: rows.toSorted((a, b) => b.created_at_ms - a.created_at_ms),
+            search: (it) =>
+              [it.id, it.description, ...it.volumes, ...it.prefixes, ...it.spaces].join(" "),
+          })
         : empty("No access keys yet", "Give each program its own key, limited to what it needs."),
     ];
   },
@@ -38,8 +70,10 @@ export const keys = {
 function scope(key) {
   const limits = ["volumes", "prefixes", "spaces"].filter((name) => key[name].length);
   const lines = limits.map((name) => `${name}: ${key[name].join(", ")}`);
-  return [key.actions.join(", "),
-    (lines.length ? lines : ["all volumes and spaces"]).map((line) => h("small.muted", line))];
+  return [
+    key.actions.join(", "),
+    (lines.length ? lines : ["all volumes and spaces"]).map((line) => h("small.muted", line)),
+  ];
 }
 
 function expiry({ expires_at_ms: at }) {
@@ -50,26 +84,48 @@ function expiry({ expires_at_ms: at }) {
 function create() {
   const list = (label, name, hint) => field(label, name, { tag: "textarea", rows: 2, hint });
   ask({
-    title: "New access key", action: "Create",
+    title: "New access key",
+    action: "Create",
     content: [
       field("Description", "description", { maxlength: 256, placeholder: "What the key is for" }),
-      h("fieldset", h("legend", "Actions"), ACTIONS.map((value, index) =>
-        h("label", h("input", { type: "checkbox", name: "actions", value, checked: index < 2 }), value))),
+      h(
+        "fieldset",
+        h("legend", "Actions"),
+        ACTIONS.map((value, index) =>
+          h(
+            "label",
+            h("input", { type: "checkbox", name: "actions", value, checked: index < 2 }),
+            value,
+          ),
+        ),
+      ),
       list("Volumes", "volumes", "One on each line. A name may end with *."),
       list("Path prefixes", "prefixes"),
       list("KV spaces", "spaces", "If all three lists are empty, the key covers everything."),
       field("Expires", "expires_in", { tag: "select", options: LIFETIMES, value: "30d" }),
     ],
     submit: (values) => post("keys/create", values),
-    done: (key) => showSecrets("The key was created",
-      ["Token", key.token], ["S3 access key ID", key.id], ["S3 secret access key", key.secret]),
+    done: (key) =>
+      showSecrets(
+        "The key was created",
+        ["Token", key.token],
+        ["S3 access key ID", key.id],
+        ["S3 secret access key", key.secret],
+      ),
   });
 }
 
 function revoke({ id, description }) {
   ask({
-    title: `Revoke ${description || id}?`, action: "Revoke", isDangerous: true,
-    content: h("p", "Everything that uses the key ", h("code", id), " loses access within a minute."),
+    title: `Revoke ${description || id}?`,
+    action: "Revoke",
+    isDangerous: true,
+    content: h(
+      "p",
+      "Everything that uses the key ",
+      h("code", id),
+      " loses access within a minute.",
+    ),
     submit: () => post("keys/revoke", { id }),
     done: () => toast("The key was revoked."),
   });

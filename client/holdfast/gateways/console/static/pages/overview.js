@@ -1,6 +1,6 @@
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { bytes, count, counted, duration, NONE } from "../format.js";
+import { bytes, count, counted, dotted, duration, NONE } from "../format.js";
 import { badge, empty, heading, link, meter, muted, section, table, tile } from "../widgets.js";
 import { traffic, trafficColumns } from "./traffic.js";
 
@@ -11,8 +11,14 @@ export const overview = {
   isLive: true,
   load: () => get("cluster"),
   render: (cluster) => [
-    heading("Overview", `Cluster ${cluster.cluster_id.slice(0, 8)} · ${
-      counted(cluster.tenants, "tenant")} · ${counted(cluster.spaces, "space")}`),
+    heading(
+      "Overview",
+      dotted(
+        `Cluster ${cluster.cluster_id.slice(0, 8)}`,
+        counted(cluster.tenants, "tenant"),
+        counted(cluster.spaces, "space"),
+      ),
+    ),
     health(cluster),
     repair(cluster),
     tiles(cluster),
@@ -26,11 +32,17 @@ function health({ findings }) {
     critical: ["bad", "Requests are failing"],
     warning: ["warn", "The cluster needs attention"],
   }[findings[0]?.severity] ?? ["good", "The cluster is healthy"];
-  return h(`div.notice.health.${tone}`, { "data-key": "health" },
+  return h(
+    `div.notice.health.${tone}`,
+    { "data-key": "health" },
     h("h2", { "aria-live": "polite" }, verdict),
     findings.length
-      ? h("ul", findings.map((it) => h("li", h("strong", it.problem), " ", it.advice)))
-      : h("p", "Every node responds, and all data has its full redundancy."));
+      ? h(
+          "ul",
+          findings.map((it) => h("li", h("strong", it.problem), " ", it.advice)),
+        )
+      : h("p", "Every node responds, and all data has its full redundancy."),
+  );
 }
 
 const sum = (items, value) => items.reduce((total, it) => total + value(it), 0);
@@ -41,22 +53,39 @@ function tiles(cluster) {
   const loads = serving.map((it) => it.load).filter(Boolean);
   const capacityTile = (label, used, capacity, warns, absent) => {
     if (!capacity) return tile(label, NONE, loads.length ? absent : "Not reported");
-    return tile(label, [bytes(used), h("small", ` of ${bytes(capacity)}`)],
-      meter(used, capacity, label, warns));
+    return tile(
+      label,
+      [bytes(used), h("small", ` of ${bytes(capacity)}`)],
+      meter(used, capacity, label, warns),
+    );
   };
   const total = (name) => sum(loads, (it) => it[name]);
   const outOf = (part, all, word) => [String(part), h("small", ` of ${all.length} ${word}`)];
   const hosts = new Set(cluster.nodes.map((it) => it.host || it.id)).size;
   const reachable = cluster.members.filter((it) => it.reachable).length;
   const hasLeader = cluster.leader_id !== 0;
-  return h("div.tiles", { "data-key": "tiles" },
-    tile(link("Data nodes", "nodes"), hasLeader ? outOf(serving.length, cluster.nodes, "up") : NONE,
-      `On ${counted(hosts, "host")}`),
-    tile(link("Metadata nodes", "nodes"), hasLeader ? outOf(reachable, cluster.members, "up") : NONE,
-      hasLeader ? `Node ${cluster.leader_id} leads` : "No leader"),
+  return h(
+    "div.tiles",
+    { "data-key": "tiles" },
+    tile(
+      link("Data nodes", "nodes"),
+      hasLeader ? outOf(serving.length, cluster.nodes, "up") : NONE,
+      `On ${counted(hosts, "host")}`,
+    ),
+    tile(
+      link("Metadata nodes", "nodes"),
+      hasLeader ? outOf(reachable, cluster.members, "up") : NONE,
+      hasLeader ? `Node ${cluster.leader_id} leads` : "No leader",
+    ),
     capacityTile("Block storage", total("used_bytes"), total("capacity_bytes"), false, ""),
-    capacityTile("Durable storage", total("durable_used_bytes"), total("durable_capacity_bytes"),
-      true, "No node has flash"));
+    capacityTile(
+      "Durable storage",
+      total("durable_used_bytes"),
+      total("durable_capacity_bytes"),
+      true,
+      "No node has flash",
+    ),
+  );
 }
 
 /** The progress of a rebuild is measured from the most chunks that it has had to do. */
@@ -66,7 +95,8 @@ function rebuildProgress(activity, left) {
   const peak = Math.max(left, ...run.map((it) => it.chunks_to_rebuild));
   const start = run.findLast((it) => it.chunks_to_rebuild === peak);
   const elapsedS = start ? (run.at(-1).time_ms - start.time_ms) / 1000 : 0;
-  const estimate = peak > left && elapsedS && `, about ${duration(1 + (left * elapsedS) / (peak - left))}`;
+  const estimate =
+    peak > left && elapsedS && `, about ${duration(1 + (left * elapsedS) / (peak - left))}`;
   return [
     h("p", h("strong", "Rebuilding: "), `${counted(left, "chunk")} left`, estimate || ""),
     meter(peak - left, peak, "Rebuilt", false),
@@ -77,12 +107,24 @@ function repair(cluster) {
   const serving = servingOf(cluster);
   const chunks = sum(serving, (it) => it.load?.chunks_to_rebuild ?? 0);
   const moving = serving.filter((it) => it.groups_to_move);
-  return (chunks > 0 || moving.length > 0) && h("div.card.repair", { "data-key": "repair" },
-    h("h2", "Repair"),
-    chunks > 0 && rebuildProgress(cluster.activity, chunks),
-    moving.length > 0 && h("p", h("strong", "Rebalancing: "),
-      link(counted(moving.length, "node"), "nodes"), " still to exchange up to ",
-      `${count(Math.max(...moving.map((it) => it.groups_to_move)))} of ${cluster.group_count} groups`));
+  return (
+    (chunks > 0 || moving.length > 0) &&
+    h(
+      "div.card.repair",
+      { "data-key": "repair" },
+      h("h2", "Repair"),
+      chunks > 0 && rebuildProgress(cluster.activity, chunks),
+      moving.length > 0 &&
+        h(
+          "p",
+          h("strong", "Rebalancing: "),
+          link(counted(moving.length, "node"), "nodes"),
+          " still to exchange up to ",
+          count(Math.max(...moving.map((it) => it.groups_to_move))),
+          ` of ${cluster.group_count} groups`,
+        ),
+    )
+  );
 }
 
 function faultTolerance({ survivals, leader_id }) {
@@ -94,26 +136,42 @@ function faultTolerance({ survivals, leader_id }) {
   };
   const columns = [
     { name: "Redundancy", cell: (it) => h("code", it.redundancy) },
-    { name: "Hosts that may fail", style: "number",
-      cell: (it) => [String(it.hosts_now), muted(` of ${it.failures}`)] },
-    survivals.some((it) => it.racks) &&
-      { name: "Racks", style: "number", cell: (it) => String(it.racks_now) },
+    {
+      name: "Hosts that may fail",
+      style: "number",
+      cell: (it) => [String(it.hosts_now), muted(` of ${it.failures}`)],
+    },
+    survivals.some((it) => it.racks) && {
+      name: "Racks",
+      style: "number",
+      cell: (it) => String(it.racks_now),
+    },
     { name: "State", cell: state },
   ].filter(Boolean);
-  return section("Fault tolerance", survivals.length
-    ? table({ name: "redundancies", columns, rows: survivals, key: (it) => it.redundancy })
-    : empty("Nothing is stored yet", "Each redundancy appears here once a space or volume uses it."));
+  return section(
+    "Fault tolerance",
+    survivals.length
+      ? table({ name: "redundancies", columns, rows: survivals, key: (it) => it.redundancy })
+      : empty(
+          "Nothing is stored yet",
+          "Each redundancy appears here once a space or volume uses it.",
+        ),
+  );
 }
 
 function busiest(activity) {
   const weight = ([, { rates }]) => rates.read_bytes + rates.written_bytes + rates.requests;
   const rows = Object.entries(activity?.tenants ?? {})
-    .sort((a, b) => weight(b) - weight(a)).slice(0, BUSIEST_MAX);
+    .sort((a, b) => weight(b) - weight(a))
+    .slice(0, BUSIEST_MAX);
   const columns = [
     { name: "Tenant", style: "name", cell: ([name]) => link(name, "tenant", { name }) },
     ...trafficColumns(([, now]) => now).slice(0, 3),
   ];
-  return section("Busiest tenants", rows.length
-    ? table({ name: "busiest tenants", columns, rows, key: ([name]) => name })
-    : empty("No tenant is active", "See the list of ", link("all tenants", "tenants"), "."));
+  return section(
+    "Busiest tenants",
+    rows.length
+      ? table({ name: "busiest tenants", columns, rows, key: ([name]) => name })
+      : empty("No tenant is active", "See the list of ", link("all tenants", "tenants"), "."),
+  );
 }

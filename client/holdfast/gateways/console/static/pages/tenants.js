@@ -3,9 +3,29 @@
 import { get, post } from "../api.js";
 import { ask, field, showSecrets, toast } from "../dialogs.js";
 import { h } from "../dom.js";
-import { byteRate, bytes, count, counted, dateTime, duration, exactBytes, rate } from "../format.js";
 import {
-  button, empty, facts, heading, link, meter, muted, section, table, tile, usage,
+  byteRate,
+  bytes,
+  count,
+  counted,
+  dateTime,
+  dotted,
+  duration,
+  exactBytes,
+  rate,
+} from "../format.js";
+import {
+  button,
+  empty,
+  facts,
+  heading,
+  link,
+  meter,
+  muted,
+  section,
+  table,
+  tile,
+  usage,
 } from "../widgets.js";
 import { traffic, trafficColumns } from "./traffic.js";
 
@@ -16,31 +36,62 @@ export const tenants = {
   render: (rows) => [
     heading("Tenants", counted(rows.length, "tenant"), button("New tenant", create, "primary")),
     rows.length
-      ? table({ name: "tenants", columns: COLUMNS, rows, key: (it) => it.name, search: (it) => it.name })
+      ? table({
+          name: "tenants",
+          columns: COLUMNS,
+          rows,
+          key: (it) => it.name,
+          search: (it) => it.name,
+        })
       : empty("No tenants yet", "A tenant owns spaces and volumes, and has its own API key."),
   ],
 };
 
 const COLUMNS = [
-  { name: "Tenant", style: "name", sort: (it) => it.name,
-    cell: ({ name }) => link(name, "tenant", { name }) },
+  {
+    name: "Tenant",
+    style: "name",
+    sort: (it) => it.name,
+    cell: ({ name }) => link(name, "tenant", { name }),
+  },
   ...trafficColumns((it) => it.now),
-  { name: "Memory", style: "number.optional", sort: (it) => it.usage.memory_bytes,
-    cell: (it) => bytes(it.usage.memory_bytes) },
-  { name: "Size of files", style: "number", sort: (it) => it.volumes.used_bytes,
-    cell: ({ volumes }) => usage(volumes.used_bytes, volumes.quota_bytes, bytes) },
-  { name: "QoS", style: "optional", sort: (it) => it.qos.weight, cell: ({ qos }) => {
-    const limits = [qos.max_bandwidth && byteRate(qos.max_bandwidth), qos.max_ops && `${count(qos.max_ops)} ops/s`];
-    return [`Weight ${qos.weight}`, h("small.muted", limits.filter(Boolean).join(" · ") || "No limits")];
-  } },
+  {
+    name: "Memory",
+    style: "number.optional",
+    sort: (it) => it.usage.memory_bytes,
+    cell: (it) => bytes(it.usage.memory_bytes),
+  },
+  {
+    name: "Size of files",
+    style: "number",
+    sort: (it) => it.volumes.used_bytes,
+    cell: ({ volumes }) => usage(volumes.used_bytes, volumes.quota_bytes, bytes),
+  },
+  {
+    name: "QoS",
+    style: "optional",
+    sort: (it) => it.qos.weight,
+    cell: ({ qos }) => {
+      const limits = [
+        qos.max_bandwidth && byteRate(qos.max_bandwidth),
+        qos.max_ops && `${count(qos.max_ops)} ops/s`,
+      ];
+      return [`Weight ${qos.weight}`, h("small.muted", dotted(...limits) || "No limits")];
+    },
+  },
 ];
 
 function create() {
   ask({
-    title: "New tenant", action: "Create",
-    content: field("Name", "name", { required: true, hint: "Letters, digits, '.', '_', '-' or '/'." }),
+    title: "New tenant",
+    action: "Create",
+    content: field("Name", "name", {
+      required: true,
+      hint: "Letters, digits, '.', '_', '-' or '/'.",
+    }),
     submit: (values) => post("tenants/create", values),
-    done: (result, { name }) => showSecrets(`Tenant ${name} was created`, ["API key", result.api_key]),
+    done: (result, { name }) =>
+      showSecrets(`Tenant ${name} was created`, ["API key", result.api_key]),
   });
 }
 
@@ -51,33 +102,61 @@ export const tenant = {
   load: ({ name = "" }) => get("tenant", { name }),
   render({ tenant: info, spaces, activity }, _, session) {
     const isOperator = session.role === "operator";
-    const edit = (label, change) => isOperator && button("Edit", () => change(info), "small", label);
+    const edit = (label, change) =>
+      isOperator && button("Edit", () => change(info), "small", label);
     return [
-      heading(info.name, `Tenant since ${dateTime(info.created_at_ms).slice(0, 10)}`,
-        isOperator && link("Audit log", "audit", { tenant: info.name })),
+      heading(
+        info.name,
+        `Tenant since ${dateTime(info.created_at_ms).slice(0, 10)}`,
+        isOperator && link("Audit log", "audit", { tenant: info.name }),
+      ),
       tiles(info),
       traffic(activity),
-      h("div.pair", { "data-key": "settings" },
+      h(
+        "div.pair",
+        { "data-key": "settings" },
         section(["Quotas", edit("Edit quotas", editQuotas)], h("div.card", quotas(info))),
-        section(["Quality of service", edit("Edit quality of service", editQos)],
-          h("div.card", qualityOfService(info)))),
-      section("KV spaces", spaces.length
-        ? table({ name: "spaces", columns: SPACE_COLUMNS, rows: spaces, key: (it) => it.name, search: (it) => it.name })
-        : empty("No KV spaces", "An inference engine creates its space when it first connects.")),
+        section(
+          ["Quality of service", edit("Edit quality of service", editQos)],
+          h("div.card", qualityOfService(info)),
+        ),
+      ),
+      section(
+        "KV spaces",
+        spaces.length
+          ? table({
+              name: "spaces",
+              columns: SPACE_COLUMNS,
+              rows: spaces,
+              key: (it) => it.name,
+              search: (it) => it.name,
+            })
+          : empty("No KV spaces", "An inference engine creates its space when it first connects."),
+      ),
     ];
   },
 };
 
 function tiles({ usage: used, volumes, limit_bytes: limit }) {
-  const quotaTile = (label, value, quota, format, note) => (quota
-    ? tile(label, [format(value), h("small", ` of ${format(quota)}`)], meter(value, quota, label))
-    : tile(label, format(value), note));
+  const quotaTile = (label, value, quota, format, note) =>
+    quota
+      ? tile(label, [format(value), h("small", ` of ${format(quota)}`)], meter(value, quota, label))
+      : tile(label, format(value), note);
   const fullest = `${bytes(used.node_memory_bytes_max)} on the fullest node`;
-  return h("div.tiles", { "data-key": "tiles" },
+  return h(
+    "div.tiles",
+    { "data-key": "tiles" },
     tile("Memory", bytes(used.memory_bytes), limit ? fullest : "On all data nodes"),
     tile("Flash", bytes(used.flash_bytes), "Including redundancy"),
     quotaTile("Size of files", volumes.used_bytes, volumes.quota_bytes, bytes, "No quota"),
-    quotaTile("Files", volumes.files, volumes.quota_files, count, `In ${counted(volumes.volumes, "volume")}`));
+    quotaTile(
+      "Files",
+      volumes.files,
+      volumes.quota_files,
+      count,
+      `In ${counted(volumes.volumes, "volume")}`,
+    ),
+  );
 }
 
 const limited = (value, format) => (value ? format(value) : muted("No limit"));
@@ -86,26 +165,35 @@ function quotas({ volumes, limit_bytes: limit }) {
   return facts(
     ["Size of files", limited(volumes.quota_bytes, bytes)],
     ["Number of files", limited(volumes.quota_files, count)],
-    ["On each data node", limited(limit, bytes)]);
+    ["On each data node", limited(limit, bytes)],
+  );
 }
 
 function qualityOfService({ qos }) {
   return facts(
     ["Weight", String(qos.weight)],
     ["Bandwidth", limited(qos.max_bandwidth, byteRate)],
-    ["Operations", limited(qos.max_ops, rate)]);
+    ["Operations", limited(qos.max_ops, rate)],
+  );
 }
 
 function editQuotas({ name, volumes, limit_bytes: limit }) {
   const placeholder = "No limit";
   ask({
-    title: `Quotas of ${name}`, action: "Save",
+    title: `Quotas of ${name}`,
+    action: "Save",
     content: [
-      field("Size of files", "quota_bytes",
-        { value: exactBytes(volumes.quota_bytes), placeholder, hint: "In all volumes, such as 10 TiB." }),
+      field("Size of files", "quota_bytes", {
+        value: exactBytes(volumes.quota_bytes),
+        placeholder,
+        hint: "In all volumes, such as 10 TiB.",
+      }),
       field("Number of files", "quota_files", { value: volumes.quota_files || "", placeholder }),
-      field("On each data node", "limit_bytes",
-        { value: exactBytes(limit), placeholder, hint: "What its blocks may occupy there, such as 64 GiB." }),
+      field("On each data node", "limit_bytes", {
+        value: exactBytes(limit),
+        placeholder,
+        hint: "What its blocks may occupy there, such as 64 GiB.",
+      }),
     ],
     submit: (values) => post("tenants/quotas", { ...values, name }),
     done: () => toast("The quotas were saved."),
@@ -115,12 +203,17 @@ function editQuotas({ name, volumes, limit_bytes: limit }) {
 function editQos({ name, qos }) {
   const placeholder = "No limit";
   ask({
-    title: `Quality of service of ${name}`, action: "Save",
+    title: `Quality of service of ${name}`,
+    action: "Save",
     content: [
-      field("Weight", "weight",
-        { value: qos.weight, required: true, hint: "Its share of a busy node, from 1 to 1,000." }),
+      field("Weight", "weight", {
+        value: qos.weight,
+        required: true,
+        hint: "Its share of a busy node, from 1 to 1,000.",
+      }),
       field("Bandwidth", "max_bandwidth", {
-        value: exactBytes(qos.max_bandwidth) && `${exactBytes(qos.max_bandwidth)}/s`, placeholder,
+        value: exactBytes(qos.max_bandwidth) && `${exactBytes(qos.max_bandwidth)}/s`,
+        placeholder,
         hint: "On all data nodes together, such as 500 MiB/s.",
       }),
       field("Operations per second", "max_ops", { value: qos.max_ops || "", placeholder }),
@@ -136,8 +229,16 @@ const SPACE_COLUMNS = [
   { name: "Redundancy", style: "optional", cell: (it) => h("code", it.redundancy) },
   { name: "Block size", style: "number.optional", cell: (it) => bytes(it.block_bytes) },
   { name: "Time to live", style: "number.optional", cell: (it) => limited(it.ttl_s, duration) },
-  { name: "Memory", style: "number", sort: (it) => it.usage.memory_bytes,
-    cell: (it) => bytes(it.usage.memory_bytes) },
-  { name: "Flash", style: "number", sort: (it) => it.usage.flash_bytes,
-    cell: (it) => bytes(it.usage.flash_bytes) },
+  {
+    name: "Memory",
+    style: "number",
+    sort: (it) => it.usage.memory_bytes,
+    cell: (it) => bytes(it.usage.memory_bytes),
+  },
+  {
+    name: "Flash",
+    style: "number",
+    sort: (it) => it.usage.flash_bytes,
+    cell: (it) => bytes(it.usage.flash_bytes),
+  },
 ];

@@ -7,14 +7,21 @@ import { empty, muted, section } from "../widgets.js";
 
 const CHARTS = [
   {
-    title: "Throughput", format: byteRate, isBytes: true, peakMin: 4096,
+    title: "Throughput",
+    format: byteRate,
+    isBytes: true,
+    peakMin: 4096,
     series: [
       { name: "Read", value: (it) => it.rates.read_bytes },
       { name: "Write", value: (it) => it.rates.written_bytes },
     ],
   },
   {
-    title: "Latency", format: latency, isLog: true, peakMin: 1e-4, emptyText: "No reads or writes",
+    title: "Latency",
+    format: latency,
+    isLog: true,
+    peakMin: 1e-4,
+    emptyText: "No reads or writes",
     series: [
       { name: "Read p99", value: (it) => it.read_p99_s || null },
       { name: "Write p99", value: (it) => it.write_p99_s || null },
@@ -22,11 +29,16 @@ const CHARTS = [
     ],
   },
   {
-    title: "Hit rate", format: percent, peakMin: 1, emptyText: "No lookups",
+    title: "Hit rate",
+    format: percent,
+    peakMin: 1,
+    emptyText: "No lookups",
     series: [{ name: "Blocks found", value: (it) => hitRate(it.rates) }],
   },
   {
-    title: "Requests", format: rate, peakMin: 4,
+    title: "Requests",
+    format: rate,
+    peakMin: 4,
     series: [
       { name: "All", value: (it) => it.rates.requests },
       { name: "Refused as busy", value: (it) => it.rates.busy },
@@ -38,7 +50,13 @@ export function traffic(activity) {
   const title = ["Traffic", muted("At the data nodes, up to the last 15 minutes")];
   if (!activity) return section(title, empty("No traffic figures", "They need a metadata leader."));
   const points = [...activity.history, activity.now];
-  return section(title, h("div.charts", CHARTS.map((it) => chart({ ...it, points }))));
+  return section(
+    title,
+    h(
+      "div.charts",
+      CHARTS.map((it) => chart({ ...it, points })),
+    ),
+  );
 }
 
 /** `activityOf(row)` returns the row's present activity, if it has any. */

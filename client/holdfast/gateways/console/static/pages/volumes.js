@@ -5,7 +5,18 @@ import { ask, field, show, toast, valuesOf } from "../dialogs.js";
 import { h } from "../dom.js";
 import { bytes, count, counted, dateTime, NONE } from "../format.js";
 import {
-  button, empty, facts, heading, link, muted, notice, reload, section, table, url, usage,
+  button,
+  empty,
+  facts,
+  heading,
+  link,
+  muted,
+  notice,
+  reload,
+  section,
+  table,
+  url,
+  usage,
 } from "../widgets.js";
 
 const NAME_HINT = "Letters, digits, '.', '_' or '-'.";
@@ -19,30 +30,67 @@ export const volumes = {
   isLive: true,
   load: () => get("volumes"),
   render: (rows, _, session) => [
-    heading("Volumes", counted(rows.length, "volume"),
-      mayManage(session) && button("New volume", create, "primary")),
+    heading(
+      "Volumes",
+      counted(rows.length, "volume"),
+      mayManage(session) && button("New volume", create, "primary"),
+    ),
     rows.length
-      ? table({ name: "volumes", columns: COLUMNS, rows, key: (it) => it.name, search: (it) => it.name })
-      : empty(session.access_key ? "This key covers no volume" : "No volumes yet",
-        "A volume is a tree of files. It is also an S3 bucket, and it can be mounted."),
+      ? table({
+          name: "volumes",
+          columns: COLUMNS,
+          rows,
+          key: (it) => it.name,
+          search: (it) => it.name,
+        })
+      : empty(
+          session.access_key ? "This key covers no volume" : "No volumes yet",
+          "A volume is a tree of files. It is also an S3 bucket, and it can be mounted.",
+        ),
   ],
 };
 
 const COLUMNS = [
-  { name: "Volume", style: "name", sort: (it) => it.name, cell: (it) => [
-    link(it.name, "volume", { volume: it.name }), it.origin && h("small.muted", `Clone of ${it.origin}`)] },
-  { name: "Size", style: "number", sort: (it) => it.used_bytes,
-    cell: (it) => usage(it.used_bytes + it.upload_bytes, it.quota_bytes, bytes) },
-  { name: "Files", style: "number", sort: (it) => it.files,
-    cell: (it) => usage(it.files, it.quota_files, count) },
-  { name: "Snapshots", style: "number.optional", sort: (it) => it.snapshots, cell: (it) => count(it.snapshots) },
+  {
+    name: "Volume",
+    style: "name",
+    sort: (it) => it.name,
+    cell: (it) => [
+      link(it.name, "volume", { volume: it.name }),
+      it.origin && h("small.muted", `Clone of ${it.origin}`),
+    ],
+  },
+  {
+    name: "Size",
+    style: "number",
+    sort: (it) => it.used_bytes,
+    cell: (it) => usage(it.used_bytes + it.upload_bytes, it.quota_bytes, bytes),
+  },
+  {
+    name: "Files",
+    style: "number",
+    sort: (it) => it.files,
+    cell: (it) => usage(it.files, it.quota_files, count),
+  },
+  {
+    name: "Snapshots",
+    style: "number.optional",
+    sort: (it) => it.snapshots,
+    cell: (it) => count(it.snapshots),
+  },
   { name: "Redundancy", style: "optional", cell: (it) => h("code", it.redundancy) },
-  { name: "Created", style: "optional", sort: (it) => it.created_at_ms, cell: (it) => dateTime(it.created_at_ms) },
+  {
+    name: "Created",
+    style: "optional",
+    sort: (it) => it.created_at_ms,
+    cell: (it) => dateTime(it.created_at_ms),
+  },
 ];
 
 function create() {
   ask({
-    title: "New volume", action: "Create",
+    title: "New volume",
+    action: "Create",
     content: [
       field("Name", "name", { required: true, hint: NAME_HINT }),
       field("Quota", "quota_bytes", { placeholder: "No limit", hint: "Such as 500 GiB." }),
@@ -61,17 +109,31 @@ export const volume = {
     const [live, snapshot] = info.name.split("@");
     const isManager = mayManage(session);
     return [
-      heading(info.name, `${bytes(info.used_bytes)} · ${counted(info.files, "file")} · ${info.redundancy}`,
+      heading(
+        info.name,
+        `${bytes(info.used_bytes)} · ${counted(info.files, "file")} · ${info.redundancy}`,
         button("Refresh", reload),
         isManager && button("Clone", () => clone(info.name)),
-        isManager && !snapshot && button("Take snapshot", () => takeSnapshot(live), "primary")),
-      snapshot && notice("info", `This is the read-only snapshot of ${dateTime(info.created_at_ms)}. `,
-        link("Go to the live volume", "volume", { volume: live, prefix })),
-      h("section", { "data-key": "files" }, pathBar(info.name, prefix, snapshots),
-        data.denied ? denied(data, session) : files(data, prefix, token)),
-      section("Snapshots", snapshots.length
-        ? snapshotTable(live, snapshots, prefix, isManager)
-        : empty("No snapshots", "A snapshot keeps the volume as it is now, and copies no data.")),
+        isManager && !snapshot && button("Take snapshot", () => takeSnapshot(live), "primary"),
+      ),
+      snapshot &&
+        notice(
+          "info",
+          `This is the read-only snapshot of ${dateTime(info.created_at_ms)}. `,
+          link("Go to the live volume", "volume", { volume: live, prefix }),
+        ),
+      h(
+        "section",
+        { "data-key": "files" },
+        pathBar(info.name, prefix, snapshots),
+        data.denied ? denied(data, session) : files(data, prefix, token),
+      ),
+      section(
+        "Snapshots",
+        snapshots.length
+          ? snapshotTable(live, snapshots, prefix, isManager)
+          : empty("No snapshots", "A snapshot keeps the volume as it is now, and copies no data."),
+      ),
     ];
   },
 };
@@ -83,55 +145,98 @@ const nameOr = (name) => name || muted("(empty name)");
 function pathBar(name, prefix, snapshots) {
   const folder = folderOf(prefix);
   const parts = folder.split("/").slice(0, -1);
-  const crumbs = parts.map((part, index) => [muted(" / "),
-    link(nameOr(part), "volume", { volume: name, prefix: `${parts.slice(0, index + 1).join("/")}/` })]);
+  const crumbs = parts.map((part, index) => [
+    muted(" / "),
+    link(nameOr(part), "volume", {
+      volume: name,
+      prefix: `${parts.slice(0, index + 1).join("/")}/`,
+    }),
+  ]);
   const onsubmit = (event) => {
     event.preventDefault();
     location.hash = url("volume", { volume: name, prefix: folder + valuesOf(event.target).start });
   };
   const label = "Find names that start with…";
-  return h("div.section-head",
+  return h(
+    "div.section-head",
     h("nav.crumbs", { "aria-label": "Path" }, link(name, "volume", { volume: name }), crumbs),
-    h("form.actions", { onsubmit, role: "search" }, versions(name, prefix, snapshots), h("input", {
-      id: "start", name: "start", type: "search", value: prefix.slice(folder.length),
-      placeholder: label, "aria-label": label, autocomplete: "off",
-    })));
+    h(
+      "form.actions",
+      { onsubmit, role: "search" },
+      versions(name, prefix, snapshots),
+      h("input", {
+        id: "start",
+        name: "start",
+        type: "search",
+        value: prefix.slice(folder.length),
+        placeholder: label,
+        "aria-label": label,
+        autocomplete: "off",
+      }),
+    ),
+  );
 }
 
 function versions(shown, prefix, snapshots) {
-  const onchange = ({ target }) => (location.hash = url("volume", { volume: target.value, prefix }));
+  const onchange = ({ target }) =>
+    (location.hash = url("volume", { volume: target.value, prefix }));
   const option = (value, text) => h("option", { value, selected: value === shown }, text);
-  return snapshots.length > 0 && h("select", { id: "version", onchange, "aria-label": "Version" },
-    option(shown.split("@")[0], "Live volume"),
-    snapshots.toReversed().map(({ name }) => option(name, `Snapshot ${name.split("@")[1]}`)));
+  return (
+    snapshots.length > 0 &&
+    h(
+      "select",
+      { id: "version", onchange, "aria-label": "Version" },
+      option(shown.split("@")[0], "Live volume"),
+      snapshots.toReversed().map(({ name }) => option(name, `Snapshot ${name.split("@")[1]}`)),
+    )
+  );
 }
 
 function denied({ info, denied: reason }, { access_key: key }) {
   if (!key.prefixes.length || !key.actions.includes("list")) return empty("No permission", reason);
-  return empty("This key is limited to some paths", key.prefixes.map((prefix) =>
-    h("span.choice", link(prefix, "volume", { volume: info.name, prefix }))));
+  return empty(
+    "This key is limited to some paths",
+    key.prefixes.map((prefix) =>
+      h("span.choice", link(prefix, "volume", { volume: info.name, prefix })),
+    ),
+  );
 }
 
 function files({ info, entries, next }, prefix, token) {
   const folder = folderOf(prefix);
   const rows = entries.filter((it) => it.path !== folder);
   const here = { volume: info.name, prefix };
-  const pages = (next || token) && h("div.actions.pages",
-    token && link("First page", "volume", here),
-    next && link("Next page", "volume", { ...here, token: next }));
+  const pages =
+    (next || token) &&
+    h(
+      "div.actions.pages",
+      token && link("First page", "volume", here),
+      next && link("Next page", "volume", { ...here, token: next }),
+    );
   if (!rows.length) {
     const command = h("code", `holdfast cp FILE holdfast://${info.name}/`);
     const advice = !prefix && !info.name.includes("@") && ["Add one with ", command, "."];
     return [empty(prefix === folder ? "No files here" : "No name starts like that", advice), pages];
   }
-  const nameCell = ({ path, kind, target }) => (kind === "directory"
-    ? h("a.folder", { href: url("volume", { volume: info.name, prefix: path }) },
-      nameOr(path.slice(folder.length, -1)), "/")
-    : [button(path.slice(folder.length), () => preview(info.name, path), "link.file"),
-      target && muted(` → ${target}`)]);
+  const nameCell = ({ path, kind, target }) =>
+    kind === "directory"
+      ? h(
+          "a.folder",
+          { href: url("volume", { volume: info.name, prefix: path }) },
+          nameOr(path.slice(folder.length, -1)),
+          "/",
+        )
+      : [
+          button(path.slice(folder.length), () => preview(info.name, path), "link.file"),
+          target && muted(` → ${target}`),
+        ];
   const columns = [
     { name: "Name", style: "name", cell: nameCell },
-    { name: "Size", style: "number", cell: (it) => (it.kind === "file" ? bytes(it.size) : muted(NONE)) },
+    {
+      name: "Size",
+      style: "number",
+      cell: (it) => (it.kind === "file" ? bytes(it.size) : muted(NONE)),
+    },
     { name: "Modified", style: "number.optional", cell: (it) => dateTime(it.mtime * 1000) },
   ];
   return [table({ name: "files", columns, rows, key: (it) => it.path }), pages];
@@ -139,17 +244,29 @@ function files({ info, entries, next }, prefix, token) {
 
 async function preview(name, path) {
   const file = { volume: name, path };
-  const download = () => post("file/link", file).then(
-    ({ url: href }) => h("a", { href, download: true }).click(), (error) => toast(error.message));
+  const download = () =>
+    post("file/link", file).then(
+      ({ url: href }) => h("a", { href, download: true }).click(),
+      (error) => toast(error.message),
+    );
   try {
     const { entry, text, is_cut: isCut, denied: reason } = await get("file", file);
     const absent = reason ?? (text === "" ? "The file is empty." : "The file is not text.");
-    show(path, [
-      facts(["Size", counted(entry.size, "byte")], ["Modified", dateTime(entry.mtime_ns / 1e6)],
-        ["ETag", entry.etag], ["Link to", entry.target], ...Object.entries(entry.metadata)),
-      text ? h("pre", { tabindex: 0 }, new Text(text)) : h("p.muted", absent),
-      text && isCut && h("p.muted", "These are its first 64 KiB."),
-    ], !reason && button("Download", download, "primary"));
+    show(
+      path,
+      [
+        facts(
+          ["Size", counted(entry.size, "byte")],
+          ["Modified", dateTime(entry.mtime_ns / 1e6)],
+          ["ETag", entry.etag],
+          ["Link to", entry.target],
+          ...Object.entries(entry.metadata),
+        ),
+        text ? h("pre", { tabindex: 0 }, new Text(text)) : h("p.muted", absent),
+        text && isCut && h("p.muted", "These are its first 64 KiB."),
+      ],
+      !reason && button("Download", download, "primary"),
+    );
   } catch (error) {
     toast(error.message);
   }
@@ -160,20 +277,35 @@ function snapshotTable(live, snapshots, prefix, isManager) {
   const act = (text, action, it) =>
     button(text, () => action(live, nameOf(it)), "small", `${text}: ${nameOf(it)}`);
   const columns = [
-    { name: "Snapshot", style: "name", cell: (it) => link(nameOf(it), "volume", { volume: it.name, prefix }) },
+    {
+      name: "Snapshot",
+      style: "name",
+      cell: (it) => link(nameOf(it), "volume", { volume: it.name, prefix }),
+    },
     { name: "Taken", style: "optional", cell: (it) => dateTime(it.created_at_ms) },
     { name: "Size", style: "number", cell: (it) => bytes(it.used_bytes) },
     { name: "Files", style: "number.optional", cell: (it) => count(it.files) },
-    { name: "Actions", style: "buttons",
-      cell: (it) => isManager && [act("Roll back", rollBack, it), act("Delete", deleteSnapshot, it)] },
+    {
+      name: "Actions",
+      style: "buttons",
+      cell: (it) =>
+        isManager && [act("Roll back", rollBack, it), act("Delete", deleteSnapshot, it)],
+    },
   ];
-  return table({ name: "snapshots", columns, rows: snapshots.toReversed(), key: nameOf, search: nameOf });
+  return table({
+    name: "snapshots",
+    columns,
+    rows: snapshots.toReversed(),
+    key: nameOf,
+    search: nameOf,
+  });
 }
 
 function takeSnapshot(name) {
   const value = dateTime(Date.now()).replace(" ", "_").replaceAll(":", "");
   ask({
-    title: `Snapshot of ${name}`, action: "Take snapshot",
+    title: `Snapshot of ${name}`,
+    action: "Take snapshot",
     content: field("Name", "name", { value, required: true, hint: NAME_HINT }),
     submit: (values) => post("snapshots/create", { ...values, volume: name }),
     done: (_, values) => toast(`Snapshot ${values.name} was taken.`),
@@ -182,7 +314,8 @@ function takeSnapshot(name) {
 
 function clone(name) {
   ask({
-    title: `Clone ${name}`, action: "Clone",
+    title: `Clone ${name}`,
+    action: "Clone",
     content: field("Name of the new volume", "name", { required: true, hint: NAME_HINT }),
     submit: (values) => post("snapshots/clone", { ...values, volume: name }),
     done: (_, values) => (location.hash = url("volume", { volume: values.name.trim() })),
@@ -191,7 +324,9 @@ function clone(name) {
 
 function rollBack(live, name) {
   ask({
-    title: `Roll ${live} back to ${name}?`, action: "Roll back", isDangerous: true,
+    title: `Roll ${live} back to ${name}?`,
+    action: "Roll back",
+    isDangerous: true,
     content: h("p", "Changes since the newest snapshot are lost for good. All snapshots stay."),
     submit: () => post("snapshots/rollback", { volume: live, name }),
     done: () => toast(`${live} was rolled back to ${name}.`),
@@ -200,7 +335,9 @@ function rollBack(live, name) {
 
 function deleteSnapshot(live, name) {
   ask({
-    title: `Delete snapshot ${name}?`, action: "Delete", isDangerous: true,
+    title: `Delete snapshot ${name}?`,
+    action: "Delete",
+    isDangerous: true,
     content: h("p", "This cannot be undone. The volume and its clones are not affected."),
     submit: () => post("snapshots/delete", { volume: live, name }),
     done() {
