@@ -144,9 +144,13 @@ class Stream:
     """Data of unknown length for one operation, written in bounded memory.
 
     Each slice is allocated for as many chunks as were written before it, so a large file has few.
+    With `expected_bytes`, a slice is allocated for all that is still expected.
     """
 
-    def __init__(self, writer: Writer, operation: ns.WriteOperation) -> None:
+    def __init__(
+        self, writer: Writer, operation: ns.WriteOperation, expected_bytes: int = 0
+    ) -> None:
+        self._expected_bytes = expected_bytes - expected_bytes % STREAM_BUFFER_BYTES
         self._writer = writer
         self._slicing = writer.slicing
         self._operation = operation
@@ -195,8 +199,10 @@ class Stream:
     def _send(self, data: bytes | bytearray) -> None:
         pieces, count = self._operation.pieces, len(data) // self._slicing.chunk_bytes
         if not self._free_chunks:
-            capacity = min(self._slicing.slice_bytes_max, max(len(data), self._sent_bytes))
-            (self._secret,) = self._allocate([capacity], len(data))
+            expected = max(0, self._expected_bytes - self._sent_bytes)
+            wanted = expected or max(len(data), self._sent_bytes)
+            capacity = min(self._slicing.slice_bytes_max, wanted)
+            (self._secret,) = self._allocate([capacity], expected or len(data))
             pieces.add(slice=slice_id_of(self._secret))
             self._free_chunks = capacity // self._slicing.chunk_bytes
         first = pieces[-1].length // self._slicing.chunk_bytes

@@ -175,11 +175,14 @@ class Objects:
         return _each(puts, prepare, self._writer.commit_all, lambda result: object_of(result.entry))
 
     def writer(
-        self, key: str, *, if_absent: bool = False, if_match: str | None = None
+        self, key: str, *, size: int = 0, if_absent: bool = False, if_match: str | None = None
     ) -> ObjectWriter[ObjectInfo]:
-        """Returns a writer for an object of any size. Nothing is sent yet."""
+        """Returns a writer for an object of any size. Nothing is sent yet.
+
+        `size` is a hint: it saves round trips, and an object beyond a quota is refused early.
+        """
         operation = configured(object_operation(_Kind.PUT, self._id, key), if_absent, if_match)
-        return ObjectWriter(self._writer, operation, object_of)
+        return ObjectWriter(self._writer, operation, object_of, size)
 
     def copy(
         self,

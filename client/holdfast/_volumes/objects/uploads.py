@@ -56,10 +56,12 @@ class ObjectUploads:
         record, found = read_parts(self._namespace, self._id, checked_key(key), upload, after)
         return _upload_of(record), [_part_of(each) for each in found]
 
-    def part_writer(self, key: str, upload: str, number: int) -> ObjectWriter[PartInfo]:
-        """Returns a writer for a part, which replaces any of the same number."""
+    def part_writer(
+        self, key: str, upload: str, number: int, *, size: int = 0
+    ) -> ObjectWriter[PartInfo]:
+        """Returns a writer for a part, which replaces any of the same number. `size` is a hint."""
         return ObjectWriter(
-            self._writer, self._on_part(_Kind.PUT_PART, key, upload, number), _part_of
+            self._writer, self._on_part(_Kind.PUT_PART, key, upload, number), _part_of, size
         )
 
     def copy_part(

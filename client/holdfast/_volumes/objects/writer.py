@@ -7,7 +7,7 @@ from typing import Any, Generic, Self, TypeVar, Unpack
 
 from holdfast._volumes.data.writing import Stream, Writer
 from holdfast._volumes.objects.values import checked_key
-from holdfast._volumes.operations import Attributes, configured
+from holdfast._volumes.operations import Attributes, checked_offset, configured
 from holdfast_kvstore.checks import check_text
 from holdfast_proto import namespace_pb2 as ns
 
@@ -27,10 +27,11 @@ class ObjectWriter(Generic[Stored]):
         writer: Writer,
         operation: ns.WriteOperation,
         convert: Callable[[ns.NamedInode], Stored],
+        size: int = 0,
     ) -> None:
         self._operation = operation
         self._convert = convert
-        self._stream = Stream(writer, operation)
+        self._stream = Stream(writer, operation, checked_offset("size", size))
 
     def write(self, data: Any) -> int:
         """Adds data, in bounded memory. `bytes` of exactly 8 MiB are sent without a copy."""

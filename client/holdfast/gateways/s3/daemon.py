@@ -8,7 +8,7 @@ from pathlib import Path
 from threading import Event, Thread
 
 from holdfast import GatewayClient
-from holdfast.gateways._server import process
+from holdfast.gateways._server import allocator, process
 from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.http import HttpLimits, HttpServer
 from holdfast.gateways._server.key_lookup import KeyLookup
@@ -73,4 +73,5 @@ def serve(config: S3Config, ready_path: Path | None = None) -> None:
     """Runs the gateway until SIGTERM or SIGINT."""
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # The soft limit is often 1,024.
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    allocator.keep_freed_memory()
     process.run("s3", lambda: S3Gateway(config), ready_path)

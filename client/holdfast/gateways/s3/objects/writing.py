@@ -15,12 +15,13 @@ from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 _STEP_BYTES = 2 << 20
 
 
-def check_length(call: Call) -> None:
-    """Raises S3Error if the body's length is missing or too large."""
+def expected_size(call: Call) -> int:
+    """Returns the body's length, or 0 if that is not known. Raises S3Error."""
     if "content-length" not in call.headers and "transfer-encoding" not in call.headers:
         raise S3Error("MissingContentLength", "the request needs a Content-Length")
-    if (call.body.declared_size or 0) > FILE_BYTES_MAX:
+    if (size := call.body.declared_size or 0) > FILE_BYTES_MAX:
         raise S3Error("EntityTooLarge", f"an object can have at most {FILE_BYTES_MAX} bytes")
+    return size
 
 
 async def receive(call: Call, writer: ObjectWriter[Any]) -> None:

@@ -24,13 +24,15 @@ _PAGE_MAX = 1000
 @operation("UploadPart", "PUT /bucket/key uploadId", ["partNumber"])
 async def upload_part(call: Call) -> Response:
     """Replaces any part of the same number."""
-    writing.check_length(call)
+    size = writing.expected_size(call)
     body, number = call.body, multipart.part_number(call)
     upload, _ = await multipart.describe(call, parts=False)
     if (algorithm := multipart.checksum_of(upload).algorithm) is not None:
         body.compute(algorithm)
     writer = await call.on_volume(
-        lambda volume: call.keep(volume.objects.uploads.part_writer(call.key, upload.id, number))
+        lambda volume: call.keep(
+            volume.objects.uploads.part_writer(call.key, upload.id, number, size=size)
+        )
     )
     await writing.receive(call, writer)
     etag, xattrs = body.md5.hexdigest(), multipart.part_xattrs(body.algorithm, body.checksum)

@@ -27,7 +27,7 @@ _DIRECTIVES = (_METADATA_DIRECTIVE, _TAGGING_DIRECTIVE, _ANNOTATION_DIRECTIVE)
 @operation("PutObject", "PUT /bucket/key", headers=_HEADERS)
 async def put_object(call: Call) -> Response:
     """Commits the object only after its body has passed every check."""
-    writing.check_length(call)
+    size = writing.expected_size(call)
     body, (given, xattrs) = call.body, attributes.from_headers(call.headers)
     if (name := call.headers.get("x-amz-checksum-algorithm")) is not None:
         body.compute(algorithm_named(name))
@@ -35,7 +35,7 @@ async def put_object(call: Call) -> Response:
 
     def open_writer(volume: Volume) -> ObjectWriter[ObjectInfo]:
         volume.info()  # A stream cannot be repeated, so a stale handle must fail now.
-        return call.keep(volume.objects.writer(call.key, **required))
+        return call.keep(volume.objects.writer(call.key, size=size, **required))
 
     data, writer = b"", None
     if body.declared_size is not None and body.declared_size <= _SMALL_BYTES_MAX:
