@@ -101,9 +101,10 @@ def test_bodies_of_every_framing_share_one_connection(tls, tmp_path):
 
 def test_pipelined_requests_are_answered_in_order():
     with serving() as site:
-        requests = b"GET /1 HTTP/1.1\r\n\r\nGET /2 HTTP/1.1\r\nConnection: close\r\n\r\n"
+        requests = b"PUT /1 HTTP/1.1\r\nContent-Length: 900000\r\n\r\n" + bytes(900_000)
+        requests += b"GET /2 HTTP/1.1\r\nConnection: close\r\n\r\n"
         text = rest_of(sent(site, requests))
-        assert 0 < text.index(b"\r\n\r\n/1") < text.index(b"\r\n\r\n/2")
+        assert 0 < text.index(b"/1" + bytes(900_000) + b"HTTP") < text.index(b"\r\n\r\n/2")
 
 
 def test_a_body_is_asked_for_only_if_it_is_read():

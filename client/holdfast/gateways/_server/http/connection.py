@@ -53,6 +53,10 @@ class Connection(asyncio.Protocol):
         self._head_bytes = 0
         self._held_bytes = 0
         """Input since the parser last made progress, which it may be holding."""
+        self._body_bytes_left = 0
+        """Of a body with a Content-Length; otherwise not above 0."""
+        self._is_parser_behind = False
+        """Whether part of that body has bypassed the parser, which must then be replaced."""
         self._unsent_bytes = 0
         self._is_paused = self._is_congested = self._is_closed = self._is_stopping = False
 
@@ -103,7 +107,7 @@ class Connection(asyncio.Protocol):
         self._exchanges.clear()
         self.resume()
         self.is_idle, self.deadline_s = is_sending, monotonic() + self._stall_s
-        if not is_sending:
+        if not is_sending or self._transport.is_closing():
             self._transport.close()
         elif self._transport.can_write_eof():
             self._transport.write_eof()
@@ -165,7 +169,7 @@ class Connection(asyncio.Protocol):
 
     def resume(self) -> None:
         """Reads from the socket again, if there is room."""
-        if self._is_paused and not self._is_closed and not self._is_full():
+        if self._is_paused and not self._transport.is_closing() and not self._is_full():
             self._is_paused = False
             self._transport.resume_reading()
 
@@ -206,9 +210,26 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._parser is None:
             return
+        if len(data) < self._body_bytes_left:  # The parser would only copy it.
+            self._is_parser_behind = True
+            self.on_body(data)
+        else:
+            self._parse(self._parser, data)
+        if not self._is_paused and self._is_full():
+            self._is_paused = True
+            self._transport.pause_reading()
+        self._wake()
+
+    def _parse(self, parser: httptools.HttpRequestParser, data: bytes) -> None:
+        if self._is_parser_behind:
+            end, self._is_parser_behind = self._body_bytes_left, False
+            self.on_body(data[:end])
+            self.on_message_complete()
+            self._parser = parser = httptools.HttpRequestParser(self)
+            data = data[end:]
         self._held_bytes += len(data)
         try:
-            self._parser.feed_data(data)
+            parser.feed_data(data)
             if self._held_bytes > HEAD_BYTES_MAX:
                 self._refuse_large_head()
         except httptools.HttpParserUpgrade:  # The request is served as HTTP/1.1.
@@ -216,10 +237,6 @@ class Connection(asyncio.Protocol):
         except (httptools.HttpParserError, _RefusedError) as error:
             self._parser = None
             self._refusal = self._refusal or _plain(400, f"malformed HTTP request: {error}")
-        if not self._is_paused and self._is_full():
-            self._is_paused = True
-            self._transport.pause_reading()
-        self._wake()
 
     # ------------------------------------------------------------------------ for the parser
 
@@ -244,8 +261,9 @@ class Connection(asyncio.Protocol):
         coding = headers.get("transfer-encoding")
         if coding is not None and coding.lower() != "chunked":
             self._refuse(501, "the only supported Transfer-Encoding is chunked")
+        self._body_bytes_left = int(headers.get("content-length", 0))
         # The parser would skip the body of such a request.
-        if parser.should_upgrade() and (coding or int(headers.get("content-length", 0))):
+        if parser.should_upgrade() and (coding or self._body_bytes_left):
             self._refuse(400, "a request with a body cannot have an Upgrade header")
         if len(self._exchanges) >= _PIPELINED_MAX:
             self._refuse(429, f"more than {_PIPELINED_MAX} requests are pipelined")
@@ -256,6 +274,7 @@ class Connection(asyncio.Protocol):
 
     def on_body(self, piece: bytes) -> None:
         self._held_bytes = 0
+        self._body_bytes_left -= len(piece)
         self._exchanges[-1].add(piece)
 
     def on_message_complete(self) -> None:

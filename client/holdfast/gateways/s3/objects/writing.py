@@ -13,6 +13,30 @@ from holdfast.gateways.s3.protocol.errors import S3Error
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 
 _STEP_BYTES = 2 << 20
+_BLOCK_BYTES = 8 << 20
+"""What a writer sends without copying it."""
+
+
+class _Blocks:
+    """Joins pieces into blocks for a writer, so that each byte is copied once."""
+
+    def __init__(self, writer: ObjectWriter[Any]) -> None:
+        self._writer = writer
+        self._pieces: list[Piece] = []
+        self._room = _BLOCK_BYTES
+
+    def add(self, piece: Piece) -> None:
+        view = memoryview(piece)
+        while len(view) >= self._room:
+            self._pieces.append(view[: self._room])
+            view = view[self._room :]
+            self.flush()
+        self._pieces.append(view)
+        self._room -= len(view)
+
+    def flush(self) -> None:
+        block, self._pieces, self._room = b"".join(self._pieces), [], _BLOCK_BYTES
+        self._writer.write(block)
 
 
 def expected_size(call: Call) -> int:
@@ -29,9 +53,9 @@ async def receive(call: Call, writer: ObjectWriter[Any]) -> None:
 
     MD5 is the slowest part, so it has a thread to itself, while the next step is received.
     """
-    body = call.body
+    body, blocks = call.body, _Blocks(writer)
     md5, *others = (each.update for each in body.hashes)
-    lanes: tuple[list[Callable[[Piece], object]], ...] = ([md5], [*others, writer.write])
+    lanes: tuple[list[Callable[[Piece], object]], ...] = ([md5], [*others, blocks.add])
     running: list[asyncio.Future[None]] = []
     try:
         while True:
@@ -46,6 +70,7 @@ async def receive(call: Call, writer: ObjectWriter[Any]) -> None:
     finally:
         await asyncio.gather(*running, return_exceptions=True)
     body.verify()
+    await call.backend.start(blocks.flush)
 
 
 def _feed(consumers: Iterable[Callable[[Piece], object]], pieces: list[Piece]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import re
 from collections.abc import Iterable
 from urllib.parse import quote
 
@@ -16,6 +17,7 @@ from holdfast.gateways.s3.protocol.xml_writer import document, element, escaped,
 from holdfast.gateways.s3.routing import operation
 
 _PAGE_MAX = 1000
+_NOT_IN_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 _SHARED = ("prefix", "delimiter", "encoding-type")
 _HEADERS = ("x-amz-optional-object-attributes",)
 """It asks for the status of restores from archives, which no object has."""
@@ -77,10 +79,11 @@ class _Listing:
 async def list_objects(call: Call) -> Response:
     """The first version of the listing."""
     listing, marker = _Listing(call), call.query.get("marker", "")
-    page = await listing.page(marker)
+    page, prefix = await listing.page(marker), listing.prefix
     head = fields(
         Name=call.bucket,
-        Prefix=listing.name(listing.prefix),
+        # SDKs do not decode it in this version, so it is encoded only if XML cannot carry it.
+        Prefix=listing.name(prefix) if _NOT_IN_XML.search(prefix) else prefix,
         Marker=listing.name(marker),
         NextMarker=listing.name(page.last_key) if page.more else None,
         MaxKeys=listing.limit,

@@ -124,13 +124,16 @@ async def _completed(call: Call, etag: str) -> ObjectInfo | None:
 
 
 def _named_parts(root: Node) -> list[_NamedPart]:
-    parts = []
+    parts: list[_NamedPart] = []
     for node in root.allow("Part").children:
         number = node.allow("PartNumber", "ETag", *_BY_ELEMENT).integer_of("PartNumber")
         if number is None:
             raise malformed("a Part has no PartNumber")
         found = {_BY_ELEMENT[it.name]: it.text for it in node.children if it.name in _BY_ELEMENT}
-        parts.append(_NamedPart(number, conditions.unquoted(node.child("ETag").text), found))
+        part = _NamedPart(number, conditions.unquoted(node.child("ETag").text), found)
+        if parts and parts[-1].number == number and parts[-1].etag != part.etag:
+            parts.pop()  # The client has replaced the part, and names both uploads of it.
+        parts.append(part)
     if not parts:
         raise malformed("it names no part")
     if any(first.number >= second.number for first, second in pairwise(parts)):

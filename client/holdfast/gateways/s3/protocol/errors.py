@@ -99,7 +99,8 @@ def _not_found(error: errors.NotFound) -> S3Error:
     if reason == "no_upload":
         return S3Error("NoSuchUpload", error.message)
     if (marker := error.details.get("delete_marker")) is None:
-        return S3Error("NoSuchVersion" if reason == "no_version" else "NoSuchKey", error.message)
+        code = "NoSuchVersion" if reason == "no_version" else "NoSuchKey"
+        return S3Error(code, error.message, {"x-amz-delete-marker": "false"})
     headers = {"x-amz-delete-marker": "true", "x-amz-version-id": marker}
     if reason == "no_version":
         return S3Error("MethodNotAllowed", "the version is a delete marker", headers)
