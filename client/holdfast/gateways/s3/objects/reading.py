@@ -11,7 +11,7 @@ from holdfast.errors import HoldfastError
 from holdfast.gateways.s3.call import Call
 
 _SMALL_BYTES_MAX = 256 << 10
-_PIECE_BYTES = 4 << 20
+_PIECE_BYTES = 8 << 20
 """A multiple of the largest chunk, so that chunks arrive without a copy."""
 
 
