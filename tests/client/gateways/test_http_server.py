@@ -107,6 +107,13 @@ def test_pipelined_requests_are_answered_in_order():
         assert 0 < text.index(b"/1" + bytes(900_000) + b"HTTP") < text.index(b"\r\n\r\n/2")
 
 
+def test_a_client_that_has_closed_its_side_gets_its_response():
+    with serving() as site:
+        connection = sent(site, b"GET /stream?9 HTTP/1.1\r\n\r\n")
+        connection.shutdown(socket.SHUT_WR)
+        assert rest_of(connection).endswith(bytes(100) + b"\r\n0\r\n\r\n")
+
+
 def test_a_body_is_asked_for_only_if_it_is_read():
     head = b" HTTP/1.1\r\nContent-Length: 1\r\nExpect: 100-continue\r\nConnection: close\r\n\r\n"
     with serving() as site:

@@ -172,6 +172,19 @@ def test_copy(bucket, library):
             bucket.copy_object(Key="c", CopySource=missing)
 
 
+def test_a_copy_takes_one_version_of_a_source_that_is_being_replaced(bucket, signer, base):
+    def replace(number):
+        signer.send("PUT", f"{base}/k", b"%d" % number * 2000, {"x-amz-meta-n": str(number)})
+
+    replace(0)
+    with ThreadPoolExecutor(1) as thread:
+        replaced = [thread.submit(replace, number) for number in range(1, 10)]
+        while not replaced[-1].done():
+            bucket.copy_object(Key="c", CopySource=f"{bucket.name}/k")
+            found = bucket.get_object(Key="c")
+            assert found["Body"].read().decode() == found["Metadata"]["n"] * 2000
+
+
 def test_versions(bucket):
     assert "VersionId" not in bucket.put("k", b"null")
     bucket.versioned()

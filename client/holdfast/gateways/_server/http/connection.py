@@ -200,6 +200,14 @@ class Connection(asyncio.Protocol):
         self._is_closed, self._parser = True, None
         self._wake()
 
+    def eof_received(self) -> bool:
+        """A client may close its side after a whole request, and still waits for the response."""
+        self._parser = None
+        if self.is_tls or not (self._exchanges and self._exchanges[-1].is_complete):
+            return False
+        self._exchanges[-1].keep_alive = False
+        return True
+
     def pause_writing(self) -> None:
         self._is_congested = True
 

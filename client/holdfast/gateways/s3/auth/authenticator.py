@@ -14,7 +14,7 @@ from holdfast.gateways.s3.protocol.errors import S3Error
 from holdfast.gateways.s3.protocol.request import Request
 
 _SIGNATURE_PARAMETERS = frozenset([*sigv4.PARAMETERS, *legacy_url.PARAMETERS])
-_HEADER = re.compile(r"[a-z0-9_.-]+:[^\x00-\x08\x0a-\x1f\x7f]*")
+_HEADER = re.compile(r"[a-z0-9_.-]+\n[^\x00-\x08\x0a-\x1f\x7f]*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ def _move_headers(request: Request, is_presigned: bool) -> None:
             continue
         if not (name.startswith("x-amz-") or name in legacy_url.SIGNED_HEADERS):
             request.query[parameter] = text
-        elif not _HEADER.fullmatch(f"{name}:{value}"):
+        elif not _HEADER.fullmatch(f"{name}\n{value}"):
             raise S3Error("InvalidArgument", f"the parameter {name} is not a valid header")
         # Some SDKs presign with the checksum of a body that they do not have.
         elif is_presigned and is_of_empty_body(name, value):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from holdfast import CopySource, ObjectInfo, PinnedFile, Volume
+from holdfast.errors import ConditionFailed, NotFound
 from holdfast.gateways._server.client import Client
+from holdfast.gateways._server.http import Response
 from holdfast.gateways.s3.call import Call
 from holdfast.gateways.s3.objects import conditions
 from holdfast.gateways.s3.objects.attributes import version_header
@@ -19,6 +22,7 @@ HEADERS = (
     "x-amz-source-expected-bucket-owner",
 )
 _PIECE_BYTES = 4 << 20
+_ATTEMPTS = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,13 +53,23 @@ class Source:
         info = self.file.info
         return CopySource(self.volume.objects, info.key, info.version, info.etag)
 
-    @property
-    def headers(self) -> dict[str, str]:
-        """The response's header with the source's version."""
-        return version_header(self.file.info, f"{_PREFIX}version-id")
-
     def digest(self, checksum: Hash, start: int, end: int) -> bytes:
         """Reads a range, and returns its checksum. It blocks."""
         for at in range(start, end, _PIECE_BYTES):
             checksum.update(self.file.read(at, min(_PIECE_BYTES, end - at)))
         return checksum.digest()
+
+
+async def with_source(call: Call, copy: Callable[[Source], Awaitable[Response]]) -> Response:
+    """Calls `copy` with the request's source, and again if that is replaced meanwhile."""
+    for _ in range(_ATTEMPTS):
+        source = await call.on_client(lambda client: Source.open(call, client))
+        try:
+            response = await copy(source)
+        except (ConditionFailed, NotFound) as error:
+            if error.details.get("reason") not in ("source", "no_version"):
+                raise
+        else:
+            response.headers |= version_header(source.file.info, f"{_PREFIX}version-id")
+            return response
+    raise S3Error("SlowDown", "the source of the copy keeps being replaced: try again")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 
 from holdfast import PartInfo
 from holdfast.gateways._server.http import Response
@@ -49,9 +50,12 @@ async def upload_part(call: Call) -> Response:
 )
 async def upload_part_copy(call: Call) -> Response:
     """The part shares the source's data, which is read only if the upload needs a checksum."""
+    return await copy_source.with_source(call, partial(_copy, call))
+
+
+async def _copy(call: Call, source: Source) -> Response:
     number = multipart.part_number(call)
     upload, _ = await multipart.describe(call, parts=False)
-    source = await call.on_client(lambda client: Source.open(call, client))
     start, end = _copied_range(call.headers.get(_RANGE_HEADER), source.file.info.size)
     algorithm, digest = multipart.checksum_of(upload).algorithm, b""
     if algorithm is not None:
@@ -62,9 +66,7 @@ async def upload_part_copy(call: Call) -> Response:
             source.reference, start, end - start, call.key, upload.id, number, xattrs=xattrs
         )
     )
-    response = document("CopyPartResult", _described(part))
-    response.headers |= source.headers
-    return response
+    return document("CopyPartResult", _described(part))
 
 
 @operation("ListParts", "GET /bucket/key uploadId", ["max-parts", "part-number-marker"])

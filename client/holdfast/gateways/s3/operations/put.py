@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from holdfast import ObjectInfo, ObjectPut, ObjectWriter, Volume
 from holdfast.errors import HoldfastError
 from holdfast.gateways._server.http import Response
@@ -60,13 +62,16 @@ async def put_object(call: Call) -> Response:
 )
 async def copy_object(call: Call) -> Response:
     """The copy shares the source's data, and has its ETag."""
+    return await copy_source.with_source(call, partial(_copy, call))
+
+
+async def _copy(call: Call, source: Source) -> Response:
     if call.headers.get(_ANNOTATION_DIRECTIVE, "COPY") not in ("COPY", "EXCLUDE"):
         raise S3Error("InvalidArgument", f"{_ANNOTATION_DIRECTIVE} must be COPY or EXCLUDE")
     given, xattrs = attributes.from_headers(call.headers)
     name = call.headers.get("x-amz-checksum-algorithm")
     algorithm = None if name is None else algorithm_named(name)
     required = await conditions.of_write(call)
-    source = await call.on_client(lambda client: Source.open(call, client))
     original = source.file.info
     if _is_copied(call, _METADATA_DIRECTIVE):
         if source.is_destination and name is None and "x-amz-storage-class" not in call.headers:
@@ -90,7 +95,7 @@ async def copy_object(call: Call) -> Response:
         **content.elements(),
     )
     response = document("CopyObjectResult", result)
-    response.headers |= attributes.version_header(info) | source.headers
+    response.headers |= attributes.version_header(info)
     return response
 
 
