@@ -2,15 +2,21 @@
 
 import codecs
 import json
+from functools import cache
 
 import pytest
+import typer.main
 
 from holdfast.cli.exit_codes import ExitCode
 from tests.client.command_runner import runner
 
+_get_command = cache(typer.main.get_command)
+"""Building the parser costs more than most commands do."""
+
 
 @pytest.fixture
-def run(audited_cluster, tmp_path):
+def run(audited_cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(typer.main, "get_command", _get_command)
     run = runner(audited_cluster, tmp_path / "context.toml")
     return lambda *arguments, **options: run("--deadline", "60", *arguments, **options)
 
