@@ -7,7 +7,7 @@ from statistics import median
 
 from bench.peers.gateways import mount, s3
 from bench.peers.gateways.store import HOLDFAST, rate_text
-from bench.peers.gateways.stores import MOUNTABLE, STORES
+from bench.peers.gateways.stores import MOUNTABLE
 from bench.peers.servers import enter_private_namespaces
 
 _BYTE_LOADS = ("put_large", "get_large", "write", "read")
@@ -17,7 +17,7 @@ def main() -> None:
     """Runs one part, and prints a line for each load and store."""
     parser = argparse.ArgumentParser(prog="python -m bench.peers.gateways", description=__doc__)
     parts = parser.add_subparsers(required=True)
-    for name, module, stores in (("s3", s3, STORES), ("mount", mount, MOUNTABLE)):
+    for name, module, stores in (("s3", s3, s3.ALL_STORES), ("mount", mount, MOUNTABLE)):
         part = parts.add_parser(name)
         part.add_argument("--stores", nargs="+", choices=stores, default=[HOLDFAST])
         part.add_argument("--only", nargs="+", choices=module.GROUPS, default=module.GROUPS)

@@ -24,7 +24,7 @@ from bench.peers.gateways.store import (
     compare,
     in_turns,
 )
-from bench.peers.gateways.stores import STORES
+from bench.peers.gateways.stores import STORES, ScopedHoldfast
 from bench.peers.servers import START_TIMEOUT_S
 
 SMALL_BYTES, SMALL_CONNECTIONS = 4 << 10, 64
@@ -37,6 +37,7 @@ BOUNDS = {
     "put_large": Bound(1.0, 1.5),
     "get_large": Bound(1.0, 2),
 }
+ALL_STORES = {**STORES, "holdfast-scoped": ScopedHoldfast}
 GROUPS = ("small", "large")
 _OFFSETS = 1 << 20
 
@@ -108,7 +109,7 @@ def sample(names: Sequence[str], rounds: int, groups: Sequence[str] = GROUPS) ->
     source = np.random.default_rng(1).bytes(LARGE_BYTES + _OFFSETS)
     results: Results = {}
     with ExitStack() as stack:
-        stores = {name: stack.enter_context(STORES[name]()) for name in names}
+        stores = {name: stack.enter_context(ALL_STORES[name]()) for name in names}
         beds = {name: Bed(store, store.serve_s3(), source) for name, store in stores.items()}
         for bed in beds.values():
             bed.store.wait_until_usable()

@@ -28,10 +28,14 @@ _SEAWEED_WARM_UP_S = 16
 class Holdfast(MountableStore):
     """One metadata node and one data node, which always sync."""
 
+    key_volumes: tuple[str, ...] | None = None
+
     def serve_s3(self) -> Endpoint:
         self._start("s3")
         with self._local.connect() as cluster:
-            key = cluster.keys.create(actions=["read", "list", "write", "delete", "manage"])
+            key = cluster.keys.create(
+                volumes=self.key_volumes, actions=["read", "list", "write", "delete", "manage"]
+            )
         port = int(self._local.gateway_address("s3").rpartition(":")[2])
         return Endpoint(port, key.id, key.secret)
 
@@ -60,6 +64,12 @@ class Holdfast(MountableStore):
     def _start(self, *gateways: str) -> None:
         layout = holdfast.LocalLayout(arena_mib=1024, flash_mib=12 << 10, serve=gateways)
         self._local = self.stack.enter_context(holdfast.LocalCluster(layout, self.folder / "data"))
+
+
+class ScopedHoldfast(Holdfast):
+    """With a key for one bucket, the gateway reads through a socket instead of shared memory."""
+
+    key_volumes = (BUCKET,)
 
 
 class Minio(Store):

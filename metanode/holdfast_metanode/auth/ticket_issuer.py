@@ -38,10 +38,15 @@ class TicketIssuer:
         cluster: records.ClusterRecord,
         tenant_number: int,
         key: ns.AccessKeyInfo | None = None,
+        *,
+        may_map: bool = False,
     ) -> meta.Ticket:
-        """Opens connections in the tenant's name. Those of an access key cannot map a node's
-        memory, which holds all of the tenant's blocks."""
-        rights = Rights.ALL if key is None else Rights.NONE
+        """Opens connections in the tenant's name.
+
+        This ticket's rights decide only whether a connection may map a node's memory for reading,
+        which holds all of the tenant's blocks. That of an access key needs `may_map`.
+        """
+        rights = Rights.ALL if key is None or may_map else Rights.NONE
         return self._mint(cluster, TicketKind.TENANT, key, rights, tenant=tenant_number)
 
     def for_space(

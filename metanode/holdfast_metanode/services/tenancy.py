@@ -14,7 +14,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.redundancy import Redundancy
 from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_kvstore.tickets import Rights
-from holdfast_metanode.audit.call import omit_act
+from holdfast_metanode.audit.call import CALL, omit_act
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.spaces import create_space
@@ -49,10 +49,14 @@ class TenancyService(TenancyServicer):
         await self._member.proposer.read_point()
         with self._member.machine.view() as view:
             (tenant, caller), cluster = authenticate(self._member, view), view.cluster()
+        # A mapping cannot be revoked, so only a gateway is trusted with one for an access key.
+        may_map = CALL.get().is_from_gateway and caller.reads_everything
         return meta.AuthenticateReply(
             cluster_id=cluster.cluster_id,
             tenant_number=tenant.number,
-            ticket=self._member.tickets.for_tenant(cluster, tenant.number, caller.key),
+            ticket=self._member.tickets.for_tenant(
+                cluster, tenant.number, caller.key, may_map=may_map
+            ),
             tenant=tenant.name,
             node_ca=self._member.node_ca(),
             member_addresses=self._member.peer_addresses.addresses(),

@@ -70,6 +70,12 @@ class Caller:
         """Returns whether the key permits `action` on what it covers."""
         return self.key is None or action in self.key.scope.actions
 
+    @property
+    def reads_everything(self) -> bool:
+        """Whether the key may read every volume and space of its tenant."""
+        scope = self.key.scope if self.key else ns.AccessScope()
+        return self.may(Action.READ) and not (scope.volumes or scope.prefixes or scope.spaces)
+
     def require_tenant_key(self, what: str) -> None:
         """Raises PermissionDenied for an access key."""
         if self.key is not None:

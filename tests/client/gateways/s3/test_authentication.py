@@ -6,13 +6,19 @@ import dataclasses
 import datetime as dt
 import time
 
+import grpc
 import pytest
 
 import holdfast
-from holdfast.gateways._server.key_lookup import KeyLookup, token_from
+from holdfast.gateways._server.config import Upstream
+from holdfast.gateways._server.key_lookup import KeyLookup, token_from, token_from_secret
+from holdfast_kvstore.audit import GATEWAY_HEADER
 from holdfast_kvstore.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.secret import Secret, load_secret
-from tests.client.gateways.s3.clients import Signer, fails, own_gateway, send
+from holdfast_proto.meta_pb2 import AuthenticateRequest
+from holdfast_proto.meta_pb2_grpc import TenancyStub
+from tests.client.gateways.s3.clients import MIB, WAIT_S, Signer, fails, own_gateway, send
+from tests.client.gateways.storage_client import NO_PROXY
 from tests.patience import PATIENT
 
 pytestmark = pytest.mark.process
@@ -116,6 +122,55 @@ def test_each_tenant_has_its_own_buckets(served, bucket, bucket_as):
     other.put("k", b"second")
     assert (bucket.get("k"), other.get("k")) == (b"first", b"second")
     other.client.delete_bucket_cors(Bucket=bucket.name, ExpectedBucketOwner="s3-second")
+
+
+def test_only_a_gateway_with_a_key_that_reads_everything_may_map_memory(served, library):
+    secret = load_secret(f"file:{served.secret_path}")
+    valid, foreign = (
+        GATEWAY_TOKEN.issue(it, int(time.time()), 600) for it in (secret, Secret(bytes(32)))
+    )
+
+    def may_map(token, **scope):
+        metadata = [("holdfast-key", library.keys.create(**scope).token)]
+        metadata += [(GATEWAY_HEADER, token)] * bool(token)
+        with grpc.insecure_channel(served.address, NO_PROXY) as channel:
+            reply = TenancyStub(channel).Authenticate(
+                AuthenticateRequest(), metadata=metadata, timeout=WAIT_S
+            )
+        return reply.ticket.bytes[5] < 3  # Only a ticket of version 3 lacks rights.
+
+    assert may_map(valid, actions=["read"])
+    assert not may_map(None) and not may_map(foreign)
+    for scope in (
+        {"volumes": ["*"]},
+        {"prefixes": ["a"]},
+        {"spaces": ["a"]},
+        {"actions": ["write", "list"]},
+    ):
+        assert not may_map(valid, **scope)
+
+
+def test_a_mapping_adds_no_right_and_does_not_delay_a_revocation(
+    served, library, bucket, bucket_as
+):
+    bucket.put("k", bytes(MIB))
+    space = library.space("s3-mapped", block_bytes=4096, create=True)
+    assert space.put([b"k"], space.register(bytes(4096)).blocks()).kept == 1
+    key = library.keys.create(actions=["read"])
+    upstream = Upstream(served.address, metadata_s=WAIT_S)
+    token = token_from_secret(f"file:{served.secret_path}")
+    for each, is_mapped in ((upstream, False), (upstream.serving("s3", token), True)):
+        with each.connect("", key.token) as cluster:
+            assert cluster.volume(bucket.name).get("k") == bytes(MIB)
+            assert any(node["views"] for node in cluster._live().native.node_stats()) == is_mapped
+            space = cluster.space("s3-mapped")
+            assert space.put([b"new"], space.register(bytes(4096)).blocks()).kept == 0
+            assert space.delete([b"k"]).deleted == 0
+    reader = bucket_as(key)
+    assert reader.get("k") == bytes(MIB)
+    library.keys.revoke(key.id)
+    with fails("InvalidAccessKeyId"):
+        reader.get("k")
 
 
 def test_unknown_ids_share_lookups_and_do_not_keep_a_valid_key_out(served, key):
