@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -38,6 +39,7 @@ def main() -> int:
     parser.add_argument("--out", type=Path, default=Path("build/bench-peers.json"))
     arguments = parser.parse_args()
     enter_private_namespaces()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # to remove the temporary files
     console = Console(soft_wrap=True, width=None if sys.stdout.isatty() else 240)
     about = machine()
     figures: list[Figure] = []

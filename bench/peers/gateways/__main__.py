@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import signal
 from statistics import median
 
 from bench.peers.gateways import mount, s3
@@ -27,6 +28,7 @@ def main() -> None:
     if arguments.rounds < 1:
         parser.error("--rounds must be at least 1")
     enter_private_namespaces()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # to remove the temporary files
     results = arguments.sample(arguments.stores, arguments.rounds, arguments.only)
     for load, by_store in results.items():
         is_bytes = load in _BYTE_LOADS

@@ -62,7 +62,7 @@ class Holdfast(MountableStore):
         return {daemon.name: daemon.pid for daemon in daemons} | super().pids()
 
     def _start(self, *gateways: str) -> None:
-        layout = holdfast.LocalLayout(arena_mib=1024, flash_mib=12 << 10, serve=gateways)
+        layout = holdfast.LocalLayout(arena_mib=1024, durable_flash=True, serve=gateways)
         self._local = self.stack.enter_context(holdfast.LocalCluster(layout, self.folder / "data"))
 
 
