@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import tempfile
 from pathlib import Path
 from typing import Annotated
 
@@ -13,9 +14,10 @@ from holdfast import Cluster, Timeouts
 from holdfast.cli.background import Detached
 from holdfast.cli.connection import connection_of
 from holdfast.cli.files.urls import parse_url
-from holdfast.cli.options import duration, home_expanded
+from holdfast.cli.options import MetricsListen, MetricsToken, duration, home_expanded
 from holdfast.cli.output.console import inform
 from holdfast.errors import InvalidArgument, NotFound
+from holdfast.gateways._server.metrics import MetricsEndpoint
 from holdfast.gateways.fuse import mount_points
 
 _SECONDS_MAX = 600.0
@@ -64,6 +66,8 @@ def mount(
     timeout: Timeout = 120.0,
     lock_lease: LockLease = 15.0,
     log: Log = None,
+    metrics_listen: MetricsListen = None,
+    metrics_token: MetricsToken = None,
 ) -> None:
     """Mount a volume as a directory.
 
@@ -79,10 +83,11 @@ def mount(
         raise InvalidArgument("--timeout and --lock-lease can be at most 10m")
     if foreground and log is not None:
         raise InvalidArgument("with --foreground the log goes to standard error: omit --log")
-    config = MountConfig(
-        prefix, mount_points.prepare(directory), read_only, allow_other, lock_lease
-    )
+    metrics = MetricsEndpoint(metrics_listen, metrics_token)
+    point = mount_points.prepare(directory)
+    config = MountConfig(prefix, point, read_only, allow_other, lock_lease, metrics)
     log_path = None if foreground else _prepared_log(log)
+    _check_not_covered(point, log_path)
     detached = None if foreground else Detached()
 
     def on_ready(is_read_only: bool) -> None:
@@ -123,6 +128,20 @@ def _prepared_log(log: Path | None) -> Path:
         log.parent.mkdir(parents=True, exist_ok=True)
     os.close(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600))
     return log.absolute()
+
+
+def _check_not_covered(point: Path, log: Path | None) -> None:
+    """A server that used its own mount would wait for itself."""
+    needed = {
+        "its log: pass --log": log,
+        "its temporary files: set TMPDIR": Path(tempfile.gettempdir()),
+        "its Python installation: choose another directory": Path(sys.prefix),
+    }
+    for what, path in needed.items():
+        if path is not None and path.resolve().is_relative_to(point):
+            raise InvalidArgument(
+                f"a mount at {point} would hide {path}, which it needs for {what}"
+            )
 
 
 def umount(

@@ -97,6 +97,8 @@ class Attributes:
             if size is not None:
                 file.truncate(size)
             file.set_attributes(attributes)
+            if self._files.find(node) is not file:  # its last handle has just been released
+                file.commit()
         else:
             self._store(request, node, **attributes)
         return self.reply(node)

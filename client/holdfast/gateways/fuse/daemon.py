@@ -22,6 +22,7 @@ from holdfast.errors import (
     QuotaExceeded,
     StorageFull,
 )
+from holdfast.gateways._server.metrics import GatewayMetrics, MetricsEndpoint
 from holdfast.gateways._server.process import configure_logging
 from holdfast.gateways.fuse import mount_points, protocol
 from holdfast.gateways.fuse.file_system import FileSystem
@@ -47,6 +48,7 @@ class MountConfig:
     read_only: bool
     allow_other: bool
     lock_lease_s: float
+    metrics: MetricsEndpoint
 
 
 def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None]) -> None:
@@ -63,7 +65,9 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
                 config.prefix, exist_ok=True
             )  # so that it stays when its last object is deleted
     mount = MountedVolume(volume, root, position)
-    file_system = FileSystem(mount, config.lock_lease_s)
+    metrics = GatewayMetrics("mount", config.metrics)
+    metrics.start()
+    file_system = FileSystem(mount, config.lock_lease_s, metrics if config.metrics.listen else None)
     readable, writable = _wake_on_signals()
     source = f"holdfast://{volume.name}/{config.prefix}".removesuffix("/")
     session = _mount(file_system, source, config, read_only)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from time import monotonic
 from typing import Any
 
 import structlog
 
 from holdfast.errors import HoldfastError
+from holdfast.gateways._server.metrics import GatewayMetrics
 from holdfast.gateways.fuse.attributes import Attributes
 from holdfast.gateways.fuse.files import Files
 from holdfast.gateways.fuse.listings import Listings
@@ -27,7 +29,10 @@ _LOGGED = (errno.EIO, errno.EACCES, errno.EDQUOT, errno.ENOSPC)
 class FileSystem:
     """A handler gets the request, its node and its other arguments, and returns the reply."""
 
-    def __init__(self, mount: MountedVolume, lock_lease_s: float) -> None:
+    def __init__(
+        self, mount: MountedVolume, lock_lease_s: float, metrics: GatewayMetrics | None
+    ) -> None:
+        self._metrics = metrics
         self._tree = mount.tree
         self._resolver = mount.resolver
         self.files = files = Files(mount)
@@ -80,18 +85,25 @@ class FileSystem:
         self._locks.close()
 
     def _answer(self, request: FuseRequest, operation: str, serve: Callable[[], object]) -> None:
+        began_s, number = monotonic(), 0
         try:
             value = serve()
         except (OSError, HoldfastError) as error:
             number = number_of(error)
             if number in _LOGGED and isinstance(error, HoldfastError):
                 _LOG.warning("a request failed", operation=operation, error=str(error))
-            if number == errno.ESTALE:
-                self._resolver.note_sent_back(request)
-            request.fail(number)
         except Exception:
+            number = errno.EIO
             _LOG.exception("a request failed unexpectedly", operation=operation)
-            request.fail(errno.EIO)
         else:
-            if value is not DEFERRED:
-                request.reply(value)
+            if value is DEFERRED:
+                return
+            request.reply(value)
+        if number == errno.ESTALE:
+            self._resolver.note_sent_back(request)
+        if number:
+            request.fail(number)
+        if self._metrics is not None:
+            seconds = None if operation in ("setlk", "flock") else monotonic() - began_s
+            code = errno.errorcode[number] if number else "ok"
+            self._metrics.observe(operation, code, seconds, is_fault=number == errno.EIO)

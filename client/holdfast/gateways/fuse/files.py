@@ -215,7 +215,7 @@ class Files:
         """Ends a handle. Writes through a memory map may have come after its `flush`."""
         handle = self._handles.pop(number)
         file, node = handle.file, handle.file.node
-        if handle.is_writer or node.handles == 1:
+        if handle.is_writer:
             file.is_new = False
             file.commit()
         with self._lock:
@@ -223,11 +223,13 @@ class Files:
             if node.handles:
                 return
             del self._files[node]
+        file.commit()  # attributes may have been deferred meanwhile
         file.close()
 
     def commit_all(self) -> None:
         """Commits the changes of all files."""
-        list(self._writers.map(OpenFile.commit, list(self._files.values())))
+        for file in list(self._files.values()):
+            file.commit()
 
     def expire(self) -> None:
         """Starts the commit of changes that have waited for long. Call it regularly."""

@@ -12,7 +12,7 @@ from typing import Literal
 import structlog
 
 from holdfast import FileLock, FileRef, FileStat, LockSession
-from holdfast.errors import Expired, HoldfastError
+from holdfast.errors import Expired, HoldfastError, OutcomeUnknown
 from holdfast.gateways.fuse.files import Files
 from holdfast.gateways.fuse.mounted import MountedVolume
 from holdfast.gateways.fuse.open_file import OpenFile
@@ -221,6 +221,9 @@ class Locks:
                 self._note_lost(session)
                 if holdings:
                     break
+            except OutcomeUnknown:
+                self._note_lost(session)  # it may hold a lock that no program would release
+                raise
         raise failure(errno.EIO)
 
     def _open_session(self) -> LockSession:
@@ -235,7 +238,7 @@ class Locks:
             if self._session is not session:
                 return
             self._session = None
-        _LOG.error("the file locks of this mount are lost, because their lease ran out")
+        _LOG.error("the file locks of this mount are lost, because it was cut off or paused")
         session.close()
 
     # ------------------------------------------------------------------------ releasing
@@ -248,7 +251,7 @@ class Locks:
         file.commit()
         try:
             holdings.session.unlock(node.entry.inode, released)
-        except Expired:
+        except HoldfastError:  # ending the session is the only other way to release it
             self._note_lost(holdings.session)
         with self._lock:
             if rest := _without(holdings.ranges.pop(key, []), released):

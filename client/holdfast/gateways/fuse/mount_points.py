@@ -7,9 +7,11 @@ import ctypes
 import errno
 import fcntl
 import os
+import queue
 import re
 import shutil
 import subprocess
+import threading
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,7 +28,7 @@ SUBTYPE = "holdfast"
 DEVICE = Path("/dev/fuse")
 _CAP_SYS_ADMIN = 21
 _MNT_FORCE, _MNT_DETACH = 1, 2
-_HELPER_S = 30.0
+_RESPONSE_S = 30.0
 _POLL_S = 0.02
 
 
@@ -117,11 +119,23 @@ def prepare(directory: Path) -> Path:
 
 
 def _is_served(mounted: Mounted) -> bool:
-    try:
-        os.getxattr(mounted.path, "security.none")  # not cached, and needs no cluster
-    except OSError as error:
-        return error.errno not in (errno.ENOTCONN, errno.ECONNABORTED)
-    return True
+    outcomes: queue.SimpleQueue[int | None] = queue.SimpleQueue()
+
+    def probe() -> None:
+        try:
+            os.getxattr(mounted.path, "security.none")  # not cached, and needs no cluster
+            outcomes.put(None)
+        except OSError as error:
+            outcomes.put(error.errno)
+
+    thread = threading.Thread(target=probe, daemon=True)
+    thread.start()
+    thread.join(_RESPONSE_S)
+    if outcomes.empty():
+        raise DeadlineExceeded(
+            f"the mount at {mounted.path} does not respond: run `holdfast umount --force`"
+        )
+    return outcomes.get() not in (errno.ENOTCONN, errno.ECONNABORTED)
 
 
 def hold(directory: Path) -> None:
@@ -158,7 +172,7 @@ def _unmount(mounted: Mounted, flags: int) -> None:
             connection = mounted.device.partition(":")[2]
             Path(f"/sys/fs/fuse/connections/{connection}/abort").write_text("1")
         command = [helper, "-uz" if flags else "-u", "--", str(mounted.path)]
-        ended = subprocess.run(command, capture_output=True, timeout=_HELPER_S, check=False)
+        ended = subprocess.run(command, capture_output=True, timeout=_RESPONSE_S, check=False)
         if not ended.returncode:
             return
         reason = ended.stderr.decode(errors="replace").strip()

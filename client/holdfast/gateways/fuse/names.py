@@ -101,7 +101,7 @@ class Names:
         node = self._added(directory, text, pinned.info, since)
         opened = self._files.add_handle(node, pinned, since, flags & ~(os.O_TRUNC * is_new))
         if file := self._files.find(node):
-            file.is_new = is_new
+            file.is_new = is_new and flags & os.O_ACCMODE != os.O_RDONLY
         return self._attributes.reply(node), *opened
 
     def _open_existing(

@@ -12,7 +12,7 @@ from typing import Any
 import structlog
 
 from holdfast import FileRef, FileStat, FileWrite, LockSession, PinnedFile
-from holdfast.errors import HoldfastError, NotFound
+from holdfast.errors import Expired, HoldfastError, NotFound
 from holdfast.gateways.fuse.content import LocalContent, StoredContent
 from holdfast.gateways.fuse.mounted import MountedVolume
 from holdfast.gateways.fuse.overlay import Overlay
@@ -81,6 +81,13 @@ class OpenFile:
 
     def read(self, start: int, length: int) -> memoryview | bytes | bytearray:
         """Returns a range, which is cut short at the file's end."""
+        try:
+            return self._read(start, length)
+        except Expired:  # this process was paused, and what it had pinned is collected
+            self.refresh(is_expired=True)
+            return self._read(start, length)
+
+    def _read(self, start: int, length: int) -> memoryview | bytes | bytearray:
         with self._lock:
             content, end = self._content, min(start + length, self._size())
             overlays = [changes.overlay for changes in self._layers() if changes.overlay]
@@ -179,7 +186,7 @@ class OpenFile:
 
     # ------------------------------------------------------------------------ versions
 
-    def refresh(self) -> None:
+    def refresh(self, *, is_expired: bool = False) -> None:
         """Moves on to the present version. A file that is gone keeps the one that it has."""
         mount = self._mount
         with self._commit_lock:
@@ -191,18 +198,25 @@ class OpenFile:
                     raise
                 self.node.is_fresh = mount.tree.disturbed_at < since
                 return
-            self._adopt(pinned, since, is_written=False)
+            self._adopt(pinned, since, is_expired=is_expired)
 
     def offer(self, pinned: PinnedFile[FileStat], since: int) -> None:
         """Moves on to a version that was opened at the tick `since`, unless it has a later one."""
         with self._commit_lock:
             if since > self._as_of:
-                self._adopt(pinned, since, is_written=False)
+                self._adopt(pinned, since)
             else:
                 pinned.close()
 
-    def _adopt(self, pinned: PinnedFile[FileStat], since: int, *, is_written: bool) -> None:
-        is_same = not is_written and pinned.info.etag == self.node.etag
+    def _adopt(
+        self,
+        pinned: PinnedFile[FileStat],
+        since: int,
+        *,
+        is_written: bool = False,
+        is_expired: bool = False,
+    ) -> None:
+        is_same = not (is_written or is_expired) and pinned.info.etag == self.node.etag
         content = self._content if is_same else StoredContent(pinned, self._mount.blocks)
         with self._lock:
             old, self._content, self._sending = self._content, content, None

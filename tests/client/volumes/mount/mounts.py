@@ -11,6 +11,11 @@ from holdfast.gateways.fuse import mount_points
 from holdfast.local_cluster.waiting import wait_for
 
 WAIT_S = 120
+GIT = {
+    "GIT_CONFIG_GLOBAL": os.devnull,
+    **{f"GIT_{role}_NAME": "Agent" for role in ("AUTHOR", "COMMITTER")},
+    **{f"GIT_{role}_EMAIL": "agent@example.com" for role in ("AUTHOR", "COMMITTER")},
+}
 _HANG_S = 280
 """Shorter than pytest's timeout, whose signal cannot end a call that waits for a FUSE server."""
 _UNTIL_PARENT_EXITS = """

@@ -4,6 +4,8 @@ import errno
 import json
 import os
 import signal
+import sys
+import urllib.request
 
 import pytest
 
@@ -57,6 +59,7 @@ def test_bad_arguments_are_explained(run, volume, tmp_path):
         ((url, f"{point}/missing"), ExitCode.NOT_FOUND, "does not exist"),
         ((url, f"{point}/file"), ExitCode.USAGE, "is not a directory"),
         ((url, point, "--timeout", "1h"), ExitCode.USAGE, "at most 10m"),
+        ((url, sys.prefix), ExitCode.USAGE, "would hide"),
         (("holdfast://missing", point), ExitCode.NOT_FOUND, "missing"),
         ((f"{url}@missing", point), ExitCode.NOT_FOUND, "missing"),
         ((f"{url}/missing", point), ExitCode.NOT_FOUND, "--create"),
@@ -73,14 +76,19 @@ def test_a_machine_without_fuse_is_told_what_it_lacks(run, tmp_path, monkeypatch
     assert "modprobe fuse" in said
 
 
-def test_a_snapshot_is_read_only_and_sigterm_unmounts(flash_cluster, volume, tmp_path):
+def test_a_snapshot_is_read_only_and_has_metrics_and_sigterm_unmounts(
+    flash_cluster, volume, tmp_path
+):
     volume.put("f", b"then")
     volume.snapshot("s")
     volume.put("f", b"now")
-    mount = Mount(flash_cluster, f"{volume.name}@s", tmp_path / "m")
+    mount = Mount(flash_cluster, f"{volume.name}@s", tmp_path / "m", "--metrics-listen=127.0.0.1:0")
     with mount as point:
         assert (point / "f").read_bytes() == b"then"
         assert errno_of((point / "g").touch) == errno.EROFS
+        address = json.loads(mount.log().splitlines()[0])["listen"]
+        with urllib.request.urlopen(f"http://{address}/metrics", timeout=WAIT_S) as scrape:
+            assert 'gateway="mount",operation="lookup"' in scrape.read().decode()
         mount.process.terminate()
         assert mount.process.wait(WAIT_S) == 0
         assert not point.is_mount()

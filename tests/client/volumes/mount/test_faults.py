@@ -85,26 +85,31 @@ def test_the_loss_of_the_leader_and_of_a_data_node_causes_no_error(tmp_path):
         assert volume.get("after") == data * 2
 
 
-@pytest.mark.full
-def test_a_reader_outlasts_the_compaction_and_collection_of_what_it_opened(
-    collecting_cluster, tmp_path
-):
+def test_readers_outlast_the_collection_of_what_they_opened(tmp_path):
+    """One file is deleted. The other is compacted while its mount cannot renew its lease."""
+
     def stored_bytes():
-        nodes = collecting_cluster.admin.list_nodes().nodes
+        nodes = local.admin.list_nodes().nodes
         return sum(node.load.durable_used_bytes for node in nodes)
 
-    data = random.Random(0).randbytes(2 * MIB)
-    with collecting_cluster.connect(timeouts=PATIENT) as cluster:
+    data = random.Random(0).randbytes(8 * MIB)
+    layout = holdfast.LocalLayout(arena_mib=64, flash_mib=256, gc_grace_s=6, down_after_ms=15_000)
+    with holdfast.LocalCluster(layout) as local, local.connect(timeouts=PATIENT) as cluster:
         volume = cluster.volume("compacted", create=True)
-        volume.put("f", data)
-        with Mount(collecting_cluster, "compacted", tmp_path / "m") as point:
-            with (point / "f").open("rb") as kept:
-                volume.write("f", 1000, data[1000:])  # leaves the first slice mostly dead
-                volume.delete("f")
-                volume.put("marker", data * 8)
-                peak = wait_for(
-                    "the marker", lambda: (n := stored_bytes()) > 18 * MIB and n, WAIT_S
-                )
-                volume.delete("marker")
-                wait_for("the collection", lambda: stored_bytes() < peak - 14 * MIB, WAIT_S)
-                assert kept.read() == data
+        volume.batch.put({"deleted": data, "compacted": data})
+        running, paused = (Mount(local, "compacted", tmp_path / n) for n in "ab")
+        with (
+            running,
+            paused,
+            (running.path / "deleted").open("rb") as deleted,
+            (paused.path / "compacted").open("rb") as compacted,
+        ):
+            paused.process.send_signal(signal.SIGSTOP)
+            try:
+                volume.delete("deleted")
+                volume.write("compacted", 1000, data[1000:])
+                wait_for("the new data", lambda: stored_bytes() > 23 * MIB, WAIT_S)
+                wait_for("the collection", lambda: stored_bytes() < 20 * MIB, WAIT_S)
+            finally:
+                paused.process.send_signal(signal.SIGCONT)
+            assert deleted.read() == compacted.read() == data

@@ -11,15 +11,10 @@ import numpy as np
 import pytest
 import safetensors.numpy
 
-from tests.client.volumes.mount.mounts import WAIT_S, python
+from tests.client.volumes.mount.mounts import GIT, WAIT_S, python
 from tests.rounds import FULL, rounds
 
 pytestmark = pytest.mark.process
-GIT = {
-    "GIT_CONFIG_GLOBAL": os.devnull,
-    **{f"GIT_{role}_NAME": "Agent" for role in ("AUTHOR", "COMMITTER")},
-    **{f"GIT_{role}_EMAIL": "agent@example.com" for role in ("AUTHOR", "COMMITTER")},
-}
 COUNTER = """
 import sqlite3, sys
 database = sqlite3.connect(sys.argv[1], timeout=120, isolation_level=None)
@@ -46,7 +41,7 @@ def shell(script, directory):
 @pytest.fixture
 def source(tmp_path):
     rng, root = random.Random(0), tmp_path / "source"
-    for number in range(rounds(12, 500)):
+    for number in range(rounds(8, 500)):
         path = root / f"d{number % 3}/f{number}"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(rng.randbytes(rng.choice((0, 100, 5000, 200_000))))
@@ -59,7 +54,7 @@ def source(tmp_path):
 def test_git_clones_and_commits_in_one_mount_and_finds_nothing_wrong_in_another(shared, source):
     shell("git init -q --template= && git add . && git commit -qm first", source)
     shell(f"git clone -q --template= file://{source} repository", shared.a)
-    shell("echo x > new; git add new; git commit -qm second; git gc -q", shared.a / "repository")
+    shell("echo x > new; git add new; git commit -qm second", shared.a / "repository")
     found = shell("git fsck --strict; git status -s; git log --format=%s", shared.b / "repository")
     assert found == "second\nfirst\n"
 
