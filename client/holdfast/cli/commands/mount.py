@@ -73,7 +73,7 @@ def mount(
 
     A snapshot, or a volume that the key may not write, is mounted read-only.
 
-    Example: [bold]holdfast mount holdfast://work/agent-1 ~/work[/]
+    Example: [bold]holdfast mount holdfast://datasets/images images[/]
     """
     from holdfast.gateways.fuse.daemon import MountConfig, serve  # Only this command needs it.
 
@@ -155,6 +155,6 @@ def umount(
 ) -> None:
     """Unmount a volume, also one whose process was killed.
 
-    Example: [bold]holdfast umount ~/work[/]
+    Example: [bold]holdfast umount images[/]
     """
     mount_points.unmount(directory, lazy=lazy, force=force, wait_s=_EXIT_S)

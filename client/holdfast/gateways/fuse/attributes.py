@@ -59,6 +59,8 @@ class Attributes:
 
     def _refresh(self, request: FuseRequest, node: Node) -> None:
         mount, walker = self._mount, _walker(request, node)
+        if walker and not node.entry.is_dir and mount.retries.pinning(walker, node):
+            return
         mount.feed.catch_up(_LOG_LAG_S)
         mount.resolver.check_walk(node, walker)
         if node.is_deleted or (node.is_fresh and mount.feed.is_readable):
@@ -133,7 +135,8 @@ class Attributes:
 
     def readlink(self, request: FuseRequest, node: Node) -> bytes:
         """Checks that the link still has its name, so that an open follows the present one."""
-        if not node.is_deleted and not self._mount.volume.is_snapshot:
+        is_known = node.is_deleted or self._mount.retries.pinning(request, node)
+        if not is_known and not self._mount.volume.is_snapshot:
             self._mount.resolver.call(node, self._mount.posix.stat, request)
         return node.entry.target.encode()
 

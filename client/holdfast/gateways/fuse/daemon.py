@@ -86,7 +86,7 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
         on_ready(read_only)
         _LOG.info("mounted", source=source, at=str(config.mount_point), pid=os.getpid())
         while not select.select([readable], [], [], _TICK_S)[0]:
-            file_system.files.expire()
+            file_system.tick()
     finally:
         with contextlib.suppress(OSError):
             session.unmount()

@@ -34,8 +34,8 @@ class FileSystem:
     ) -> None:
         self._metrics = metrics
         self._tree = mount.tree
-        self._resolver = mount.resolver
-        self.files = files = Files(mount)
+        self._retries = mount.retries
+        self._files = files = Files(mount)
         self._locks = Locks(mount, files, lock_lease_s, self._answer)
         attributes = Attributes(mount, files)
         names = Names(mount, files, attributes)
@@ -68,7 +68,7 @@ class FileSystem:
     def flush(self, _: FuseRequest, node: Node, handle: int, owner: int) -> None:
         """Serves a `close`, which also ends the `fcntl` locks of its process on the file."""
         try:
-            self.files.flush(handle)
+            self._files.flush(handle)
         finally:
             self._locks.release_process(node, owner)
 
@@ -77,11 +77,16 @@ class FileSystem:
         try:
             self._locks.release_handle(node, handle)
         finally:
-            self.files.release(handle)
+            self._files.release(handle)
+
+    def tick(self) -> None:
+        """Does what is due. Call it a few times a second."""
+        self._files.expire()
+        self._retries.expire()
 
     def close(self) -> None:
         """Commits what is left, and then releases the locks."""
-        self.files.commit_all()
+        self._files.commit_all()
         self._locks.close()
 
     def _answer(self, request: FuseRequest, operation: str, serve: Callable[[], object]) -> None:
@@ -100,7 +105,7 @@ class FileSystem:
                 return
             request.reply(value)
         if number == errno.ESTALE:
-            self._resolver.note_sent_back(request)
+            self._retries.begin(request, is_open=operation == "open")
         if number:
             request.fail(number)
         if self._metrics is not None:

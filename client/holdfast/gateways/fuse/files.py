@@ -10,12 +10,11 @@ from dataclasses import dataclass
 from threading import Lock
 from time import monotonic
 
-from holdfast import FileStat, NameRef, PinnedFile
+from holdfast import FileStat, PinnedFile
 from holdfast.gateways.fuse import protocol
 from holdfast.gateways.fuse.mounted import MountedVolume
 from holdfast.gateways.fuse.open_file import OpenFile
 from holdfast.gateways.fuse.protocol import failure
-from holdfast.gateways.fuse.resolver import is_stale
 from holdfast.gateways.fuse.tree import Node
 from holdfast_native import FuseRequest
 
@@ -25,8 +24,6 @@ _DIRTY_BYTES_MAX = 256 << 20
 """Of all files. Beyond it, a write waits for the commit of the largest one."""
 _DIRTY_S_MAX = 2.0
 _WRITERS = 8
-_RETRY_S = 30.0
-"""How long the kernel may take to repeat an open."""
 
 
 @dataclass(slots=True)
@@ -39,16 +36,6 @@ class _Handle:
     """The file's failed commits that need not be reported."""
 
 
-@dataclass(slots=True)
-class _Retry:
-    """An open that failed with ESTALE, and that the kernel therefore repeats."""
-
-    at_s: float
-    pinned: PinnedFile[FileStat] | None = None
-    """What the repeated lookup found, in case the file is replaced once more before the open."""
-    since: int = 0
-
-
 class Files:
     """The open files of a mount, and their handles."""
 
@@ -58,8 +45,6 @@ class Files:
         self._files: dict[Node, OpenFile] = {}
         self._handles: dict[int, _Handle] = {}
         self._numbers = itertools.count(1)
-        self._retries: dict[int, _Retry] = {}
-        """By thread."""
         self._written_bytes = 0
         """Since the memory of all files was last added up."""
         self._writers = ThreadPoolExecutor(_WRITERS, "holdfast-write-back")
@@ -72,39 +57,19 @@ class Files:
 
     def open(self, request: FuseRequest, node: Node, flags: int) -> tuple[int, int]:
         """Always asks the cluster, which gives close-to-open consistency."""
-        mount, retry = self._mount, self._retries.pop(request.pid, None)
-        walker, since = None if retry else request, mount.tree.tick()
-        pinned: PinnedFile[FileStat] | None = None
+        mount, retry = self._mount, self._mount.retries.pinning(request, node)
+        pinned, since = (retry.pinned, retry.since) if retry else (None, mount.tree.tick())
         try:
-            if node.entry.links > 1:  # the guard may confirm another name than the caller's
-                mount.feed.catch_up()
-            pinned = mount.resolver.call(node, mount.posix.open, walker)
-        except OSError as error:
-            if not is_stale(error):
+            if retry is None:
+                if node.entry.links > 1:  # the guard may confirm another name than the caller's
+                    mount.feed.catch_up()
+                pinned = mount.resolver.call(node, mount.posix.open, request)
+        except OSError:
+            if not node.is_deleted:  # or else it is reopened through /proc
                 raise
-            if retry and retry.pinned and retry.pinned.info.inode == node.entry.inode:
-                pinned, since = retry.pinned, retry.since
-            elif not retry and not (node.is_deleted and node.handles):
-                self._retries[request.pid] = _Retry(monotonic())
-                raise
-        return self.add_handle(node, pinned, since, flags)
-
-    def is_retrying(self, request: FuseRequest) -> bool:
-        """Returns whether a request is part of a repeated open."""
-        return request.pid in self._retries
-
-    def end_retry(self, request: FuseRequest) -> None:
-        """Notes that a repeated open has turned into a create."""
-        self._retries.pop(request.pid, None)
-
-    def look_up(self, request: FuseRequest, name: NameRef, since: int) -> FileStat:
-        """Returns what has a name. For an open that is being repeated, it pins the content too."""
-        retry = self._retries.pop(request.pid, None)
-        if retry is None:
-            return self._mount.posix.stat(name)
-        retry.pinned, retry.since = self._mount.posix.open(name), since
-        self._retries[request.pid] = retry
-        return retry.pinned.info
+        opened = self.add_handle(node, pinned, since, flags)
+        mount.retries.end(request)
+        return opened
 
     def add_handle(
         self, node: Node, pinned: PinnedFile[FileStat] | None, since: int, flags: int
@@ -237,9 +202,6 @@ class Files:
         for file in list(self._files.values()):
             if now_s - (file.dirty_since_s or now_s) > _DIRTY_S_MAX and not file.node.is_deleted:
                 file.write_back(self._writers, wait=False)
-        for thread, retry in list(self._retries.items()):
-            if now_s - retry.at_s > _RETRY_S:
-                self._retries.pop(thread, None)
 
     def _limit_memory(self, file: OpenFile, written_bytes: int) -> None:
         if file.pending_bytes >= _COMMIT_BYTES:

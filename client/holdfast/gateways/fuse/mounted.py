@@ -10,6 +10,7 @@ from holdfast.gateways.fuse.change_feed import ChangeFeed
 from holdfast.gateways.fuse.kernel_cache import KernelCache
 from holdfast.gateways.fuse.read_cache import ReadCache
 from holdfast.gateways.fuse.resolver import Resolver
+from holdfast.gateways.fuse.retries import Retries
 from holdfast.gateways.fuse.tree import Tree
 
 
@@ -41,4 +42,5 @@ class MountedVolume:
         self.kernel = KernelCache()
         self.blocks = ReadCache()
         self.feed = ChangeFeed(volume, position, self.tree, self.kernel)
-        self.resolver = Resolver(volume, self.tree, self.feed, self.kernel)
+        self.retries = Retries()
+        self.resolver = Resolver(volume, self.tree, self.feed, self.kernel, self.retries)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import stat
@@ -9,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from holdfast import FileRef, FileStat, NameRef, PinnedFile
-from holdfast.errors import AlreadyExists, NotFound
+from holdfast.errors import AlreadyExists, NotFound, PermissionDenied
 from holdfast.gateways.fuse import protocol
 from holdfast.gateways.fuse.attributes import LASTING_S, Attributes
 from holdfast.gateways.fuse.files import Files
@@ -36,9 +37,15 @@ class Names:
     def lookup(self, request: FuseRequest, directory: Node, raw: bytes) -> EntryReply:
         """That a name is absent is not cached, so a file is found as soon as it is created."""
         tree, text = self._tree, _existing_name(raw)
+        retry = self._mount.retries.find(request)
 
         def find(parent: FileRef) -> FileStat:
-            return self._files.look_up(request, _name(parent, text), since)
+            if retry is not None and not retry.is_over:
+                with contextlib.suppress(PermissionDenied):
+                    retry.pinned, retry.since = None, since
+                    retry.pinned = self._mount.posix.open(_name(parent, text))
+                    return retry.pinned.info
+            return self._mount.posix.stat(_name(parent, text))
 
         for _ in range(_ATTEMPTS_MAX):
             since = tree.tick()
@@ -50,11 +57,15 @@ class Names:
                 raise
             if is_current := tree.is_current(directory, since):
                 break
-        if (known := tree.find(entry.inode)) and not self._files.is_retrying(request):
+        if (known := tree.find(entry.inode)) and not (retry and retry.is_open):
             self._check_old_name(request, directory, text, known)
         with tree.lock:
             node = tree.reference(entry, since)
             tree.bind(directory, text, node)
+        if retry is not None and not retry.is_over:
+            is_current = False
+            if entry.is_dir:
+                retry.directories.add(node.number)
         return self._attributes.reply(node, is_name_current=is_current)
 
     def _check_old_name(self, request: FuseRequest, directory: Node, text: str, node: Node) -> None:
@@ -95,7 +106,7 @@ class Names:
                     return pinned
             raise failure(errno.ESTALE)
 
-        self._files.end_retry(request)
+        mount.retries.end(request)
         since = self._tree.tick()
         pinned = mount.resolver.call(directory, create, request)
         node = self._added(directory, text, pinned.info, since)

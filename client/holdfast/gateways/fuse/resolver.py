@@ -14,30 +14,29 @@ from holdfast.errors import NotFound, PermissionDenied
 from holdfast.gateways.fuse.change_feed import ChangeFeed
 from holdfast.gateways.fuse.kernel_cache import KernelCache
 from holdfast.gateways.fuse.protocol import failure, number_of
+from holdfast.gateways.fuse.retries import RETRY_S, Retries
 from holdfast.gateways.fuse.tree import Node, Tree
 from holdfast_native import FuseRequest
 
 T = TypeVar("T")
 _ATTEMPTS_MAX = 16
-_EXPIRY_S = 5.0
-"""By this time after a rename, the kernel has been told to expire the old name."""
 _SETTLE_S = 600.0
 """Longer than any call to the cluster."""
 
 
 class Resolver:
-    """When a system call that names a path gets ESTALE, the kernel looks each component up again
-    and repeats the call, once. That is how a name which it has cached is corrected in time."""
+    """Thread-safe."""
 
-    def __init__(self, volume: Volume, tree: Tree, feed: ChangeFeed, kernel: KernelCache) -> None:
+    def __init__(
+        self, volume: Volume, tree: Tree, feed: ChangeFeed, kernel: KernelCache, retries: Retries
+    ) -> None:
+        self._retries = retries
         self._volume = volume
         self._tree = tree
         self._feed = feed
         self._kernel = kernel
         self._settled = Condition()
         self._removals: set[object] = set()
-        self._sent_back_at_s: dict[int, float] = {}
-        """By thread: when it was last made to walk its path again."""
 
     def call(
         self, node: Node, call: Callable[[FileRef], T], walker: FuseRequest | None = None
@@ -99,24 +98,20 @@ class Resolver:
     def check_walk(self, node: Node, walker: FuseRequest | None) -> None:
         """Raises ESTALE, once, if the request may have come by a name that was just renamed."""
         now_s = monotonic()
-        if walker is None or now_s - self._tree.moved_at_s > _EXPIRY_S:
+        if walker is None or now_s - self._tree.moved_at_s > RETRY_S:
             return
-        known_s = max(self._sent_back_at_s.get(walker.pid, 0.0), now_s - _EXPIRY_S)
+        retry = self._retries.find(walker)
+        known_s = retry.sent_back_at_s if retry else now_s - RETRY_S
         if self._tree.moved_since_s(node) > known_s:
             raise failure(errno.ESTALE)
 
-    def note_sent_back(self, request: FuseRequest) -> None:
-        """Notes that a request gets ESTALE, so that its repetition is not refused as well."""
-        with self._tree.lock:
-            now_s, sent_back = monotonic(), self._sent_back_at_s
-            self._sent_back_at_s = {p: s for p, s in sent_back.items() if now_s - s < _EXPIRY_S}
-            self._sent_back_at_s[request.pid] = now_s
-
     def _path(self, node: Node, walker: FuseRequest | None) -> str:
         self.check_walk(node, walker)
-        if (path := self._tree.path(node)) is None:
-            raise failure(errno.ESTALE)
-        return path
+        if (path := self._tree.path(node)) is not None:
+            return path
+        retry = self._retries.find(walker) if walker else None
+        # A directory that was there earlier in the same system call has been deleted since.
+        raise failure(errno.ENOENT if retry and node.number in retry.directories else errno.ESTALE)
 
     def _wait_for_removals(self) -> None:
         with self._settled:

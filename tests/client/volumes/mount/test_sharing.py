@@ -3,6 +3,7 @@
 # These tests are about the system calls themselves.
 # ruff: noqa: PTH208
 
+import contextlib
 import errno
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -72,18 +73,23 @@ def test_cached_attributes_follow_the_change_log(shared):
     assert (shared.b / "changed").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_file_that_is_replaced_again_and_again_can_always_be_read(shared):
-    (shared.a / "f").write_bytes(b"0" * 2000)
+@pytest.mark.parametrize("is_deleted_first", [False, True])
+def test_a_file_that_is_replaced_again_and_again_is_never_stale(shared, is_deleted_first):
+    key = shared.prefix + "implicit/f"
+    shared.volume.put(key, b"0" * 2000)
 
     def replace():
         for number in range(rounds(40, 500)):
-            shared.volume.put(shared.prefix + "f", b"%d" % (number % 10) * 2000)
+            if is_deleted_first:
+                shared.volume.delete(key)
+            shared.volume.put(key, b"%d" % (number % 10) * 2000)
 
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(replace)
         while not writer.done():
-            data = (shared.b / "f").read_bytes()
-            assert data == data[:1] * 2000
+            with contextlib.suppress(FileNotFoundError if is_deleted_first else ()):
+                data = (shared.b / "implicit/f").read_bytes()
+                assert data == data[:1] * 2000
         writer.result()
 
 
