@@ -1,4 +1,4 @@
-"""Checks durable spaces and volumes on real daemons under faults (docs/reference/chaos.md)."""
+"""Checks durable spaces, volumes, S3 and mounts under faults (docs/reference/chaos.md)."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from pathlib import Path
 from tests.chaos import report
 from tests.chaos.cluster import DATA_HOSTS, METADATA_HOSTS, ChaosCluster
 from tests.chaos.faults import FAULTS, NEED_NETWORK
+from tests.chaos.gateways.mount import why_no_mounts
 from tests.chaos.network import Network, enter_own_namespace
 from tests.chaos.run import Outcome, run
 from tests.chaos.world import World
@@ -42,6 +43,9 @@ def main() -> int:
     faults = [name for name in arguments.faults if not (no_network and name in NEED_NETWORK)]
     if no_network:
         print(f"partitions are left out: {no_network}")
+    if no_mounts := no_network or why_no_mounts():
+        print(f"mounts are left out: {no_mounts}")
+        faults = [name for name in faults if name != "mount"]
     if not faults:
         return 2
     replay = f"make chaos SEED={arguments.seed} MINUTES={arguments.minutes:g}"
@@ -56,7 +60,7 @@ def main() -> int:
     shutil.rmtree(logs, ignore_errors=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
-    world, outcome = run_cluster(arguments.seed, arguments.minutes, faults, not no_network, logs)
+    world, outcome = run_cluster(arguments, faults, not no_network, not no_mounts, logs)
 
     summary = report.summary(arguments.seed, world, outcome)
     out.write_text(json.dumps(summary, indent=2, sort_keys=True) + "\n")
@@ -73,7 +77,11 @@ def main() -> int:
 
 
 def run_cluster(
-    seed: int, minutes: float, faults: list[str], has_namespace: bool, logs: Path
+    arguments: argparse.Namespace,
+    faults: list[str],
+    has_namespace: bool,
+    can_mount: bool,
+    logs: Path,
 ) -> tuple[World, Outcome]:
     """Builds the cluster, runs against it, and removes all of it except the daemons' logs."""
     with ExitStack() as stack:
@@ -88,9 +96,9 @@ def run_cluster(
         cluster.start()
         world = World(cluster)
         stack.callback(world.close)
-        world.open()
+        world.open(can_mount)
         world.note(f"the workloads begin at {datetime.now(UTC):%H:%M:%S.%f} UTC")
-        return world, run(world, seed, minutes * 60, faults)
+        return world, run(world, arguments.seed, arguments.minutes * 60, faults)
 
 
 def keep_logs(folder: Path, logs: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal
@@ -16,6 +17,7 @@ from holdfast.local_cluster.certificates import Authority
 from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_kvstore.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
 from tests.chaos.network import Network
@@ -60,7 +62,7 @@ class ChaosCluster:
 
     def __init__(self, folder: Path, network: Network | None) -> None:
         self.network = network
-        self._folder = folder
+        self.folder = folder
         hosts = (*METADATA_HOSTS, *DATA_HOSTS)
         ips = network.addresses if network else dict.fromkeys(hosts, "127.0.0.1")
         ports = zip(hosts, free_ports(len(hosts)), strict=True)
@@ -87,6 +89,9 @@ class ChaosCluster:
             daemon.start()
         wait_for("the start of the cluster", lambda: not self.unhealthy(), START_DEADLINE_S)
         self._api_key = self.admin.create_tenant(_TENANT).api_key
+        write_private(self.folder / "tenant.key", self._api_key)
+        token = GATEWAY_TOKEN.issue(load_secret(self._secret), int(time.time()), 2 * 86_400)
+        write_private(self.folder / "gateway.token", token)
 
     def stop(self) -> None:
         for daemon in (*self.data_nodes, *self.metadata_nodes):
@@ -104,6 +109,16 @@ class ChaosCluster:
             tls=self._tls,
             timeouts=timeouts or holdfast.Timeouts(metadata_s=PATIENT.metadata_s),
         )
+
+    def tenant_options(self) -> list[str]:
+        """The options with which a command of `holdfast` connects as the tenant."""
+        return [*self._options(), "--tenant", _TENANT, "--key", f"file:{self.folder}/tenant.key"]
+
+    def gateway_options(self) -> list[str]:
+        return [*self._options(), "--token", f"file:{self.folder}/gateway.token"]
+
+    def _options(self) -> list[str]:
+        return ["--address", ",".join(self._members), "--ca-cert", str(self._certificate)]
 
     def add_data_node(self) -> Daemon:
         """Configures the data node of the next free host, without starting it."""
@@ -153,7 +168,7 @@ class ChaosCluster:
             {
                 "member": {
                     "id": METADATA_HOSTS.index(host) + 1,
-                    "data": str(self._folder / host / "state"),
+                    "data": str(self.folder / host / "state"),
                     "listen": self._addresses[host],
                 },
                 "cluster": {"secret": self._secret, "initial_members": members, "groups": 128},
@@ -189,7 +204,7 @@ class ChaosCluster:
         return self._daemon(host, "holdfast_datanode", config)
 
     def _daemon(self, host: str, module: str, config: str) -> Daemon:
-        folder = self._folder / host
+        folder = self.folder / host
         folder.mkdir()
         daemon = Daemon(folder, module, self.network.launcher(host) if self.network else ())
         daemon.config_path.write_text(config)

@@ -76,6 +76,16 @@ class DiskLoss:
 
 
 @dataclass(frozen=True, slots=True)
+class Interval:
+    """The time for which a fault lasted, or a gateway was away."""
+
+    cause: str
+    """The name of the fault or of the gateway."""
+    start_s: float
+    end_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class Violation:
     """A broken promise, of one key if `key` is set."""
 

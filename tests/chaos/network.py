@@ -23,9 +23,9 @@ _PROBE = "ip link add name one type veth peer name two && ip rule add to 10.77.0
 
 
 def enter_own_namespace(arguments: Sequence[str]) -> str:
-    """Executes Python with `arguments` in a new network namespace, in place of this process.
+    """Executes Python with `arguments` in new network and mount namespaces, in place of this one.
 
-    Returns "" in that namespace, and the reason where none can be made.
+    Returns "" in those namespaces, and the reason where none can be made.
     """
     current = _namespace_of(os.getpid())
     if os.environ.pop(_OUTER_NAMESPACE, current) != current:
@@ -36,10 +36,10 @@ def enter_own_namespace(arguments: Sequence[str]) -> str:
         if shutil.which(tool) is None:
             return f"`{tool}` is missing: install iproute2 and util-linux"
     try:
-        _run(["unshare", "--net", "sh", "-c", _PROBE])
+        _run(["unshare", "--net", "--mount", "sh", "-c", _PROBE])
     except OSError as error:
         return str(error)
-    command = ["unshare", "--net", sys.executable, *arguments]
+    command = ["unshare", "--net", "--mount", sys.executable, *arguments]
     return os.execvpe(command[0], command, {**os.environ, _OUTER_NAMESPACE: current})
 
 

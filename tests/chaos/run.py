@@ -13,13 +13,14 @@ import holdfast
 from tests.chaos.checker import check_history, check_progress
 from tests.chaos.faults import FAULTS
 from tests.chaos.final_calls import make_final_calls
+from tests.chaos.gateways.mount import CALL_DEADLINE_S
 from tests.chaos.history import Violation
 from tests.chaos.workloads import WORKLOADS
 from tests.chaos.workloads.interface import Workload
 from tests.chaos.world import ALL_SPACES, REPAIR_QUIET_S, SPACES, World
 
 _WARM_UP_S = 3.0
-_STOP_DEADLINE_S = 30.0
+_STOP_DEADLINE_S = CALL_DEADLINE_S + 30
 
 
 @dataclass
@@ -81,7 +82,8 @@ def _inject(
         heals, gap_s = random.random() < 0.5, random.uniform(0.5, 2)
         counts[name] += 1
         world.note(f"fault: {name}")
-        FAULTS[name](world, random)
+        with world.interval(name):
+            FAULTS[name](world, random)
         if heals:
             world.heal()
         world.hold(gap_s)

@@ -5,13 +5,18 @@ from __future__ import annotations
 import math
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Literal
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from tests.chaos.client import RecordingClient
 from tests.chaos.cluster import START_DEADLINE_S, ChaosCluster, Daemon
-from tests.chaos.history import DiskLoss, Operation, SpaceSpec
+from tests.chaos.gateways.mount import Mount
+from tests.chaos.gateways.process import ROOT, VOLUME
+from tests.chaos.gateways.s3 import S3Gateway
+from tests.chaos.history import DiskLoss, Interval, Operation, SpaceSpec
 from tests.chaos.key_window import KeyWindow
 
 SPACES = (
@@ -34,11 +39,14 @@ _POLL_S = 0.25
 
 
 class World:
-    """Workloads use `clients` and `keys`; faults use the rest."""
+    """Workloads use `clients`, `keys`, `s3_gateways` and `mounts`; faults use the rest."""
 
     def __init__(self, cluster: ChaosCluster) -> None:
         self.cluster = cluster
         self.clients: list[RecordingClient] = []
+        self.s3_gateways: list[S3Gateway] = []
+        self.mounts: list[Mount] = []
+        self.intervals: list[Interval] = []
         self.keys = KeyWindow(self.now)
         self.history: list[Operation] = []
         self.disk_losses: list[DiskLoss] = []
@@ -50,8 +58,8 @@ class World:
         self._connections: list[holdfast.Cluster] = []
         self._began = time.monotonic()
 
-    def open(self) -> None:
-        """Creates the spaces and connects the clients."""
+    def open(self, can_mount: bool) -> None:
+        """Creates the spaces, starts the gateways and connects the clients."""
         with self.cluster.connect("tcp") as connection:
             for spec in ALL_SPACES:
                 connection.space(
@@ -65,11 +73,30 @@ class World:
                 )
         self.heal()
         self.recoveries_s.clear()
+        self._start_gateways(can_mount)
         for name in ("tcp-1", "shm-1", "tcp-2"):
             connection = self.connect("shm" if name.startswith("shm") else "tcp")
             client = RecordingClient(name, connection, ALL_SPACES, self.now, self.history)
             self.clients.append(client)
         self._began = time.monotonic()
+
+    def _start_gateways(self, can_mount: bool) -> None:
+        cluster = self.cluster
+        with cluster.connect("tcp") as connection:
+            connection.volume(VOLUME, create=True, redundancy="ec:4+2").mkdir(ROOT)
+            key = connection.keys.create(actions=["read", "list", "write", "delete"])
+        for number in (1, 2):
+            options = cluster.gateway_options()
+            self.s3_gateways.append(
+                S3Gateway(f"s3-{number}", cluster.folder, options, self.now, key)
+            )
+            if can_mount:
+                options = cluster.tenant_options()
+                self.mounts.append(Mount(f"mount-{number}", cluster.folder, options, self.now))
+        for gateway in (*self.s3_gateways, *self.mounts):
+            gateway.start()
+        for gateway in (*self.s3_gateways, *self.mounts):
+            gateway.wait_until_up()
 
     def connect(
         self, transport: Literal["tcp", "shm"], timeouts: holdfast.Timeouts | None = None
@@ -79,6 +106,8 @@ class World:
         return self._connections[-1]
 
     def close(self) -> None:
+        for gateway in (*self.mounts, *self.s3_gateways):
+            gateway.close()
         for connection in self._connections:
             connection.close()
 
@@ -91,11 +120,20 @@ class World:
         self.events.append((self.now(), event))
         print(f"{self.now():8.3f}  {event}", flush=True)
 
+    @contextmanager
+    def interval(self, cause: str) -> Iterator[None]:
+        """Records how long the block took, to explain the calls that failed meanwhile."""
+        start_s = self.now()
+        try:
+            yield
+        finally:
+            self.intervals.append(Interval(cause, start_s, self.now()))
+
     def hold(self, seconds: float) -> None:
         """Lets the workloads meet the present state of the cluster."""
         threading.Event().wait(seconds)
 
-    def kill(self, *daemons: Daemon) -> None:
+    def kill(self, *daemons: holdfast.DaemonProcess) -> None:
         self.note(f"kill -9 {_names(daemons)}")
         for daemon in daemons:
             daemon.check_running()
@@ -138,5 +176,5 @@ class World:
         )
 
 
-def _names(daemons: tuple[Daemon, ...]) -> str:
+def _names(daemons: tuple[holdfast.DaemonProcess, ...]) -> str:
     return ", ".join(daemon.name for daemon in daemons)

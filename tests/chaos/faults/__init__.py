@@ -7,7 +7,7 @@ from the `Random` that it is given. The next fault may begin before the cluster 
 from collections.abc import Callable
 from random import Random
 
-from tests.chaos.faults import absences, capacity, disk, leader, membership, partition
+from tests.chaos.faults import absences, capacity, disk, gateways, leader, membership, partition
 from tests.chaos.world import World
 
 Fault = Callable[[World, Random], None]
@@ -26,5 +26,7 @@ FAULTS: dict[str, Fault] = {
     "full": capacity.run_full,
     "partition": partition.partition_data_nodes,
     "leader_partition": partition.partition_leader,
+    "s3_gateway": gateways.kill_s3_gateway,
+    "mount": gateways.kill_mount,
 }
 NEED_NETWORK = ("partition", "leader_partition")

@@ -2,9 +2,22 @@
 
 from tests.chaos.workloads.audit import Audit
 from tests.chaos.workloads.interface import Workload
+from tests.chaos.workloads.locks import Locks
 from tests.chaos.workloads.mixed import Mixed
+from tests.chaos.workloads.mounted_files import MountedFiles
+from tests.chaos.workloads.objects import Objects
 from tests.chaos.workloads.racing import Racing
 from tests.chaos.workloads.revival import Revival
 from tests.chaos.workloads.volumes import Volumes
 
-WORKLOADS: tuple[type[Workload], ...] = (Mixed, Racing, Revival, Audit, Volumes)
+WORKLOADS: tuple[type[Workload], ...] = (
+    Mixed,
+    Racing,
+    Revival,
+    Audit,
+    Objects,
+    MountedFiles,
+    Locks,
+    Volumes,
+)
+"""`Volumes` is last, because its check deletes the files of all."""

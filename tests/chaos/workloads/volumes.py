@@ -11,6 +11,7 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from tests.chaos.checker import ACKNOWLEDGED_MIN
 from tests.chaos.cluster import GC_GRACE_S, START_DEADLINE_S
+from tests.chaos.gateways.process import VOLUME
 from tests.chaos.history import Violation
 from tests.chaos.volume_user import VolumeUser
 from tests.chaos.workloads.interface import Workload
@@ -63,7 +64,7 @@ class Volumes(Workload):
                 message = f"only {user.changes} changes were acknowledged"
                 violations.append(Violation("no_progress", message, user.name))
         for name in self._cluster.volumes():
-            if name in _VOLUMES:
+            if name in (*_VOLUMES, VOLUME):
                 _empty(self._cluster.volume(name))
             else:
                 self._cluster.delete_volume(name, force=True)
