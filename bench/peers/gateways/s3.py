@@ -37,7 +37,8 @@ BOUNDS = {
     "put_large": Bound(1.0, 1.5),
     "get_large": Bound(1.0, 2),
 }
-ALL_STORES = {**STORES, "holdfast-scoped": ScopedHoldfast}
+SCOPED = "holdfast-scoped"
+ALL_STORES = {**STORES, SCOPED: ScopedHoldfast}
 GROUPS = ("small", "large")
 _OFFSETS = 1 << 20
 
@@ -125,12 +126,15 @@ def sample(names: Sequence[str], rounds: int, groups: Sequence[str] = GROUPS) ->
 
 
 def measure(rounds: int) -> list[Figure]:
-    """Returns the four figures with bounds, and those of puts beside a peer that does not sync."""
+    """Returns the four figures with bounds, and one more for each load that has none."""
     figures = []
-    for load, samples in sample(list(STORES), rounds).items():
+    for load, samples in sample(list(ALL_STORES), rounds).items():
         is_put, is_bytes = load.startswith("put"), load.endswith("large")
         peers = [name for name in STORES if name != HOLDFAST and not (is_put and name == UNSYNCED)]
         figures.append(compare(f"s3_{load}_vs_best_peer", samples, peers, BOUNDS[load], is_bytes))
         if is_put:
             figures.append(compare(f"s3_{load}_vs_unsynced", samples, [UNSYNCED], None, is_bytes))
+        else:
+            name = f"s3_{load}_scoped_vs_best_peer"
+            figures.append(compare(name, samples, peers, None, is_bytes, ours=SCOPED))
     return figures

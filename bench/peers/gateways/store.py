@@ -162,10 +162,11 @@ def compare(
     peers: Sequence[str],
     bound: Bound | None,
     is_bytes: bool,
+    ours: str = HOLDFAST,
 ) -> Figure:
     """Divides Holdfast's rates, round by round, by those of the peer with the best median."""
-    rates = {store: np.array([it.rate for it in samples[store]]) for store in (HOLDFAST, *peers)}
+    rates = {store: np.array([it.rate for it in samples[store]]) for store in (ours, *peers)}
     medians = {store: float(np.median(values)) for store, values in rates.items()}
-    ratios = rates[HOLDFAST] / rates[max(peers, key=medians.__getitem__)]
+    ratios = rates[ours] / rates[max(peers, key=medians.__getitem__)]
     beside = {store: rate_text(median, is_bytes) for store, median in medians.items()}
     return Figure(name, "", ratios.tolist(), bound, beside)
