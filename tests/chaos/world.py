@@ -84,8 +84,10 @@ class World:
         cluster = self.cluster
         with cluster.connect("tcp") as connection:
             connection.volume(VOLUME, create=True, redundancy="ec:4+2").mkdir(ROOT)
-            key = connection.keys.create(actions=["read", "list", "write", "delete"])
-        for number in (1, 2):
+            # A gateway reads through shared memory only for a key that is not scoped.
+            actions = ["read", "list", "write", "delete"]
+            keys = [connection.keys.create(volumes=it, actions=actions) for it in (None, [VOLUME])]
+        for number, key in enumerate(keys, 1):
             options = cluster.gateway_options()
             self.s3_gateways.append(
                 S3Gateway(f"s3-{number}", cluster.folder, options, self.now, key)
