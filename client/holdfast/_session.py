@@ -30,6 +30,7 @@ from holdfast.errors import (
     HoldfastError,
     InvalidArgument,
     NotFound,
+    Unavailable,
     VersionSkew,
 )
 from holdfast_kvstore.cluster_map import HOLE
@@ -37,6 +38,7 @@ from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.map_codec import decode_map
 from holdfast_kvstore.native_map import install_map, install_node_ca
 from holdfast_kvstore.spaces import DURABLE
+from holdfast_kvstore.tickets import is_restricted
 from holdfast_proto import meta_pb2 as pb
 
 Transport = Literal["auto", "tcp", "shm", "rdma"]
@@ -82,6 +84,7 @@ class Session:
         self._failure: HoldfastError | None = None
         try:
             who = self.metadata.call(AUTHENTICATE, pb.AuthenticateRequest(), self._metadata_s)
+            self._is_restricted = is_restricted(who.ticket.bytes)
             self.metadata.members.learn(who.member_addresses)
             self.cluster_id = who.cluster_id
             self.tenant_number = who.tenant_number
@@ -216,6 +219,10 @@ class Session:
         """A new tenant ticket; answers its lifetime, seconds."""
         who = self.metadata.call(AUTHENTICATE, pb.AuthenticateRequest(), self._metadata_s)
         self.metadata.members.learn(who.member_addresses)
+        is_narrowed = is_restricted(who.ticket.bytes) and not self._is_restricted
+        self._is_restricted = is_restricted(who.ticket.bytes)
+        if is_narrowed:  # Data nodes do not renew a connection with views for such a ticket.
+            self.fail(Unavailable("the cluster no longer accepts the gateway token: connect again"))
         install_node_ca(self.native, who.node_ca)
         self.native.set_tenant_ticket(who.ticket.bytes)
         return who.ticket.lifetime_ms / 1000

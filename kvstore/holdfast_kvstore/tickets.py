@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from holdfast_kvstore.errors import InvalidArgument, Unauthenticated, VersionSkew
 
+_VERSION_OFFSET = 5
 _CONTENT = struct.Struct("<4sBBHQ16sIIIIBBBBQQQ")
 _MAGIC = b"HFT1"
 _VERSION_CACHE, _VERSION_DURABLE, _VERSION_RIGHTS = 1, 2, 3
@@ -197,3 +198,8 @@ def _check_signature(
         Ed25519PublicKey.from_public_bytes(public_key).verify(signature, content)
     except (InvalidSignature, ValueError) as error:
         raise Unauthenticated("ticket's signature does not match its content") from error
+
+
+def is_restricted(data: bytes) -> bool:
+    """Returns whether a ticket lacks a right or needs write keys, without verifying it."""
+    return data.startswith(bytes([_VERSION_RIGHTS]), _VERSION_OFFSET)

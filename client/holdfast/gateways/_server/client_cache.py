@@ -105,7 +105,11 @@ class ClientCache:
             return entry
 
     def _authenticate(self, entry: _Entry) -> None:
-        _ = entry.client.cluster.tenant  # It connects, or raises what has ended the connection.
+        try:
+            _ = entry.client.cluster.tenant  # It connects, or raises what has ended the connection.
+        except HoldfastError:
+            self._forget(entry)
+            raise
         with self._lock:
             if self._connecting.get(entry.name) is entry:
                 self._entries[entry.name] = self._connecting.pop(entry.name)

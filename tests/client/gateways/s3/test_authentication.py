@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import contextlib
 import dataclasses
 import datetime as dt
 import time
@@ -10,15 +11,18 @@ import grpc
 import pytest
 
 import holdfast
+from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.config import Upstream
 from holdfast.gateways._server.key_lookup import KeyLookup, token_from, token_from_secret
 from holdfast_kvstore.audit import GATEWAY_HEADER
 from holdfast_kvstore.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.secret import Secret, load_secret
+from holdfast_kvstore.tickets import is_restricted
 from holdfast_proto.meta_pb2 import AuthenticateRequest
 from holdfast_proto.meta_pb2_grpc import TenancyStub
 from tests.client.gateways.s3.clients import MIB, WAIT_S, Signer, fails, own_gateway, send
 from tests.client.gateways.storage_client import NO_PROXY
+from tests.datanode.waiting import wait_for
 from tests.patience import PATIENT
 
 pytestmark = pytest.mark.process
@@ -137,7 +141,7 @@ def test_only_a_gateway_with_a_key_that_reads_everything_may_map_memory(served, 
             reply = TenancyStub(channel).Authenticate(
                 AuthenticateRequest(), metadata=metadata, timeout=WAIT_S
             )
-        return reply.ticket.bytes[5] < 3  # Only a ticket of version 3 lacks rights.
+        return not is_restricted(reply.ticket.bytes)
 
     assert may_map(valid, actions=["read"])
     assert not may_map(None) and not may_map(foreign)
@@ -171,6 +175,28 @@ def test_a_mapping_adds_no_right_and_does_not_delay_a_revocation(
     library.keys.revoke(key.id)
     with fails("InvalidAccessKeyId"):
         reader.get("k")
+
+
+def test_a_client_with_a_mapping_is_replaced_when_the_token_lapses(served, library, bucket):
+    def read():
+        with clients.lease("", key.token) as client:
+            return client.cluster.volume(bucket.name).get("k")
+
+    def has_failed():
+        try:
+            with clients.lease("", key.token):
+                return False
+        except holdfast.Unavailable as error:
+            return "gateway token" in error.message
+
+    bucket.put("k", bytes(5000))
+    key, tokens = library.keys.create(), [token_from_secret(f"file:{served.secret_path}")()]
+    upstream = Upstream(served.address, metadata_s=WAIT_S, token=lambda: tokens[-1])
+    with contextlib.closing(ClientCache(upstream.connect, 1)) as clients:
+        assert read() == bytes(5000)
+        tokens.append(GATEWAY_TOKEN.issue(Secret(bytes(32)), int(time.time()), 600))
+        wait_for(has_failed, WAIT_S)
+        assert read() == bytes(5000)
 
 
 def test_unknown_ids_share_lookups_and_do_not_keep_a_valid_key_out(served, key):
