@@ -50,6 +50,23 @@ def test_metrics_are_served_as_prometheus_text() -> None:
     }
 
 
+def test_tenants_are_served_by_name_and_only_where_names_may_be_shown() -> None:
+    counters = dict.fromkeys(("read_bytes", "written_bytes", "hits", "misses", "busy"), 0)
+    stats = STATS | {"tenant_traffic": {n: counters | {"requests": n} for n in range(1, 1001)}}
+
+    def served(names):
+        families = DataNodeCollector(lambda: stats, list, dict, lambda: names).collect()
+        return {
+            sample.labels["tenant"]
+            for family in families
+            for sample in family.samples
+            if sample.name == "holdfast_datanode_tenant_requests_total"
+        }
+
+    assert served({n: f"t{n}" for n in range(1, 1001)}) == {f"t{n}" for n in range(745, 1001)}
+    assert served({}) == set()
+
+
 def test_no_name_is_declared_twice() -> None:
     names = [name for metric in METRICS for name in (metric.name, metric.alias) if name]
     assert len(names) == len(set(names))

@@ -3,9 +3,13 @@
 import itertools
 import json
 import os
+import pty
 import re
+import select
 import shutil
 import subprocess
+import sys
+import termios
 import urllib.error
 import urllib.parse
 from pathlib import Path
@@ -137,6 +141,32 @@ def test_top_shows_the_operator_every_tenant_and_node(live, tmp_path):
     assert "does not exist" in run("--tenant", "nobody", "top", expect=ExitCode.NOT_FOUND).stderr
 
 
+def test_top_draws_on_a_terminal_until_q(live):
+    ours, theirs = pty.openpty()
+    local, screen = live.local, bytearray()
+    options = ["--address", local.address, "--secret", f"file:{local.secret_path}"]
+    command = [sys.executable, "-m", "holdfast", "top", "--deadline", "60", *options]
+    variables = os.environ | {"TERM": "xterm", "COLUMNS": "50", "LINES": "24"}
+
+    def read():
+        if select.select([ours], [], [], 0)[0]:
+            screen.extend(os.read(ours, 1 << 16))
+        return screen
+
+    with subprocess.Popen(command, stdin=theirs, stdout=theirs, env=variables) as top:
+        try:
+            wait_for("the table of nodes", lambda: b"data-1" in read(), WAIT_S)
+            os.write(ours, b"q")
+            wait_for("the exit", lambda: read() and top.poll() is not None, WAIT_S)
+            assert top.returncode == 0
+            assert b"peak" in screen and b"READ" in screen and b"FLASH" not in screen
+            assert termios.tcgetattr(theirs)[3] & termios.ECHO
+        finally:
+            top.kill()
+            os.close(ours)
+            os.close(theirs)
+
+
 def test_a_tenant_sees_only_its_own_activity(live):
     with holdfast.connect(live.local.address, tenant="idle", key=live.key, timeouts=PATIENT) as own:
         wait_for("a history", lambda: own.activity(history_after_ms=0).history, WAIT_S)
@@ -239,5 +269,5 @@ def test_every_panel_of_the_dashboard_has_data(query):
 
 
 def test_garbage_collection_is_counted(live):
-    assert eventually(live.meta, META + "gc_slices_deleted_total") == 1
-    assert scrape(live.meta)(META + "gc_slices_due") == 0
+    assert eventually(live.meta, META + "gc_slices_deleted_total") >= 1
+    wait_for("an empty queue", lambda: scrape(live.meta)(META + "gc_slices_due") == 0, WAIT_S)

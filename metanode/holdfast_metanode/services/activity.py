@@ -9,6 +9,7 @@ from contextlib import suppress
 from holdfast_kvstore.errors import NotFound
 from holdfast_metanode.cluster.activity import STEP_S, by_tenant, summarize
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state.topology.moving import groups_to_move
 from holdfast_proto import activity_pb2 as pb
 from holdfast_proto import meta_pb2 as meta
 
@@ -28,7 +29,7 @@ def read_activity(
     if tenant_number is not None:
         reply.now.MergeFrom(summarize(by_tenant(loads.values()).get(tenant_number, [])))
         return reply
-    reply.now.MergeFrom(_of_cluster(loads.values()))
+    reply.now.MergeFrom(_of_cluster(member, loads.values()))
     for node_id, load in loads.items():
         reply.nodes[node_id].CopyFrom(summarize([load.traffic]))
     with member.machine.view() as view:
@@ -47,16 +48,19 @@ async def record_history(member: MemberContext) -> None:
             member.activity.clear()
             continue
         loads = _recent_loads(member).values()
-        point: dict[int | None, pb.Activity] = {None: _of_cluster(loads)}
+        point: dict[int | None, pb.Activity] = {None: _of_cluster(member, loads)}
         for number, reports in list(by_tenant(loads).items())[:_TENANTS_MAX]:
             point[number] = summarize(reports)
             await asyncio.sleep(0)  # Raft's messages share the event loop.
         member.activity.append(member.clock.unix_ms(), point)
 
 
-def _of_cluster(loads: Collection[meta.NodeLoad]) -> pb.Activity:
+def _of_cluster(member: MemberContext, loads: Collection[meta.NodeLoad]) -> pb.Activity:
     activity = summarize([load.traffic for load in loads])
     activity.chunks_to_rebuild = sum(load.chunks_to_rebuild for load in loads)
+    with member.machine.view() as view:
+        if view.bootstrapped():
+            activity.groups_to_move = int(groups_to_move(view.map()).sum())
     return activity
 
 

@@ -4,6 +4,8 @@ import http.client
 import itertools
 import json
 import re
+import subprocess
+import sys
 import time
 from types import SimpleNamespace
 from urllib.parse import urlencode
@@ -18,7 +20,10 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.bearer import ADMIN_TOKEN
 from holdfast_kvstore.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
+from tests.client.gateways.s3.clients import send
+from tests.metanode.test_process_tls import make_certificate
 from tests.patience import PATIENT
+from tests.support.monitored_cluster import scrape
 
 pytestmark = pytest.mark.process
 _numbers = itertools.count()
@@ -223,6 +228,28 @@ def test_listings_are_paged_and_snapshots_are_managed(served, tenant, volume):
     assert volume.exists("000") and not volume.snapshots()
     with served.connect(timeouts=PATIENT) as cluster:
         assert cluster.volume(f"{volume.name}-clone").info().files == 249
+
+
+def test_the_command_serves_tls_and_metrics_without_a_credential(served, tmp_path):
+    make_certificate(tmp_path)
+    certificate = tmp_path / "tls.pem"
+    command = [sys.executable, "-m", "holdfast", "gateway", "console", "--deadline", "60"]
+    command += ["--address", served.address, "--listen", "127.0.0.1:0"]
+    command += ["--tls-cert", certificate, "--tls-key", tmp_path / "tls.key"]
+    with subprocess.Popen(
+        [*command, "--metrics-listen", "127.0.0.1:0"], stderr=subprocess.PIPE
+    ) as process:
+        try:
+            metrics, address = (json.loads(process.stderr.readline())["listen"] for _ in range(2))
+            body, headers = json.dumps({"key": served.key}), {"Content-Type": "application/json"}
+            reply = send("POST", f"https://{address}/api/login", body, headers, certificate)
+            assert reply.headers["Set-Cookie"].endswith("; Secure")
+            name = "holdfast_gateway_requests_total"
+            wait_for("the count", lambda: scrape(metrics)(name, operation="POST login"), 120)
+        finally:
+            process.terminate()
+        assert served.key.encode() not in process.stderr.read()
+        assert process.wait(120) == 0
 
 
 def test_sessions_are_bounded_in_time_and_number():

@@ -184,8 +184,30 @@ def test_failures_show_and_pass(page, local, cluster):
     local.members[0].kill()
     expect(page.get_by_role("alert")).to_contain_text("Not updated since")
     follow(page, "Tenants")
-    expect(page.get_by_text("This page could not be loaded")).to_be_visible()
+    expect(page.get_by_text("The cluster does not respond")).to_be_visible()
     local.members[0].start()
     expect(page.get_by_role("table", name="tenants")).to_be_visible()
     follow(page, "Overview")
     expect(page.get_by_text("The cluster is healthy")).to_be_visible()
+
+
+def test_a_rebuild_shows_its_progress_since_its_start(page, local):
+    """A real rebuild of a test's few blocks ends between two refreshes, so this one is staged."""
+
+    def rebuilding(route):
+        cluster = route.fetch().json()
+        now = cluster["activity"]["now"] | {"chunks_to_rebuild": 3000}
+        cluster["activity"] |= {
+            "now": now,
+            "history": [
+                now | {"time_ms": now["time_ms"] - 60_000 * minutes, "chunks_to_rebuild": chunks}
+                for minutes, chunks in ((5, 90_000), (4, 0), (3, 1000), (2, 4000), (1, 3500))
+            ],
+        }
+        route.fulfill(json=cluster)
+
+    page.route("**/api/cluster?", rebuilding)
+    log_in(page, admin_token(local))
+    expect(page.get_by_text("3,000 chunks left, about 6 minutes")).to_be_visible()
+    expect(page.get_by_role("progressbar", name="Rebuilding")).to_have_attribute("value", "0.25")
+    page.unroute_all(behavior="wait")

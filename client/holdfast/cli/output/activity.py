@@ -21,7 +21,7 @@ from holdfast_proto import activity_pb2 as pb
 from holdfast_proto import meta_pb2 as meta
 
 _BARS = "▁▂▃▄▅▆▇█"
-_COLUMNS = ("READ", "WRITE", "REQ/S", "HITS", "READ P99", "WRITE P99", "BUSY/S")
+_COLUMNS = ("READ", "WRITE", "REQ/S", "HITS", "READ P99", "WRITE P99", "THROTTLED", "BUSY/S")
 _Table = tuple[Sequence[str], list[Sequence[object]]]
 
 
@@ -154,6 +154,7 @@ def _cells(activity: pb.Activity) -> tuple[object, ...]:
         percent(rates.hits, rates.hits + rates.misses),
         _latency(activity.read_p99_s),
         _latency(activity.write_p99_s),
+        percent(min(rates.throttled, rates.requests), rates.requests),
         styled(f"{rates.busy:.0f}", "yellow" if rates.busy else ""),
     )
 

@@ -21,7 +21,7 @@ def describe(call: Call) -> object:
     values = plain(status)
     for node, shown in zip(status.nodes, values["nodes"], strict=True):
         shown["state"] = state_of(node)
-        if not node.HasField("load"):
+        if not node.HasField("load") or shown["state"] in ("down", "out"):
             shown["load"] = None
     activity = _activity(call.admin) if status.leader_id else None
     return values | {"findings": plain(findings(status)), "activity": plain(activity)}

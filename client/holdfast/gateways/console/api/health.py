@@ -50,7 +50,7 @@ def _of_nodes(status: pb.StatusReply) -> Iterator[Finding]:
         yield Finding("critical", "No data node has joined.", "Start one: holdfast datanode.")
     for state, advice in (
         ("down", "Without a restart, other nodes take over after some time."),
-        ("out", "Other nodes have taken over. Restart or remove what has failed."),
+        ("out", "Other nodes take over the data. Restart or remove what has failed."),
     ):
         if names := [_name(node) for node in status.nodes if state_of(node) == state]:
             yield Finding("warning", f"{_subject('Data node', names)} {state}.", advice)

@@ -41,5 +41,5 @@ async function request(url, options) {
     localStorage.removeItem(TOKEN);
     dispatchEvent(new CustomEvent("session-ended", { detail: message }));
   }
-  throw Object.assign(new Error(message), { isPermanent: response.status < 500 });
+  throw Object.assign(new Error(message), { isPermanent: response.status < 500, code: body.code });
 }

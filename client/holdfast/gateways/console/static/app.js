@@ -28,6 +28,12 @@ const PAGES = {
   },
   access_key: { volumes, volume, keys },
 };
+const FAILURES = {
+  unavailable: "The cluster does not respond",
+  deadline_exceeded: "The cluster does not respond",
+  not_found: "Not found",
+  permission_denied: "No permission",
+};
 const root = document.getElementById("app");
 let session = null;
 let view = null;
@@ -159,7 +165,7 @@ function draw() {
       h(
         "div.card.empty",
         { role: "alert", "data-key": "error" },
-        h("strong", "This page could not be loaded"),
+        h("strong", FAILURES[error.code] ?? "This page could not be loaded"),
         h("p.muted", error.message),
         h("div.actions", button("Try again", load, "primary"), back),
       ),

@@ -89,8 +89,9 @@ export function facts(...pairs) {
 }
 
 /**
- * A column is {name, cell(row), sort(row), style}. The styles are "number", "name", "buttons" and
- * "optional", which narrow windows hide. With `search(row)`, a long table gets a filter.
+ * A column is {name, cell(row), sort(row), style}. The styles are "number", "name", "buttons", and
+ * "extra" and "optional", which windows hide in this order as they get narrower.
+ * With `search(row)`, a long table gets a filter.
  */
 export function table({ name, columns, rows, key, search }) {
   if (!tableStates.has(name)) tableStates.set(name, { column: null, sign: 1, filter: "" });

@@ -57,7 +57,7 @@ function dataNodes({ nodes: rows, activity }) {
       ],
     },
     { name: "State", sort: (it) => it.state, cell: (it) => [badge(...STATES[it.state]), work(it)] },
-    capacity("Blocks", "", false),
+    { ...capacity("Blocks", "", false), style: "number.extra" },
     capacity("Durable", "durable_", true),
     ...trafficColumns((it) => activity?.nodes[it.id]),
     { name: "Actions", style: "buttons", cell: drainButton },
@@ -72,7 +72,7 @@ function work({ state, load, groups, groups_to_move: moving }) {
   const text =
     (chunks && `${counted(chunks, "chunk")} to rebuild`) ||
     (moving && `${counted(moving, "group")} to move`) ||
-    (state === "draining" && !groups && "Ready for removal");
+    (state === "draining" && !groups && load?.blocks === 0 && "Ready for removal");
   return text && h("small.muted", text);
 }
 

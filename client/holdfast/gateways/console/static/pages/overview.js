@@ -1,6 +1,6 @@
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { bytes, count, counted, dotted, duration, NONE } from "../format.js";
+import { bytes, counted, dotted, duration, NONE } from "../format.js";
 import { badge, empty, heading, link, meter, muted, section, table, tile } from "../widgets.js";
 import { traffic, trafficColumns } from "./traffic.js";
 
@@ -23,7 +23,12 @@ export const overview = {
     repair(cluster),
     tiles(cluster),
     traffic(cluster.activity),
-    h("div.pair", { "data-key": "tables" }, faultTolerance(cluster), busiest(cluster.activity)),
+    h(
+      "div.pair",
+      { "data-key": "tables" },
+      faultTolerance(cluster),
+      cluster.activity && busiest(cluster.activity),
+    ),
   ],
 };
 
@@ -41,7 +46,7 @@ function health({ findings }) {
           "ul",
           findings.map((it) => h("li", h("strong", it.problem), " ", it.advice)),
         )
-      : h("p", "Every node responds, and all data has its full redundancy."),
+      : h("p", "Every node responds, and none reports missing data."),
   );
 }
 
@@ -88,42 +93,28 @@ function tiles(cluster) {
   );
 }
 
-/** The progress of a rebuild is measured from the most chunks that it has had to do. */
-function rebuildProgress(activity, left) {
-  const points = activity ? [...activity.history, activity.now] : [];
-  const run = points.slice(points.findLastIndex((it) => !it.chunks_to_rebuild) + 1);
-  const peak = Math.max(left, ...run.map((it) => it.chunks_to_rebuild));
-  const start = run.findLast((it) => it.chunks_to_rebuild === peak);
-  const elapsedS = start ? (run.at(-1).time_ms - start.time_ms) / 1000 : 0;
-  const estimate =
-    peak > left && elapsedS && `, about ${duration(1 + (left * elapsedS) / (peak - left))}`;
-  return [
-    h("p", h("strong", "Rebuilding: "), `${counted(left, "chunk")} left`, estimate || ""),
-    meter(peak - left, peak, "Rebuilt", false),
-  ];
+/** Progress is measured from the most work that was left since there last was none. */
+function progress({ history, now }, field, label, text) {
+  const points = [...history, now];
+  const run = points.slice(points.findLastIndex((it) => !it[field]) + 1);
+  if (!run.length) return null;
+  const peak = Math.max(...run.map((it) => it[field]));
+  const done = peak - now[field];
+  const elapsedS = (now.time_ms - run.findLast((it) => it[field] === peak).time_ms) / 1000;
+  const estimate = done > 0 && `, about ${duration(1 + (now[field] * elapsedS) / done)}`;
+  return [h("p", h("strong", `${label}: `), text, estimate), meter(done, peak, label, false)];
 }
 
-function repair(cluster) {
-  const serving = servingOf(cluster);
-  const chunks = sum(serving, (it) => it.load?.chunks_to_rebuild ?? 0);
-  const moving = serving.filter((it) => it.groups_to_move);
-  return (
-    (chunks > 0 || moving.length > 0) &&
-    h(
-      "div.card.repair",
-      { "data-key": "repair" },
-      h("h2", "Repair"),
-      chunks > 0 && rebuildProgress(cluster.activity, chunks),
-      moving.length > 0 &&
-        h(
-          "p",
-          h("strong", "Rebalancing: "),
-          link(counted(moving.length, "node"), "nodes"),
-          " still to exchange up to ",
-          count(Math.max(...moving.map((it) => it.groups_to_move))),
-          ` of ${cluster.group_count} groups`,
-        ),
-    )
+function repair({ activity, nodes }) {
+  if (!activity?.now.chunks_to_rebuild && !activity?.now.groups_to_move) return null;
+  const moving = link(counted(nodes.filter((it) => it.groups_to_move).length, "node"), "nodes");
+  const chunks = counted(activity.now.chunks_to_rebuild, "chunk");
+  return h(
+    "div.card.repair",
+    { "data-key": "repair" },
+    h("h2", "Repair"),
+    progress(activity, "groups_to_move", "Rebalancing", ["blocks move between ", moving]),
+    progress(activity, "chunks_to_rebuild", "Rebuilding", `${chunks} left`),
   );
 }
 
@@ -161,7 +152,7 @@ function faultTolerance({ survivals, leader_id }) {
 
 function busiest(activity) {
   const weight = ([, { rates }]) => rates.read_bytes + rates.written_bytes + rates.requests;
-  const rows = Object.entries(activity?.tenants ?? {})
+  const rows = Object.entries(activity.tenants)
     .sort((a, b) => weight(b) - weight(a))
     .slice(0, BUSIEST_MAX);
   const columns = [

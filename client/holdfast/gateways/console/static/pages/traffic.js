@@ -41,7 +41,8 @@ const CHARTS = [
     peakMin: 4,
     series: [
       { name: "All", value: (it) => it.rates.requests },
-      { name: "Refused as busy", value: (it) => it.rates.busy },
+      { name: "Throttled", value: (it) => it.rates.throttled },
+      { name: "Busy", value: (it) => it.rates.busy },
     ],
   },
 ];
@@ -70,6 +71,6 @@ export function trafficColumns(activityOf) {
     column("Read", (it) => it.rates.read_bytes || null, byteRate, "number"),
     column("Write", (it) => it.rates.written_bytes || null, byteRate, "number.optional"),
     column("Read p99", (it) => it.read_p99_s || null, latency, "number.optional"),
-    column("Hit rate", (it) => hitRate(it.rates), percent, "number.optional"),
+    column("Hit rate", (it) => hitRate(it.rates), percent, "number.extra"),
   ];
 }
