@@ -7,11 +7,13 @@ import json
 
 import numpy as np
 import numpy.typing as npt
+import tomli_w
 
 import holdfast
 from holdfast.local_cluster.daemon_process import DaemonProcess
 from holdfast.local_cluster.layout import LocalLayout
 from holdfast.local_cluster.local_cluster import LocalCluster
+from holdfast.local_cluster.security import encryption_settings, tls_settings
 from holdfast_proto import meta_pb2
 from tests.datanode.waiting import wait_for
 
@@ -68,10 +70,14 @@ class ProcessRig:
         folder.mkdir()
         config = folder / "config.toml"
         members = ", ".join(f'"{address}"' for address in self.local.address.split(","))
+        security = encryption_settings(self.local.directory)
+        if self.local.layout.tls:
+            security["tls"] = tls_settings(self.local.directory)
         config.write_text(
             f'data_directory = "state"\nmembers = [{members}]\n'
             f'secret = "file:{self.local.secret_path}"\nlisten = "{listen}"\n'
             f'host = "{name}"\narena_mib = {self.local.layout.arena_mib}\n{more}'
+            f"\n{tomli_w.dumps(security)}"
         )
         daemon = DaemonProcess(name, "holdfast_datanode", config, folder / "log")
         daemon.start()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import socket
+import ssl
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
@@ -194,7 +195,12 @@ def test_an_operator_needs_the_clusters_secret(target: Target) -> None:
 
 
 def ask(target: Target, hello: bytes) -> frames.Answer:
-    with closing(open_tcp(target.tcp_address)) as connection:
+    connection = open_tcp(target.tcp_address)
+    if target.running.layout.tls:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(target.running.directory / "ca.pem")
+        connection = context.wrap_socket(connection, server_hostname="127.0.0.1")
+    with closing(connection):
         connection.sendall(hello)
         return frames.read_answer(connection)
 

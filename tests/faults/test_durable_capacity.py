@@ -18,12 +18,13 @@ from tests.client.blocks import check_blocks, contents, keys
 from tests.client.command_runner import run_with
 from tests.datanode.process_rig import ProcessRig
 from tests.patience import PATIENT
-from tests.rounds import full_only
+from tests.rounds import SECURE, full_only
 from tests.support.shared_cluster import leads
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
-BLOCK_BYTES, BATCH = 32 << 10, 8
+# With its 32 bytes of overhead, an encrypted block also takes whole pages.
+BLOCK_BYTES, BATCH = (32 << 10) - (32 if SECURE else 0), 8
 FLASH_MIB = 64
 WAIT_S = 90
 

@@ -18,7 +18,7 @@ from holdfast_native import crc32c
 from holdfast_proto import meta_pb2 as pb
 from tests.client.blocks import Bytes, contents, keys
 from tests.patience import PATIENT
-from tests.rounds import full_only, rounds
+from tests.rounds import SECURE, full_only, rounds
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -233,7 +233,8 @@ def test_one_large_put_cannot_take_a_tenant_past_its_limit() -> None:
         key = bed.local.admin.create_tenant("small", 4 << 20).api_key
         with holdfast.connect(bed.local.address, tenant="small", key=key, timeouts=PATIENT) as own:
             bed.cluster = own
-            space = bed.space("mirror:2", 2, size=64 << 10)
+            # With its 32 bytes of overhead, an encrypted block also takes whole pages.
+            space = bed.space("mirror:2", 2, size=(64 << 10) - (32 if SECURE else 0))
             blocks = np.ones((300, space.block_bytes), np.uint8)
             with space.register(blocks) as region:
                 result = space.put(keys(0, len(blocks)), region.blocks())

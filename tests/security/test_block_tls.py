@@ -28,7 +28,7 @@ def ca(tmp_path):
 
 @pytest.fixture
 def node(ca):
-    with bed.serving_node(connections_max=4) as serving:
+    with bed.serving_node() as serving:
         serving.set_certificate(ca[1])
         yield serving
 
