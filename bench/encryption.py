@@ -73,7 +73,7 @@ def _bed(layout: holdfast.LocalLayout) -> Iterator[Bed]:
 
 def _gets(here: Bed, storage_class: str = "cache") -> Callable[[], Sample]:
     space = here.cluster.space(
-        "gets", block_bytes=BLOCK_BYTES, storage_class=storage_class, create=True
+        "gets", block_bytes=BLOCK_BYTES, storage_class=storage_class, create=True, force=True
     )
     load_set(space, BLOCK_BYTES, SET_BYTES, SEED)
     blocks_of = places(space, source(IN_FLIGHT * BATCH_BYTES, SEED))
@@ -105,7 +105,7 @@ def _small_gets(here: Bed) -> Callable[[], Sample]:
 def _puts(here: Bed, storage_class: str = "cache") -> Callable[[], Sample]:
     """Each sample stores the set anew, after deleting it off the clock."""
     space = here.cluster.space(
-        "puts", block_bytes=BLOCK_BYTES, storage_class=storage_class, create=True
+        "puts", block_bytes=BLOCK_BYTES, storage_class=storage_class, create=True, force=True
     )
     blocks_of = places(space, source(IN_FLIGHT * BATCH_BYTES, SEED))
 
