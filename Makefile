@@ -60,6 +60,11 @@ bench-peers: install build/peers.stamp  ## measure beside the peers (ONLY=); wri
 	@$(PYTHON) -m ops.programs peers || echo "the parts that need these programs will fail"
 	@$(PYTHON) -m bench.peers $(if $(ONLY),--only $(ONLY)) $(BENCH)
 
+# ONLY= scenarios to run; the figures of the others are kept.
+.PHONY: load
+load: install build/locust.stamp  ## load several tenants with locust (ONLY=); writes build/load.json
+	@$(PYTHON) -m bench.load $(if $(ONLY),--only $(ONLY))
+
 cargo_test := cargo test $(NATIVE) --release --workspace --exclude holdfast-native --quiet
 # SECURE=1 turns on TLS and encryption at rest in the clusters of `test` and `chaos`.
 export HOLDFAST_SECURE := $(or $(SECURE),$(HOLDFAST_SECURE))
@@ -237,6 +242,13 @@ build/install.stamp: build/venv.stamp build/native.stamp build/proto.stamp pypro
 build/compiler.stamp: ops/compiler.lock build/venv.stamp
 	@for name in c++ g++ clang++; do command -v $$name >/dev/null && exit 0; done; \
 		$(PIP) install --require-hashes -r ops/compiler.lock
+	@touch $@
+
+build/locust.stamp: bench/load/requirements.lock build/install.stamp
+	@echo "installing locust"
+	@rm -rf build/locust
+	@$(PYTHON) -m uv --quiet pip install --python $(PYTHON) --target build/locust \
+		--require-hashes --requirement $<
 	@touch $@
 
 build/peers.stamp: bench/peers/requirements.lock bench/peers/install.py \

@@ -87,6 +87,23 @@ class ServingConfig(_Section):
     """Idle time after which a connection is closed."""
 
 
+class QosConfig(_Section):
+    """How tenants share this node."""
+
+    network_mib_per_s: int = Field(default=0, ge=0, le=1 << 20)
+    """What the node's network ports carry in each direction, less a few percent. The node then
+    keeps to this rate, so that it decides who waits. 0 leaves a saturated link to the NIC."""
+    repair_weight: int = Field(default=1, ge=1, le=1000)
+    """Weight of other nodes' reads for rebalancing and repair, relative to tenants' weights."""
+    short_turn_kib: int = Field(default=128, ge=16, le=2048)
+    """Payload that a connection moves in one turn while another tenant makes small requests. Less
+    lowers that tenant's latency, and costs throughput."""
+    credit_mib: int = Field(default=32, ge=0, le=4096)
+    """A tenant that pauses keeps its share of this much service to others."""
+    wait_percent_max: int = Field(default=70, ge=10, le=100)
+    """A request that would wait for more than this part of its deadline returns busy at once."""
+
+
 class RdmaConfig(_Section):
     """Whether network cards move payload between this node's memory and its callers'."""
 
@@ -273,6 +290,7 @@ class DataNodeConfig(_Section):
     encryption: EncryptionSection | None = None
     rdma: RdmaConfig = RdmaConfig()
     serving: ServingConfig = ServingConfig()
+    qos: QosConfig = QosConfig()
     workers: WorkersConfig = WorkersConfig()
     metrics: MetricsConfig = MetricsConfig()
     log: LogConfig = LogConfig()

@@ -75,7 +75,8 @@ _TENANT_COUNTERS = {
     "written_bytes": "Payload that it wrote",
     "hits": "Its keys that were found",
     "misses": "Its keys that were not found",
-    "busy": "Its requests that were refused because of overload or a limit",
+    "busy": "Its keys that were refused because of overload or a limit",
+    "throttled": "Its requests that had to wait for its bandwidth or operation limit",
 }
 
 METRICS = (
@@ -272,7 +273,7 @@ def _tenant_values(
     for number in heapq.nlargest(TENANTS_MAX, named, key=lambda it: traffic[it]["requests"]):
         counters, labels = traffic[number], (names[number],)
         for key in _TENANT_COUNTERS:
-            values[f"tenant_{key}"][labels] = counters[key]
+            values[f"tenant_{key}"][labels] = counters.get(key, 0)
         for kind in ("read", "write"):
             if any(counts := counters.get(f"{kind}_latency_us_log2", ())):
                 values[f"tenant_{kind}_seconds"][labels] = _buckets(counts)

@@ -190,10 +190,13 @@ class NotLeader(Unavailable):
 
 
 class Busy(Unavailable):
-    """Too many requests or bytes are in flight. Retry when some have completed."""
+    """Too much is in flight, or the tenant has used its share or its limit. Retry later."""
 
     code = "busy"
     grpc_status = "RESOURCE_EXHAUSTED"
+
+    THROTTLED: ClassVar[str] = "throttled"
+    """The value of `details["reason"]` if a healthy server is holding the tenant back."""
 
 
 class DeadlineExceeded(HoldfastError):

@@ -163,6 +163,14 @@ class NodesSection(ConfigSection):
         return self
 
 
+class QosSection(ConfigSection):
+    """How tenants share this node."""
+
+    operations_in_flight: int = Field(default=1024, ge=1, le=1 << 20)
+    """Operations in service while tenants compete; further calls wait in fair order. A call counts
+    as 8 more. A tenant alone may have eight times as many."""
+
+
 class VolumesSection(ConfigSection):
     """Garbage collection of volumes. The leader's values apply."""
 
@@ -212,6 +220,7 @@ class MetanodeConfig(ConfigSection):
     raft: RaftSection = RaftSection()
     nodes: NodesSection = NodesSection()
     volumes: VolumesSection = VolumesSection()
+    qos: QosSection = QosSection()
     ticket_life_s: int = Field(default=TIMES.ticket_life_s, ge=5, le=86_400)
     """Lifetime of a ticket."""
     tls: TlsSection | None = None

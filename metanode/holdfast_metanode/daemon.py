@@ -28,6 +28,7 @@ from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.demand_exchange import DemandExchange
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.cluster.leadership import Leadership
@@ -39,6 +40,7 @@ from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.controller.reconciler import Reconciler
 from holdfast_metanode.data_key import open_log, unlock
 from holdfast_metanode.metrics import MemberCollector
+from holdfast_metanode.qos.scheduler import OperationScheduler
 from holdfast_metanode.raft.channels import OPTIONS, Channels, TlsFiles
 from holdfast_metanode.raft.host import HostConfig, RaftHost
 from holdfast_metanode.raft.interfaces import TurnReport
@@ -206,6 +208,7 @@ class Metanode:
         self._spawn(collector.run())
         self._spawn(record_history(member))
         self._spawn(Registrar(join_client, member, self.address).run())
+        self._spawn(DemandExchange(member, self._channels).run())
         self._spawn(Health(self._health, member).run())
         metrics = "" if self._metrics is None else self._metrics.address
         _LOG.info(
@@ -246,6 +249,7 @@ class Metanode:
             detector=detector,
             leadership=Leadership(lambda: self._host.role_status, self._clock, detector),
             tickets=TicketIssuer(self._clock, config.ticket_life_s),
+            scheduler=OperationScheduler(self._clock, config.qos.operations_in_flight),
             refusals=self._refusals,
             node_ca=self._node_ca,
         )

@@ -35,6 +35,8 @@ class FakeNode:
     dropped_spaces: list[int] = field(default_factory=list)
     spaces_alive: list[int] = field(default_factory=list)
     limits: dict[int, int | None] = field(default_factory=dict)
+    qos: dict[int, tuple[int, int, int]] = field(default_factory=dict)
+    demands: dict[int, list[tuple[int, int, bool]]] = field(default_factory=dict)
     expired: list[int] = field(default_factory=list)
     failures: int = 0
     """Pulls from here that fail before one succeeds; -1: all."""
@@ -55,6 +57,15 @@ class FakeNode:
     def drop_space(self, space: int) -> None:
         self.dropped_spaces.append(space)
         self.blocks = {block for block in self.blocks if block[0] != space}
+
+    def set_tenant_qos(self, tenant: int, weight: int, bytes_per_s: int, ops_per_s: int) -> None:
+        self.qos[tenant] = (weight, bytes_per_s, ops_per_s)
+
+    def take_demand(self, tenant: int) -> list[tuple[int, int, bool]]:
+        return self.demands.pop(tenant, [(0, 0, False)] * 2)
+
+    def forget_tenant(self, tenant: int) -> None:
+        self.qos.pop(tenant, None)
 
     def set_tenant_limit(self, tenant: int, limit_bytes: int | None) -> None:
         self.limits[tenant] = limit_bytes

@@ -21,6 +21,7 @@ from holdfast._meta.members import Members
 from holdfast._meta.metadata_methods import Method, Reply
 from holdfast._meta.tls import Tls
 from holdfast.errors import (
+    Busy,
     Closed,
     DeadlineExceeded,
     HoldfastError,
@@ -198,13 +199,16 @@ class MetadataClient:
         if isinstance(error, NotLeader) and error.leader_address not in (None, "", address):
             self.members.prefer(str(error.leader_address))
             return True
-        self.members.failed(address)
+        if error.details.get("reason") != Busy.THROTTLED:
+            self.members.failed(address)
         return False
 
     def _gave_up(
         self, method: Method[Reply], deadline_s: float, last: HoldfastError | None
     ) -> HoldfastError:
         name = method.path.rpartition("/")[2]
+        if isinstance(last, Busy):
+            return Busy(f"{name} was refused for {deadline_s:g} s: {last.message}", **last.details)
         asked = ", ".join(self.members.all())
         why = f": {last.message}" if last is not None else ""
         text = f"{name} got no response within {deadline_s:g} s from metadata nodes {asked}{why}"

@@ -87,6 +87,7 @@ def data_node_config(
             "flash": flash,
             "rdma": rdma,
             "serving": {"spin_us": layout.spin_us},
+            "qos": {"network_mib_per_s": layout.network_mib_per_s},
             **security,
         }
     )

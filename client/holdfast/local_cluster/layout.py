@@ -13,6 +13,7 @@ from pathlib import Path
 
 from holdfast._connect import check_rdma_device
 from holdfast.errors import InvalidArgument, Unavailable
+from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.spaces import check_name
 
@@ -73,6 +74,8 @@ class LocalLayout:
     encryption: bool = False
     """Whether flash and metadata are encrypted at rest, with the directory's `master.key`. A
     directory keeps the choice with which it was created."""
+    network_mib_per_s: int = 0
+    """Holds each data node to the speed of such a network link; 0 means no limit."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "serve", _gateway_names(self.serve))
@@ -90,6 +93,7 @@ class LocalLayout:
             raise InvalidArgument(
                 f"arena_mib is {self.arena_mib}, it must be a multiple of 16, at least 16"
             )
+        check_integer("network_mib_per_s", self.network_mib_per_s, 0, 1 << 20)
         if self.flash_mib and self.flash_mib < FLASH_MIB_MIN:
             raise InvalidArgument(
                 f"flash_mib is {self.flash_mib}, it must be 0 or at least {FLASH_MIB_MIN}"

@@ -292,6 +292,7 @@ class Membership:
         load["ticket_version"] = TICKET_VERSION_MAX
         load["tenants"] = tenant_loads(stats)
         load["spaces"] = space_loads(stats)
+        view.shares.forget_deleted(stats.get("tenant_traffic", ()))
         sent_s = self._monotonic_s()
         load["traffic"], load["tenant_traffic"] = self._traffic.measure(stats, sent_s)
         reply = self._metadata.heartbeat(
@@ -302,6 +303,7 @@ class Membership:
                 load=meta_pb2.NodeLoad(**load),
                 takes_durable=self._description.takes_durable(),
                 refusals=self._denials.report(stats),
+                demands=view.shares.report(),
             ),
             self._deadline_ms,
         )
@@ -313,6 +315,7 @@ class Membership:
         else:
             lease_s = reply.lease_ms / 1000 or _SILENT_INTERVALS * self._interval_s
             self._on_heard(sent_s, lease_s, reply.epoch)
+            view.shares.apply_totals(reply.demands)
         self._check_watch(view, reply.epoch)
 
     def _join_again(self, known: Identity, description: Description) -> None:

@@ -10,6 +10,7 @@ import structlog
 
 from holdfast_datanode.cluster.assignment import Assignment, assignment_of
 from holdfast_datanode.cluster.left_behind import LeftBehind
+from holdfast_datanode.cluster.tenant_shares import TenantShares
 from holdfast_datanode.native.interface import Serving, SpaceTerms
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_kvstore.errors import InvalidArgument
@@ -46,6 +47,7 @@ class View:
         self._limits: dict[int, int] = {}
         self.tenant_names: Mapping[int, str] = {}
         """By number. The mapping is replaced, never changed."""
+        self.shares = TenantShares(serving)
         self._listeners: list[Callable[[], None]] = []
 
     def on_change(self, listener: Callable[[], None]) -> None:
@@ -185,6 +187,8 @@ class View:
             if limit_bytes != self._limits.get(number, 0):
                 self._serving.set_tenant_limit(number, limit_bytes or None)
         self._limits = limits
+        nodes = () if self._map is None else self._map.nodes
+        self.shares.apply_view(view.tenants, sum(node.is_asked for node in nodes))
 
 
 def _redundancy(info: meta_pb2.SpaceInfo) -> Redundancy | None:

@@ -31,7 +31,7 @@ def native_node(
     """
     serving, flash = config.serving, config.flash
     encryption: dict[str, Any] = {"flash_master_keys": master_keys} if master_keys else {}
-    return Node(
+    node = Node(
         cluster=identity.cluster_id,
         node=identity.node,
         incarnation=incarnation,
@@ -63,3 +63,12 @@ def native_node(
         fault_injection=config.fault_injection,
         **encryption,
     )
+    if (qos := config.qos).model_dump(exclude_defaults=True):
+        node.configure_qos(
+            network_bytes_per_s=qos.network_mib_per_s * MIB,
+            repair_weight=qos.repair_weight,
+            short_turn_bytes=qos.short_turn_kib << 10,
+            credit_bytes=qos.credit_mib * MIB,
+            wait_percent_max=qos.wait_percent_max,
+        )
+    return node

@@ -10,7 +10,20 @@ SpaceTerms = tuple[int, int, int, int, int, bool]
 whether its blocks are durable."""
 
 
-class Serving(Protocol):
+class Scheduling(Protocol):
+    """How the node shares its capacity among tenants."""
+
+    def set_tenant_qos(self, tenant: int, weight: int, bytes_per_s: int, ops_per_s: int) -> None:
+        """Sets a tenant's weight, and this node's share of its limits; 0 means no limit."""
+
+    def take_demand(self, tenant: int) -> Sequence[tuple[int, int, bool]]:
+        """Returns (requested, debt, was throttled) since the last call: bytes, then operations."""
+
+    def forget_tenant(self, tenant: int) -> None:
+        """Drops the settings and counters of a deleted tenant."""
+
+
+class Serving(Scheduling, Protocol):
     """What a new view of the cluster changes in the node that serves."""
 
     def set_ticket_keys(self, keys: Sequence[tuple[int, bytes]]) -> None:

@@ -16,6 +16,7 @@ from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
+from holdfast_metanode.qos.scheduler import OperationScheduler
 from holdfast_metanode.raft.host import RaftHost
 from holdfast_metanode.raft.peer_addresses import PeerAddresses
 from holdfast_metanode.raft.proposer import Proposer
@@ -44,6 +45,7 @@ class MemberContext:
     tickets: TicketIssuer
     node_ca: Callable[[], bytes]
     """Returns the PEM certificates that verify data nodes, or nothing if none are configured."""
+    scheduler: OperationScheduler
     refusals: Aggregator
 
     def has_level(self, level: int) -> bool:

@@ -7,8 +7,9 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from holdfast_kvstore.addresses import TLS_SCHEME
-from holdfast_kvstore.cluster_map import NodeState
+from holdfast_kvstore.cluster_map import ClusterMap, NodeState
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, WrongCluster
+from holdfast_kvstore.qos.shares import DemandTable
 from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_kvstore.tickets import key_id
 from holdfast_metanode.audit.rules import audited, not_audited
@@ -31,6 +32,9 @@ class MembershipService(MembershipServicer):
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._built = meta.NodeView()
+        self._demands = DemandTable(4 * member.config.nodes.heartbeat_interval_ms)
+        self._serving = (0, 0)
+        """An epoch, and the number of nodes that serve in it."""
 
     @audited("id")
     async def Join(self, request: meta.JoinRequest, context: Any) -> meta.JoinReply:
@@ -101,7 +105,20 @@ class MembershipService(MembershipServicer):
         join_again = not known or (is_news and cluster_map.level >= levels.DURABLE)
         # Shorter than the silence after which a node is marked down, by a margin for clock drift.
         lease_ms = member.config.nodes.down_after_ms * 3 // 4
-        return meta.HeartbeatReply(epoch=cluster_map.epoch, unknown=join_again, lease_ms=lease_ms)
+        return meta.HeartbeatReply(
+            epoch=cluster_map.epoch,
+            unknown=join_again,
+            lease_ms=lease_ms,
+            demands=self._sum_demand(request, cluster_map),
+        )
+
+    def _sum_demand(
+        self, request: meta.HeartbeatRequest, cluster_map: ClusterMap
+    ) -> meta.DemandTotals:
+        if self._serving[0] != cluster_map.epoch:
+            self._serving = (cluster_map.epoch, sum(node.is_asked for node in cluster_map.nodes))
+        now_ms = self._member.clock.monotonic_ms()
+        return self._demands.exchange(request.id, request.demands, self._serving[1], now_ms)
 
     @audited("id")
     async def Leave(self, request: meta.LeaveRequest, context: Any) -> meta.LeaveReply:

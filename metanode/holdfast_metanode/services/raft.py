@@ -11,6 +11,7 @@ from typing import Any
 from holdfast_kvstore.errors import WrongCluster, WrongNode
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.demand_exchange import sum_demand
 from holdfast_metanode.cluster.membership import add_member
 from holdfast_metanode.raft.requests import Received
 from holdfast_metanode.services.node_info import member_statuses
@@ -79,6 +80,11 @@ class RaftService(RaftServicer):
             )
             offset += len(piece)
             piece = following
+
+    @not_audited
+    async def ExchangeDemand(self, request: meta.DemandReport, context: Any) -> meta.DemandTotals:
+        self._member.require_leader()
+        return sum_demand(self._member, request)
 
     @audited("id")
     async def JoinMember(self, request: meta.MemberRequest, context: Any) -> meta.JoinMemberReply:

@@ -13,6 +13,7 @@ from grpc_reflection.v1alpha import reflection
 from holdfast_metanode.audit.rules import check_declared
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.admin import AdminService
+from holdfast_metanode.services.admission import schedule_calls
 from holdfast_metanode.services.audit import (
     AdminAuditService,
     MemberAuditService,
@@ -53,6 +54,8 @@ _DESCRIPTORS = {
 }
 SERVICES = tuple(_DESCRIPTORS[name].full_name for name in _SERVICERS)
 """Full names of this project's services."""
+_SCHEDULED = ("Tenancy", "Namespace", "TenantAudit")
+"""Operators and daemons are never queued behind tenants."""
 _HEALTH_INTERVAL_S = 0.2
 
 
@@ -60,7 +63,10 @@ def add_services(server: grpc.aio.Server, member: MemberContext) -> health.aio.H
     """Registers everything; returns the health service, which `Health` keeps up to date."""
     for name, (servicer, add) in _SERVICERS.items():
         check_declared(_DESCRIPTORS[name], servicer)
-        add(servicer(member), server)
+        instance = servicer(member)
+        if name in _SCHEDULED:
+            schedule_calls(_DESCRIPTORS[name], instance, member)
+        add(instance, server)
     healthy = health.aio.HealthServicer()
     health_pb2_grpc.add_HealthServicer_to_server(healthy, server)
     names = (*SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME)

@@ -11,6 +11,7 @@ mod errors;
 mod fuse;
 mod keys;
 mod node;
+mod node_config;
 mod node_stats;
 mod operation;
 mod owners;

@@ -2,15 +2,14 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use holdfast_engine::eviction::policy_named;
-use holdfast_engine::{EngineConfig, SpaceSpec};
+use holdfast_engine::SpaceSpec;
 use holdfast_node::{
-    Clock, FlashSettings, Identity, Node as Server, NodeConfig, Peer, PullRequest, RdmaSettings,
+    Clock, FlashSettings, Identity, Node as Server, NodeConfig, Peer, PullRequest, QosSettings,
     Rebuilt, SurveyRequest, SurveyedSpace,
 };
-use holdfast_verbs::Priority;
 use holdfast_wire::SyncState;
 use pyo3::buffer::PyBuffer;
 use pyo3::create_exception;
@@ -20,8 +19,8 @@ use pyo3::types::{PyDict, PyMapping};
 
 use crate::cipher::{EncryptionKey, keys_of};
 use crate::errors::NativeError;
+use crate::node_config::{engine_config, rdma_settings};
 use crate::node_stats::{DenialTuple, denial_tuple, stats_dict};
-use crate::rdma_ports::port_choice;
 use crate::tls::{NodeCertificate, trusting};
 
 create_exception!(
@@ -223,6 +222,37 @@ impl Node {
 
     fn set_tenant_limit(&self, tenant: u32, limit_bytes: Option<u64>) {
         self.0.set_tenant_limit(tenant, limit_bytes);
+    }
+
+    fn configure_qos(
+        &self,
+        network_bytes_per_s: u64,
+        repair_weight: u32,
+        short_turn_bytes: NonZeroUsize,
+        credit_bytes: u64,
+        wait_percent_max: u8,
+    ) {
+        self.0.configure_qos(QosSettings {
+            network_bytes_per_s,
+            repair_weight,
+            short_turn_bytes: short_turn_bytes.get(),
+            credit_bytes,
+            wait_percent_max,
+        });
+    }
+
+    fn set_tenant_qos(&self, tenant: u32, weight: u32, bytes_per_s: u64, ops_per_s: u64) {
+        self.0
+            .set_tenant_qos(tenant, weight, bytes_per_s, ops_per_s);
+    }
+
+    fn take_demand(&self, tenant: u32) -> [(u64, u64, bool); 2] {
+        let demands = self.0.take_demand(tenant);
+        demands.map(|it| (it.requested, it.debt, it.was_throttled))
+    }
+
+    fn forget_tenant(&self, tenant: u32) {
+        self.0.forget_tenant(tenant);
     }
 
     fn sweep(&self, py: Python<'_>) -> usize {
@@ -444,35 +474,4 @@ pub(crate) fn surveyed_spaces(
         surveyed.extend((is_durable == durable).then_some((space, known)));
     }
     Ok(surveyed)
-}
-
-fn engine_config(
-    (arena_bytes, extent_bytes, prefault, huge_pages): (u64, u64, bool, bool),
-    eviction_policy: &str,
-) -> PyResult<EngineConfig> {
-    let mut config = EngineConfig {
-        arena_bytes,
-        extent_bytes,
-        prefault,
-        huge_pages,
-        ..EngineConfig::default()
-    };
-    config.eviction.policy =
-        policy_named(eviction_policy).map_err(|error| PyValueError::new_err(error.to_string()))?;
-    Ok(config)
-}
-
-fn rdma_settings(
-    device: &str,
-    (traffic_class, service_level): (u8, u8),
-    pairs_max: u32,
-) -> PyResult<RdmaSettings> {
-    Ok(RdmaSettings {
-        ports: port_choice(device)?,
-        priority: Priority {
-            traffic_class,
-            service_level,
-        },
-        pairs_max,
-    })
 }

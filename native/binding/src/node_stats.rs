@@ -70,11 +70,26 @@ pub(crate) fn stats_dict<'py>(py: Python<'py>, stats: &NodeStats) -> PyResult<Bo
         tenants.set_item(tenant.tenant, tenant.used_bytes)?;
     }
     dict.set_item("tenants", tenants)?;
+    dict.set_item("tenant_traffic", tenant_traffic(py, stats)?)?;
     dict.set_item("spaces", space_usage(stats))?;
     if let Some(flash) = &stats.flash {
         set_flash_items(&dict, flash)?;
     }
     Ok(dict)
+}
+
+fn tenant_traffic<'py>(py: Python<'py>, stats: &NodeStats) -> PyResult<Bound<'py, PyDict>> {
+    let tenants = PyDict::new(py);
+    for (tenant, traffic) in &stats.tenant_traffic {
+        let values = PyDict::new(py);
+        for (name, value) in traffic.counters {
+            values.set_item(name, value)?;
+        }
+        values.set_item("read_latency_us_log2", traffic.read_latency.as_slice())?;
+        values.set_item("write_latency_us_log2", traffic.write_latency.as_slice())?;
+        tenants.set_item(tenant, values)?;
+    }
+    Ok(tenants)
 }
 
 /// The tenant, memory bytes and flash bytes of each space that holds blocks.

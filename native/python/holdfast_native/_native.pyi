@@ -1135,6 +1135,21 @@ class Node:
     def incarnation(self) -> int:
         """As given, or, with flash, that of its store: the same as long as its blocks are kept."""
     def set_tenant_limit(self, tenant: int, limit_bytes: int | None) -> None: ...
+    def configure_qos(
+        self,
+        network_bytes_per_s: int,
+        repair_weight: int,
+        short_turn_bytes: int,
+        credit_bytes: int,
+        wait_percent_max: int,
+    ) -> None:
+        """Replaces the default scheduling settings. Call it before `start`."""
+    def set_tenant_qos(self, tenant: int, weight: int, bytes_per_s: int, ops_per_s: int) -> None:
+        """Sets a tenant's weight, and this node's share of its limits; 0 means no limit."""
+    def take_demand(self, tenant: int) -> list[tuple[int, int, bool]]:
+        """Returns (requested, debt, was throttled) since the last call, for bytes and operations."""
+    def forget_tenant(self, tenant: int) -> None:
+        """Drops the settings and counters of a deleted tenant."""
     def scrub(self, cursor: int, bytes_max: int) -> tuple[int, int, int, int]:
         """Reads about `bytes_max` bytes of blocks from `cursor` (0 to begin) and drops those that do
         not match their checksum: (next cursor, 0 at the end; blocks; bytes; dropped)."""

@@ -139,6 +139,11 @@ class Transfer:
                 f"{count} chunks of the file are lost or damaged{details}: see `holdfast status` "
                 "and `holdfast volume check`"
             )
+        if statuses == {Status.BUSY}:
+            return Busy(
+                f"the data nodes were busy for {self._stall_s:g} s{details}: the cluster is "
+                "overloaded, or the tenant has reached a limit (`holdfast tenant qos`)"
+            )
         names = ", ".join(sorted(status.name.lower() for status in statuses))
         return Unavailable(
             f"{count} chunks could not be {'written' if self._is_put else 'read'} for "

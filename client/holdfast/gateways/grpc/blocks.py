@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from holdfast import KeyResults, Space, Status
-from holdfast.errors import InvalidArgument
+from holdfast.errors import Busy, InvalidArgument
 from holdfast.gateways.grpc.call import Call, Methods, check_data_size
 from holdfast_proto import storage_pb2 as pb
 
@@ -84,6 +84,8 @@ def _match(call: Call, request: pb.BlocksRequest) -> pb.MatchBlocksReply:
 
 
 def _reply(result: KeyResults) -> pb.BlocksReply:
+    if result.count_of(Status.BUSY) == len(result):
+        raise Busy("the data nodes are busy, or the tenant has reached a limit: retry later")
     return pb.BlocksReply(statuses=[_STATUSES[status] for status in result.raw])
 
 

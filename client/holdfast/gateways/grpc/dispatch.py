@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from threading import BoundedSemaphore, Event
+from threading import Event
 from typing import Any, NoReturn
 
 import grpc
@@ -18,13 +18,13 @@ from google.protobuf.message_factory import GetMessageClass
 
 from holdfast import on_behalf_of
 from holdfast.errors import (
-    Busy,
     HoldfastError,
     Internal,
     InvalidArgument,
     PermissionDenied,
     Unauthenticated,
 )
+from holdfast.gateways._server.call_slots import CallSlots
 from holdfast.gateways._server.client_cache import ClientCache, is_well_formed
 from holdfast.gateways._server.metrics import GatewayMetrics, is_fault
 from holdfast.gateways._server.refusals import Refusal, RefusalReporter
@@ -37,6 +37,8 @@ from holdfast_proto import storage_pb2 as pb
 
 SERVICE = pb.DESCRIPTOR.services_by_name["Storage"]
 _TENANT = "holdfast-tenant"
+_UNAUTHENTICATED = ""
+"""No tenant has this name."""
 _CODE = "holdfast-code"
 _MESSAGE_BYTES_MAX = 3_600
 """A gRPC client drops a status with more than 8 KiB of metadata, and errors quote their input."""
@@ -79,8 +81,7 @@ class Dispatcher:
         assert methods.keys() == set(SERVICE.methods_by_name), "each method has one function"
         self._methods = methods
         self._clients = clients
-        self._calls_max = calls_max
-        self._slots = BoundedSemaphore(calls_max)
+        self._slots = CallSlots(calls_max)
         self._stopping = stopping
         self._metrics = metrics
         self._refusals = refusals
@@ -152,14 +153,13 @@ class Dispatcher:
                 "the call has no key: send the metadata `authorization: Bearer KEY`, with a "
                 "tenant's API key or an access key's token"
             )
-        if not self._slots.acquire(blocking=False):
-            raise Busy(f"the gateway has reached its limit of {self._calls_max} calls: try again")
-        try:
-            with on_behalf_of(host), self._clients.lease(tenant, key) as client:
-                tally.tenant = client.cluster.tenant
-                yield Call(client, context, self._stopping)
-        finally:
-            self._slots.release()
+        with on_behalf_of(host), ExitStack() as held:
+            # Authentication may wait for the cluster, so it needs a slot as well.
+            with self._slots.hold(_UNAUTHENTICATED):
+                client = held.enter_context(self._clients.lease(tenant, key))
+            tally.tenant = client.cluster.tenant
+            held.enter_context(self._slots.hold(tally.tenant))
+            yield Call(client, context, self._stopping)
 
 
 def _argument(method: MethodDescriptor, bodies: Iterator[bytes]) -> Message | Iterator[Message]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import itertools
 import os
@@ -13,6 +12,7 @@ import structlog
 
 from holdfast import on_behalf_of
 from holdfast.errors import HoldfastError, Unauthenticated
+from holdfast.gateways._server.call_slots import QueuedCallSlots
 from holdfast.gateways._server.http import Disconnected, Exchange, Response
 from holdfast.gateways._server.key_lookup import KeyLookup
 from holdfast.gateways._server.metrics import GatewayMetrics
@@ -67,7 +67,7 @@ class Dispatcher:
         self._keys = keys
         self._backend = backend
         self._router = Router(OPERATIONS)
-        self._slots = asyncio.Semaphore(config.gateway.calls_max)
+        self._slots = QueuedCallSlots(config.gateway.calls_max, _ADMISSION_S)
         self._ids = itertools.count(int.from_bytes(os.urandom(7)))
 
     async def __call__(self, exchange: Exchange) -> None:
@@ -106,7 +106,7 @@ class Dispatcher:
         operation = self._router.find(request)
         record.operation = operation.name
         call = Call(request, record.identity, self._backend, self._config.region)
-        await self._admit()
+        await self._slots.take(call.tenant)
         try:
             if "origin" in request.headers:
                 record.headers = await cors.enforce(call)
@@ -116,19 +116,8 @@ class Dispatcher:
                     raise S3Error("AccessDenied", f"{name} is not the tenant of the access key")
             return await _respond(record, await operation.handler(call))
         finally:
-            self._slots.release()
+            self._slots.give_back(call.tenant)
             await call.close()
-
-    async def _admit(self) -> None:
-        if not self._slots.locked():
-            await self._slots.acquire()
-            return
-        try:
-            async with asyncio.timeout(_ADMISSION_S):
-                await self._slots.acquire()
-        except TimeoutError:
-            limit = self._config.gateway.calls_max
-            raise S3Error("SlowDown", f"the gateway is at its limit of {limit} requests") from None
 
     async def _preflight(self, request: Request) -> Response:
         """Only a presigned URL says whose bucket a preflight request is for."""
@@ -137,13 +126,12 @@ class Dispatcher:
             identity = await authenticate(request, preflight.method, self._keys)
         if identity is None:
             return preflight.deferred()
-        await self._admit()
+        call = Call(request, identity, self._backend, self._config.region)
+        await self._slots.take(call.tenant)
         try:
-            return await preflight.decided(
-                Call(request, identity, self._backend, self._config.region)
-            )
+            return await preflight.decided(call)
         finally:
-            self._slots.release()
+            self._slots.give_back(call.tenant)
 
     async def _fail(self, record: _Record, error: Exception) -> None:
         exchange = record.exchange

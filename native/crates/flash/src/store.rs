@@ -5,6 +5,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use holdfast_engine::{BlockId, ListedBlock, Millis, SpaceSpec};
+use holdfast_qos::{Flow, Priority, SMALL_BYTES_MAX};
 use parking_lot::{Condvar, Mutex};
 
 use crate::disk::Disk;
@@ -166,6 +167,16 @@ impl FlashStore {
 
     /// Begins to read blocks into the caller's memory. `done` is told once for each.
     pub fn read(&self, reads: Vec<ReadInto>, done: &ReadDone) {
+        self.read_for(Flow::REPAIR, reads, done);
+    }
+
+    /// As [`FlashStore::read`], within a flow's fair share of the disk. A small batch goes first.
+    pub fn read_for(&self, flow: Flow, reads: Vec<ReadInto>, done: &ReadDone) {
+        let sizes = reads.iter().map(|it| u64::from(it.location.payload_bytes));
+        let priority = match sizes.sum::<u64>() <= SMALL_BYTES_MAX {
+            true => Priority::Urgent,
+            false => Priority::Bulk,
+        };
         let mut refused: Vec<(ReadInto, ReadFailure)> = Vec::new();
         let mut state = self.shared.state.lock();
         let reads_max = state.config.reads_queued_max;
@@ -174,16 +185,16 @@ impl FlashStore {
                 failure
             } else if state.stopping {
                 ReadFailure::Stopped
-            } else if state.reads.len() >= reads_max as usize {
+            } else if state.reads.len_of(flow) >= reads_max as usize {
                 ReadFailure::Busy { reads_max }
             } else {
-                let done = Arc::clone(done);
-                let failures = 0;
-                state.reads.push_back(QueuedRead {
+                let queued = QueuedRead {
+                    flow,
                     read,
-                    done,
-                    failures,
-                });
+                    done: Arc::clone(done),
+                    failures: 0,
+                };
+                state.reads.push(flow, priority, queued);
                 continue;
             };
             refused.push((read, failure));

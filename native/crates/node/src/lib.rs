@@ -20,11 +20,14 @@ mod server;
 mod shm;
 
 pub use admission::denials::Denial;
+pub use admission::qos::QosSettings;
+pub use admission::tenant_qos::Demand;
 pub use config::{Identity, NodeConfig};
 pub use durable::{RepairNeeds, Repaired};
 pub use error::NodeError;
 pub use holdfast_tiers::{FlashSettings, TierStats};
 pub use metrics::stats::{LATENCY_BUCKETS, NodeStats};
+pub use metrics::traffic::TenantTraffic;
 pub use node::Node;
 pub use rdma::RdmaSettings;
 pub use repair::peer_connection::Peer;

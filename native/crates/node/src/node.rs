@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 
 use crate::durable::RepairState;
 use crate::repair::rebuild::Rebuild;
-use crate::server::reactor::{Inbox, Reactor};
+use crate::server::inbox::Inbox;
+use crate::server::reactor::Reactor;
 use crate::server::route::{Route, check_bitmap};
 use crate::server::shared::Shared;
 use crate::{Clock, NodeConfig, NodeError, NodeStats};
@@ -232,6 +233,7 @@ impl Node {
             flash,
             connections: self.shared.connections.load(Ordering::Relaxed),
             epoch: self.shared.route().epoch(),
+            tenant_traffic: self.shared.qos.traffic(),
             granted_bytes,
             pinned_bytes,
             chunks_to_rebuild: self.rebuild.missing() + self.repair.missing() + damaged,

@@ -13,6 +13,7 @@ use holdfast_flash::{
     Append, AppendDone, AppendRefused, Appended, Durability, FlashStore, Location, ReadDone,
     ReadEnd, ReadFailure, ReadInto,
 };
+use holdfast_qos::Flow;
 use parking_lot::Mutex;
 
 use crate::arena_read::ArenaRead;
@@ -170,7 +171,13 @@ impl FlashTier {
     }
 
     /// Reads blocks into memory; each is read once for all who want it.
-    pub(crate) fn fetch(self: &Arc<Self>, cold: &[Cold], now: Millis, done: &FetchDone) {
+    pub(crate) fn fetch(
+        self: &Arc<Self>,
+        flow: Flow,
+        cold: &[Cold],
+        now: Millis,
+        done: &FetchDone,
+    ) {
         let mut begun: BTreeMap<(u32, u64), Vec<&Cold>> = BTreeMap::new();
         let mut coalescer = self.coalescer.lock();
         for cold in cold {
@@ -188,7 +195,7 @@ impl FlashTier {
         }
         let tier = Arc::clone(self);
         let ended: ReadDone = Arc::new(move |end| tier.land(end));
-        self.flash.read(reads, &ended);
+        self.flash.read_for(flow, reads, &ended);
     }
 
     /// Takes room in memory for blocks of one write.

@@ -8,6 +8,7 @@ use holdfast_engine::{
     Reservation, SpaceSpec,
 };
 use holdfast_flash::FlashStore;
+use holdfast_qos::Flow;
 use holdfast_wire::Stamp;
 use parking_lot::{Condvar, Mutex};
 
@@ -148,8 +149,13 @@ impl TieredStore {
 
     /// Reads blocks from flash into memory, each once for all who want it.
     pub fn fetch(&self, cold: &[Cold], now: Millis, done: &FetchDone) {
+        self.fetch_for(Flow::REPAIR, cold, now, done);
+    }
+
+    /// As [`TieredStore::fetch`], within a flow's fair share of the disk.
+    pub fn fetch_for(&self, flow: Flow, cold: &[Cold], now: Millis, done: &FetchDone) {
         if let Some(tier) = &self.tier {
-            tier.fetch(cold, now, done);
+            tier.fetch(flow, cold, now, done);
         }
     }
 

@@ -32,6 +32,7 @@ impl Connection {
         for request in std::mem::take(&mut self.waiting) {
             if request.operation == operation {
                 self.outstanding_bytes -= request.payload_bytes();
+                self.drain_meter.note_dropped(request.payload_bytes());
                 taken.push(request);
             } else {
                 kept.push_back(request);

@@ -5,6 +5,7 @@
 //! [`Connection::flush`].
 
 mod abandon;
+mod admission;
 mod backoff;
 mod binding;
 mod failure;
@@ -24,6 +25,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use holdfast_qos::DrainMeter;
 use holdfast_transport::{LowWater, Mapping, Stream};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, REQUESTS_IN_FLIGHT_MAX};
 use holdfast_wire::{
@@ -146,6 +148,7 @@ pub(crate) struct Connection {
     granted_bytes: u64,
     /// Payload that its requests move in all, sent or waiting.
     pub outstanding_bytes: u64,
+    drain_meter: DrainMeter,
     pub readable: bool,
     pub writable: bool,
     /// The node has closed its side; what it sent before may still be there.
@@ -205,6 +208,7 @@ impl Connection {
             rdma_only: identity.rdma_only,
             granted_bytes: 0,
             outstanding_bytes: 0,
+            drain_meter: DrainMeter::default(),
             readable: false,
             writable: true,
             hung_up: false,
@@ -231,12 +235,6 @@ impl Connection {
 
     pub(crate) fn views(&self) -> usize {
         self.views.len()
-    }
-
-    /// Takes a request; it is sent as soon as the node's limits allow.
-    pub(crate) fn submit(&mut self, request: Request) {
-        self.outstanding_bytes += request.payload_bytes();
-        self.waiting.push_back(request);
     }
 
     /// Writes waiting requests to the outbound queue. Those on device memory that no queue pair

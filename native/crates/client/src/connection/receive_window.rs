@@ -15,6 +15,8 @@ use crate::ops::request::{Request, RequestKind};
 const GETS_MIN: usize = 2;
 /// Payload that may be still to come when more is asked for, bytes.
 const RECEIVE_WINDOW_BYTES: u64 = 1 << 20;
+/// Small gets may pass a full window while less than this is outstanding of them, bytes.
+const SMALL_WINDOW_BYTES: u64 = 256 << 10;
 
 impl Connection {
     /// Whether a request waits until more of the payload before it has arrived.
@@ -31,7 +33,13 @@ impl Connection {
         let asked = self.requests.iter().filter(is_get);
         let gets = asked.clone().count() + usize::from(arriving > 0);
         let asked_bytes: u64 = asked.map(Request::payload_bytes).sum();
-        gets >= GETS_MIN && arriving + asked_bytes > RECEIVE_WINDOW_BYTES
+        let is_full = gets >= GETS_MIN && arriving + asked_bytes > RECEIVE_WINDOW_BYTES;
+        is_full && !(request.is_small_get() && self.small_get_bytes() < SMALL_WINDOW_BYTES)
+    }
+
+    fn small_get_bytes(&self) -> u64 {
+        let small = self.requests.iter().filter(|sent| sent.is_small_get());
+        small.map(Request::payload_bytes).sum()
     }
 
     /// Since when the node may be expected to answer a request, and of how much payload. One that

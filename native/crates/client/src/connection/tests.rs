@@ -115,6 +115,40 @@ impl Bed {
 }
 
 #[test]
+fn small_reads_pass_bulk_gets_that_the_window_holds_back() {
+    let mut bed = Bed::ready();
+    (0..4).for_each(|_| _ = bed.ask_for(RequestKind::Get, 4, 1 << 20));
+    assert_eq!(bed.connection.waiting.len(), 2);
+    bed.ask(RequestKind::Exists, 3);
+    (0..4).for_each(|_| _ = bed.ask_for(RequestKind::Get, 1, 64 << 10));
+    assert_eq!(bed.connection.waiting.len(), 2);
+    bed.ask_for(RequestKind::Get, 1, 64 << 10);
+    assert_eq!(bed.connection.waiting.len(), 3, "they cannot starve it");
+}
+
+#[test]
+fn a_get_behind_a_standing_queue_is_refused_only_if_the_node_responds() {
+    let mut bed = Bed::ready();
+    (0..20).for_each(|_| _ = bed.ask_for(RequestKind::Get, 4, 1 << 20));
+    let connection = &mut bed.connection;
+    let mut is_refused = |after_s, received_after_s| {
+        let at = |seconds| connection.opened_at + Duration::from_secs(seconds);
+        let (now, received_at) = (at(after_s), at(received_after_s));
+        connection.received_at = Some(received_at);
+        let get = Request::own(RequestKind::Get, 5, now + Duration::from_secs(8));
+        let bulk = Request {
+            ids: vec![[3; 16]],
+            block_bytes: 1 << 20,
+            ..get
+        };
+        connection.is_overloaded_for(&bulk, now)
+    };
+    assert!(!is_refused(1, 1), "a burst");
+    assert!(is_refused(3, 3));
+    assert!(!is_refused(3, 0), "an unresponsive node");
+}
+
+#[test]
 fn requests_wait_for_the_handshake() {
     let mut bed = Bed::new();
     bed.ask(RequestKind::Exists, 3);

@@ -284,6 +284,12 @@ impl Request {
         }
     }
 
+    /// Whether it gets a few whole blocks, and not a part of a striped read.
+    pub(crate) fn is_small_get(&self) -> bool {
+        let is_small = self.payload_bytes() <= holdfast_qos::SMALL_BYTES_MAX;
+        self.kind == RequestKind::Get && self.slot.is_none() && is_small
+    }
+
     /// What it counts for against the payload that its node grants, bytes.
     pub(crate) fn charged_bytes(&self) -> u64 {
         let block_bytes = (self.block_bytes as u64).max(BLOCK_CHARGE_BYTES_MIN);

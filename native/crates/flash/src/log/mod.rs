@@ -323,7 +323,7 @@ impl Log {
                 state.fail(item, writer.kind, AppendFailure::Failed, &mut ended);
             }
         }
-        let waiting: Vec<_> = state.reads.drain(..).chain(flights.into_reads()).collect();
+        let waiting: Vec<_> = state.reads.drain().chain(flights.into_reads()).collect();
         drop(state);
         drop(let_go);
         for (end, result) in ended {

@@ -2,6 +2,7 @@ use std::io;
 use std::sync::Arc;
 
 use holdfast_checksum::Crc32c;
+use holdfast_qos::Priority;
 
 use super::flights::Flight;
 use super::{Log, READ_ERRORS_MAX, READ_TRIES_MAX, Shared};
@@ -15,6 +16,8 @@ use crate::types::{ReadEnd, ReadInto};
 /// Bytes that are read at a time, beyond one block. More would keep no disk busier, but end all
 /// reads late instead of the first ones early, whose blocks are sent meanwhile.
 const BYTES_FLYING_MAX: u64 = 16 << 20;
+/// What a read costs at least in fair queueing: a disk also has a limit on operations.
+const READ_COST_BYTES_MIN: u64 = 16 << 10;
 
 /// The end of a read.
 pub(crate) fn end(read: ReadInto, result: Result<(), ReadFailure>) -> ReadEnd {
@@ -31,9 +34,11 @@ impl Log {
     pub(super) fn begin_reads(&mut self, state: &mut State) {
         let reads_max = state.config.reads_in_flight_max;
         while self.reads_flying < reads_max && self.read_bytes_flying < BYTES_FLYING_MAX {
-            let Some(queued) = state.reads.pop_front() else {
+            let Some((flow, _, queued)) = state.reads.pop() else {
                 return;
             };
+            let bytes = queued.read.location.buffer_bytes() as u64;
+            state.reads.charge(flow, bytes.max(READ_COST_BYTES_MIN));
             self.begin_read(state, queued);
         }
     }
@@ -158,7 +163,7 @@ fn read_again(
         return Some(queued);
     }
     state.segments.get_mut(segment).readers -= 1;
-    state.reads.push_front(queued);
+    state.reads.push(queued.flow, Priority::Urgent, queued);
     None
 }
 

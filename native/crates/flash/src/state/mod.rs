@@ -15,12 +15,12 @@ mod settle;
 mod tenants;
 mod walk;
 
-use std::collections::VecDeque;
 use std::io;
 use std::time::Instant;
 
 use holdfast_engine::{Millis, SpaceUsage};
 use holdfast_index::Slot;
+use holdfast_qos::{FairQueue, Flow};
 use holdfast_wire::RecordKey;
 
 use crate::FlashConfig;
@@ -59,8 +59,13 @@ pub(crate) enum Health {
     Lost,
 }
 
+/// The reads for others that a pausing flow keeps its claim on, bytes.
+const READ_CREDIT_BYTES: u64 = 16 << 20;
+
 /// A read that waits.
 pub(crate) struct QueuedRead {
+    /// Whose share of the disk it takes.
+    pub(crate) flow: Flow,
     /// What is read, and where to.
     pub(crate) read: ReadInto,
     /// Who is told.
@@ -87,7 +92,7 @@ pub(crate) struct State {
     durable_queued_pages: u64,
     /// What those blocks are charged, bytes.
     durable_queued_charge_bytes: u64,
-    pub(crate) reads: VecDeque<QueuedRead>,
+    pub(crate) reads: FairQueue<QueuedRead>,
     pub(crate) admission: Admission,
     pub(crate) counters: Counters,
     pub(crate) health: Health,
@@ -138,7 +143,7 @@ impl State {
             queued_blocks: 0,
             durable_queued_pages: 0,
             durable_queued_charge_bytes: 0,
-            reads: VecDeque::new(),
+            reads: FairQueue::new(READ_CREDIT_BYTES),
             admission: Admission::new(&config.admission),
             counters: Counters::default(),
             health: Health::Serving,

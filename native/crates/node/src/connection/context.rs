@@ -1,14 +1,17 @@
 use std::sync::Arc;
 
 use holdfast_engine::{BlockLocation, PinnedBlock, PutKey, Reservation};
+use holdfast_qos::Flow;
 use holdfast_tiers::ReservedBlock;
 use holdfast_transport::IoVector;
 use mio::Token;
 
+use crate::admission::cost::Work;
+use crate::admission::scheduler::Quantum;
 use crate::connection::outgoing::RequestInfo;
 use crate::metrics::counters::Counters;
 use crate::rdma::{DeviceContexts, Ended};
-use crate::server::reactor::Inbox;
+use crate::server::inbox::Inbox;
 use crate::server::shared::Shared;
 use crate::server::wakeup::Wakeup;
 
@@ -38,9 +41,21 @@ pub(crate) struct Context<'a> {
     /// What this reactor has on the node's RDMA devices.
     pub(crate) device_contexts: &'a mut DeviceContexts,
     pub(crate) now_us: u64,
+    /// Whose share of the node this turn takes.
+    pub(crate) flow: Flow,
+    pub(crate) quantum: Quantum,
+    pub(crate) work: Work,
+    /// The payload that the request being started will move, as its handler has found.
+    pub(crate) payload_bytes: u64,
+    pub(crate) wait_percent_max: u8,
 }
 
 impl Context<'_> {
+    /// Returns how long a request may be kept waiting, in microseconds.
+    pub(crate) fn wait_us_max(&self, info: &RequestInfo) -> u64 {
+        info.deadline_us() * u64::from(self.wait_percent_max) / 100
+    }
+
     pub(crate) fn now_ms(&self) -> u64 {
         self.now_us / 1000
     }

@@ -15,7 +15,7 @@ impl Connection {
     /// Looks at every deadline of this connection.
     pub(crate) fn tick(&mut self, context: &mut Context<'_>) -> Turn {
         match self.check_deadlines(context) {
-            Ok(()) => self.next_turn(),
+            Ok(()) => self.next_turn(context),
             Err(end) => self.end(end, context),
         }
     }

@@ -106,6 +106,20 @@ impl Exchange {
 
     /// Queues a refusal of a whole request.
     pub(crate) fn refuse(&mut self, info: RequestInfo, denied: &Denied, context: &Context<'_>) {
+        self.send_refusal(info, denied, context);
+        match denied.status {
+            AnswerStatus::DeadlineExceeded => context.counters.requests_expired.add(1),
+            _ => context.counters.requests_denied.add(1),
+        }
+    }
+
+    /// The same without counting it.
+    pub(crate) fn send_refusal(
+        &mut self,
+        info: RequestInfo,
+        denied: &Denied,
+        context: &Context<'_>,
+    ) {
         let mut header = Header::new(answer_kind(info.kind), info.request);
         header.status = denied.status;
         header.epoch = context.epoch();
@@ -113,10 +127,6 @@ impl Exchange {
         Refusal::encode(&denied.text, &mut body);
         self.respond(&header, &body, info);
         self.outgoing.recycle(body);
-        match denied.status {
-            AnswerStatus::DeadlineExceeded => context.counters.requests_expired.add(1),
-            _ => context.counters.requests_denied.add(1),
-        }
     }
 
     /// Tells the caller that it no longer needs a view.

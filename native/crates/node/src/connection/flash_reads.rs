@@ -41,7 +41,8 @@ impl FlashReads {
         });
         let arriving = Arc::clone(&flash_reads);
         let done: FetchDone = Arc::new(move |key, fetched| arriving.arrive(key, fetched));
-        context.shared.engine.fetch(cold, context.now_ms(), &done);
+        let engine = &context.shared.engine;
+        engine.fetch_for(context.flow, cold, context.now_ms(), &done);
         flash_reads
     }
 

@@ -1,11 +1,12 @@
 use holdfast_verbs::Completion;
 use holdfast_wire::{AnswerStatus, HEADER_BYTES, Header, Kind, WireError};
 
-use super::{Connection, Context, End, Phase, TURN_BYTES, TURN_REQUESTS, malformed};
+use super::{Connection, Context, End, Phase, Turn, malformed};
+use crate::admission::scheduler::Quantum;
 use crate::connection::exchange::{Failure, Request};
 use crate::connection::outgoing::Message;
 use crate::connection::session::Denied;
-use crate::rdma::{DeviceContexts, RdmaPair};
+use crate::rdma::DeviceContexts;
 use crate::requests::connect;
 
 impl Connection {
@@ -22,21 +23,30 @@ impl Connection {
             let unanswered = rdma.unanswered();
             self.requests_in_flight = self.requests_in_flight.saturating_sub(unanswered);
             self.exchange.fetched.clear();
+            self.drop_deferred(|info| info.message.is_some());
             device_contexts.take_back(rdma, now_ms);
         }
     }
 
-    /// Whether messages wait, blocks that have arrived, or the queue pair's end.
-    pub(super) fn has_rdma_work(&self) -> bool {
-        let rdma = self.exchange.rdma.as_ref();
-        !self.exchange.fetched.is_empty() || rdma.is_some_and(RdmaPair::has_news)
+    /// Returns whether messages wait, blocks that have arrived, work to post, or the pair's end.
+    pub(super) fn next_rdma_turn(&self, quantum: &Quantum) -> Turn {
+        match &self.exchange.rdma {
+            _ if !self.exchange.fetched.is_empty() => Turn::Again,
+            Some(rdma) if rdma.has_news() => Turn::Again,
+            Some(rdma) => match rdma.next_link_bytes(quantum) {
+                None => Turn::Wait,
+                Some(0) => Turn::Throttled,
+                Some(_) => Turn::Again,
+            },
+            None => Turn::Wait,
+        }
     }
 
     /// Handles messages until the turn's share is used up.
     pub(super) fn receive_messages(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         let mut message = std::mem::take(&mut context.scratch.message);
         let mut result = Ok(());
-        for _ in 0..TURN_REQUESTS {
+        for _ in 0..context.quantum.requests {
             let Some(rdma) = &mut self.exchange.rdma else {
                 break;
             };
@@ -107,15 +117,14 @@ impl Connection {
             memory.release_batch(ended.released.drain(..));
         }
         for info in ended.answered.drain(..) {
-            self.requests_in_flight = self.requests_in_flight.saturating_sub(1);
-            let elapsed_us = context.shared.clock.monotonic_us() - info.started_us;
-            context.counters.latency(info.kind, elapsed_us);
+            self.note_answered(&info, context.shared, context.counters);
         }
         self.exchange.fetched.extend(ended.fetched.drain(..));
         context.scratch.rdma = ended;
-        self.exchange.store_fetched(TURN_BYTES, context);
+        self.exchange.store_fetched(context.quantum.bytes, context);
         if let Some(rdma) = &mut self.exchange.rdma {
-            let begun = context.device_contexts.post(rdma)?;
+            let (quantum, work) = (&context.quantum, &mut context.work);
+            let begun = context.device_contexts.post(rdma, quantum, work)?;
             context.counters.remote_work_requests.add(begun);
         }
         Ok(())

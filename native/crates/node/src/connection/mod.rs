@@ -1,17 +1,18 @@
 use std::io;
 
-use holdfast_transport::{LowWater, Stream};
+use holdfast_transport::{Family, LowWater, Stream};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, HELLO_DEADLINE_MS, REQUESTS_IN_FLIGHT_MAX};
 use holdfast_wire::{AnswerStatus, Header, KeyStatus, Kind, Refusal, WireError};
 
-use crate::admission::denials::note_denial;
 use crate::admission::grant::GrantedPut;
-use crate::connection::exchange::{Exchange, Failure, Request};
+use crate::connection::admission::Deferred;
+use crate::connection::exchange::{Exchange, Request};
 use crate::connection::incoming::{Incoming, ReadResult};
 use crate::connection::outgoing::{Message, RequestInfo};
 use crate::connection::session::{Denied, Session};
 use crate::requests;
 
+mod admission;
 mod context;
 mod deadlines;
 pub(crate) mod exchange;
@@ -25,12 +26,8 @@ pub(crate) mod sync_watch;
 
 pub(crate) use context::{Context, Scratch};
 
-/// Work of one connection before others have their turn, bytes.
-const TURN_BYTES: usize = 2 << 20;
 /// Payload offered to the kernel in one call, bytes (measured: docs/decisions/0011).
 const WRITE_BYTES: usize = 1 << 20;
-/// Requests of one connection before others have their turn.
-const TURN_REQUESTS: usize = 64;
 /// How long the last frame may take to reach the peer, milliseconds.
 const CLOSING_MS: u64 = 1000;
 
@@ -75,6 +72,8 @@ impl From<io::Error> for End {
 pub(crate) enum Turn {
     /// There is more to do at once.
     Again,
+    /// There is more to do when the link has capacity again.
+    Throttled,
     /// Nothing to do until the socket says so.
     Wait,
     /// The connection is over.
@@ -107,6 +106,7 @@ pub(crate) struct Connection {
     pub(crate) is_queued: bool,
     incoming: Incoming,
     exchange: Exchange,
+    deferred: Deferred,
     /// The put whose payload is arriving.
     receiving: Option<GrantedPut>,
     low_water: LowWater,
@@ -127,6 +127,7 @@ impl Connection {
             is_queued: false,
             incoming: Incoming::default(),
             exchange: Exchange::default(),
+            deferred: Deferred::default(),
             receiving: None,
             low_water: LowWater::default(),
             requests_in_flight: 0,
@@ -167,24 +168,37 @@ impl Connection {
 
     /// Does a bounded amount of work.
     pub(crate) fn turn(&mut self, context: &mut Context<'_>) -> Turn {
+        let is_local = self.stream.family() == Family::Unix;
+        if is_local {
+            context.quantum.link_send_bytes = usize::MAX;
+            context.quantum.link_receive_bytes = usize::MAX;
+        }
         let turn = match self.work(context) {
-            Ok(()) => self.next_turn(),
+            Ok(()) => self.next_turn(context),
             Err(end) => self.end(end, context),
         };
+        if is_local {
+            context.work.count_as_local();
+        }
         let remaining = self.receiving.as_ref();
         let remaining = remaining.map_or(0, GrantedPut::remaining_bytes);
         self.low_water.follow(&self.stream, remaining);
         turn
     }
 
-    fn next_turn(&self) -> Turn {
-        let outgoing = &self.exchange.outgoing;
+    fn next_turn(&self, context: &Context<'_>) -> Turn {
+        let (outgoing, quantum) = (&self.exchange.outgoing, &context.quantum);
         let reads = (self.readable || self.has_frames) && !outgoing.is_backlogged();
         let writes = self.writable && (!outgoing.is_empty() || self.stream.has_unsent());
-        if reads || writes || !self.exchange.copies.is_empty() || self.has_rdma_work() {
+        let can_read = reads && (self.receiving.is_none() || quantum.link_receive_bytes > 0);
+        let can_write = writes && quantum.link_send_bytes > 0;
+        let rdma = self.next_rdma_turn(quantum);
+        if can_read || can_write || !self.exchange.copies.is_empty() || rdma == Turn::Again {
             Turn::Again
+        } else if reads || writes {
+            Turn::Throttled
         } else {
-            Turn::Wait
+            rdma
         }
     }
 
@@ -194,8 +208,9 @@ impl Connection {
             if self.exchange.outgoing.is_empty() && !self.stream.has_unsent() {
                 self.stream.shutdown_write();
             }
-            return self.discard();
+            return self.discard(context);
         }
+        self.resume_deferred(context)?;
         self.receive(context)?;
         self.receive_messages(context)?;
         self.copy(context);
@@ -208,8 +223,10 @@ impl Connection {
     fn receive(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         let (mut bytes, mut requests) = (0, 0);
         self.has_frames = false;
-        while bytes < TURN_BYTES && requests < TURN_REQUESTS {
-            if self.exchange.outgoing.is_backlogged() {
+        let quantum = context.quantum;
+        while bytes < quantum.bytes && requests < quantum.requests {
+            let is_throttled = self.receiving.is_some() && bytes >= quantum.link_receive_bytes;
+            if is_throttled || self.exchange.outgoing.is_backlogged() {
                 break;
             }
             if self.receiving.is_none() && self.handle_next(context)? {
@@ -245,8 +262,9 @@ impl Connection {
         Ok(read)
     }
 
-    fn note_received(&mut self, bytes: usize, context: &Context<'_>) {
+    fn note_received(&mut self, bytes: usize, context: &mut Context<'_>) {
         if bytes > 0 {
+            context.work.received_bytes += bytes as u64;
             context.counters.bytes_received.add(bytes as u64);
             self.active_ms = context.now_ms();
         }
@@ -313,31 +331,14 @@ impl Connection {
                 message,
             },
         };
-        let Phase::Open(session) = &mut self.phase else {
-            let session = requests::hello(&mut self.exchange, &request, &self.stream, context)?;
-            self.incoming.take_descriptors();
-            self.phase = Phase::Open(Box::new(session));
-            return Ok(());
-        };
-        let (descriptors, caller) = (&mut self.incoming, Some(session.caller));
-        let result = if context.shared.is_stopping() {
-            Err(Denied::new(AnswerStatus::Unavailable, "the node is shutting down").into())
-        } else if header.kind == Kind::Connect {
-            self.connect(&request, context)
-        } else {
-            requests::dispatch(&mut self.exchange, session, &request, context, || {
-                descriptors.take_descriptor()
-            })
-        };
-        match result {
-            Ok(()) => Ok(()),
-            Err(Failure::Refused(denied)) => {
-                note_denial(context, &self.stream, caller, header.kind, &denied);
-                self.exchange.refuse(request.info, &denied, context);
-                Ok(())
-            }
-            Err(Failure::Malformed(denied)) => Err(denied.into()),
+        if self.is_open() {
+            return self.admit(&request, context);
         }
+        let session = requests::hello(&mut self.exchange, &request, &self.stream, context)?;
+        self.incoming.take_descriptors();
+        self.exchange.outgoing.may_reorder = !session.is_node();
+        self.phase = Phase::Open(Box::new(session));
+        Ok(())
     }
 
     /// Matches a payload with its grant; from here on the stream carries the blocks.
@@ -374,12 +375,13 @@ impl Connection {
 
     /// Copies a turn's share of the oldest put out of offered memory.
     fn copy(&mut self, context: &mut Context<'_>) {
-        let mut share = TURN_BYTES;
+        let mut share = context.quantum.bytes;
         while share > 0
             && let Some(copy) = self.exchange.copies.front_mut()
         {
             let (bytes, complete) = copy.advance(&self.exchange.regions, share);
             context.counters.bytes_copied.add(bytes as u64);
+            context.work.local_bytes += bytes as u64;
             share = share.saturating_sub(bytes);
             if complete && let Some(copy) = self.exchange.copies.pop_front() {
                 copy.finish(&mut self.exchange, context);
@@ -394,7 +396,7 @@ impl Connection {
     }
 
     fn send(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        let mut share = TURN_BYTES;
+        let mut share = context.quantum.bytes.min(context.quantum.link_send_bytes);
         while share > 0 && self.writable && !self.exchange.outgoing.is_empty() {
             let scratch = &mut *context.scratch;
             let written = self.exchange.outgoing.write(
@@ -407,6 +409,7 @@ impl Connection {
             self.writable = !written.full;
             share = share.saturating_sub(written.bytes.max(1));
             context.counters.bytes_sent.add(written.bytes as u64);
+            context.work.sent_bytes += written.bytes as u64;
             if !scratch.released.is_empty() {
                 let memory = context.shared.engine.memory();
                 memory.release_batch(scratch.released.drain(..));
@@ -415,9 +418,7 @@ impl Connection {
                 self.active_ms = context.now_us / 1000;
             }
             for info in scratch.ended.drain(..) {
-                self.requests_in_flight = self.requests_in_flight.saturating_sub(1);
-                let elapsed_us = context.shared.clock.monotonic_us() - info.started_us;
-                context.counters.latency(info.kind, elapsed_us);
+                self.note_answered(&info, context.shared, context.counters);
             }
         }
         self.writable = self.writable && self.stream.flush()?;
@@ -425,9 +426,9 @@ impl Connection {
     }
 
     /// Drops a turn's share of what still arrives.
-    fn discard(&mut self) -> Result<(), End> {
+    fn discard(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         let mut bytes = 0;
-        while self.readable && bytes < TURN_BYTES {
+        while self.readable && bytes < context.quantum.bytes {
             self.incoming.discard();
             match self.incoming.read(&self.stream, false) {
                 Ok(ReadResult::End) => return Err(End::Gone),
@@ -437,6 +438,7 @@ impl Connection {
                 Err(_) => return Err(End::Gone),
             }
         }
+        context.work.received_bytes += bytes as u64;
         Ok(())
     }
 
@@ -468,6 +470,7 @@ impl Connection {
         }
         self.end_rdma(context.device_contexts, context.now_ms());
         self.exchange.release_expired();
+        self.drop_deferred(|_| true);
         self.receiving = None;
         self.incoming.discard();
         self.phase = Phase::Closing(context.now_ms() + CLOSING_MS);

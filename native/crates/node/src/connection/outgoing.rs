@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::vec::IntoIter;
 
 use holdfast_engine::PinnedBlock;
+use holdfast_qos::SMALL_BYTES_MAX;
 use holdfast_transport::{IO_VECTORS_MAX, IoVector, Stream};
 use holdfast_wire::{AnswerStatus, Header, Kind, Refusal};
 
@@ -31,6 +32,13 @@ pub(crate) struct RequestInfo {
     pub(crate) message: Option<Message>,
 }
 
+impl RequestInfo {
+    /// Returns the time that the request had when it arrived, in microseconds.
+    pub(crate) fn deadline_us(&self) -> u64 {
+        (self.expires_ms * 1000).saturating_sub(self.started_us)
+    }
+}
+
 /// A request that came through a queue pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Message {
@@ -48,6 +56,8 @@ pub(crate) struct Answer {
     charge: Option<Charge>,
     descriptor: Option<Arc<OwnedFd>>,
     info: Option<RequestInfo>,
+    /// Bytes that may still overtake it. A bulk response yields to its own size at most.
+    yields_bytes: u64,
 }
 
 /// What a call of [`Outgoing::write`] did.
@@ -59,9 +69,11 @@ pub(crate) struct Written {
     pub(crate) full: bool,
 }
 
-/// Answers on their way out, in order.
+/// Answers on their way out, in order, except that small reads overtake bulk reads.
 #[derive(Default)]
 pub(crate) struct Outgoing {
+    /// Whether the peer matches responses by their numbers. Other nodes rely on the order.
+    pub(crate) may_reorder: bool,
     queue: VecDeque<Answer>,
     /// Of the first answer's frame.
     frame_sent: usize,
@@ -91,13 +103,19 @@ impl Outgoing {
     pub(crate) fn push(&mut self, header: &Header, body: &[u8], info: Option<RequestInfo>) {
         let mut frame = self.buffer();
         header.encode(body, &mut frame);
-        self.enqueue(Answer {
+        let is_read = matches!(header.kind, Kind::ExistsAnswer | Kind::ProbeAnswer);
+        let answer = Answer {
             frame,
             blocks: Vec::new().into_iter(),
             charge: None,
             descriptor: None,
             info,
-        });
+            yields_bytes: 0,
+        };
+        match is_read || header.status == AnswerStatus::Busy && info.is_some() {
+            true => self.overtake(answer, 0),
+            false => self.enqueue(answer),
+        }
     }
 
     /// Queues a frame and the blocks that are its payload.
@@ -111,13 +129,20 @@ impl Outgoing {
     ) {
         let mut frame = self.buffer();
         header.encode(body, &mut frame);
-        self.enqueue(Answer {
+        let is_bulk = header.payload_bytes > SMALL_BYTES_MAX;
+        let may_yield = is_bulk && self.may_reorder;
+        let answer = Answer {
             frame,
             blocks: blocks.into_iter(),
             charge: Some(charge),
             descriptor: None,
             info: Some(info),
-        });
+            yields_bytes: if may_yield { header.payload_bytes } else { 0 },
+        };
+        match is_bulk {
+            true => self.enqueue(answer),
+            false => self.overtake(answer, header.payload_bytes),
+        }
     }
 
     /// Queues a frame with which a descriptor travels.
@@ -135,7 +160,20 @@ impl Outgoing {
             charge: None,
             descriptor: Some(descriptor),
             info: None,
+            yields_bytes: 0,
         });
+    }
+
+    /// Queues a small answer ahead of the bulk answers at the end that are not begun.
+    fn overtake(&mut self, answer: Answer, payload_bytes: u64) {
+        let bytes = answer.frame.len() as u64 + payload_bytes;
+        let mut index = self.queue.len();
+        while index > usize::from(self.begun) && self.queue[index - 1].yields_bytes >= bytes {
+            index -= 1;
+            self.queue[index].yields_bytes -= bytes;
+        }
+        self.backlog_bytes += answer.frame.len();
+        self.queue.insert(index, answer);
     }
 
     fn enqueue(&mut self, answer: Answer) {

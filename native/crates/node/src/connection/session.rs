@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use holdfast_engine::SpaceSpec;
+use holdfast_qos::Flow;
 use holdfast_wire::limits::SPACES_PER_CONNECTION_MAX;
 use holdfast_wire::{
     AnswerStatus, BlockId, FEATURE_STAMPS, Hello, Rights, SpaceKey, Ticket, TicketKind,
     TransportKind,
 };
 
+use crate::admission::backlog::{Backlog, Levels};
 use crate::admission::budget::{Budget, Charge};
-use crate::server::shared::{Shared, TenantBudgets};
+use crate::admission::tenant_qos::TenantQos;
+use crate::server::shared::{DEFERRED_BYTES_MAX, Shared, TenantBudgets};
 
 /// Why a request is refused as a whole: a status and words for a human.
 #[derive(Debug)]
@@ -63,6 +66,11 @@ pub(crate) struct Session {
     /// Blocks that are read from flash for it, and those that wait with them: a disk that hangs
     /// leaves the room of other answers alone.
     pub(crate) reads: Arc<Budget>,
+    /// Bodies of its requests that wait for the tenant's limits.
+    pub(crate) deferred: Arc<Budget>,
+    /// The tenant's weight and limits, or the weight of repair.
+    pub(crate) qos: Arc<TenantQos>,
+    pub(crate) backlog: Backlog,
     expires_at_s: u64,
     spaces: HashMap<u32, Binding>,
     _connection_slot: Charge,
@@ -109,6 +117,12 @@ impl Session {
             grants: Budget::new(config.grant_bytes_max),
             pins: Budget::new(config.pin_bytes_max / 2),
             reads: Budget::new(config.pin_bytes_max / 2),
+            deferred: Budget::new(DEFERRED_BYTES_MAX / 2),
+            qos: shared.qos.tenant(match caller {
+                Caller::Tenant(tenant) => tenant,
+                Caller::Node(_) => Flow::REPAIR.id,
+            }),
+            backlog: Backlog::default(),
             expires_at_s: ticket.expires_at_s,
             spaces: HashMap::default(),
             _connection_slot: connection_slot,
@@ -289,6 +303,28 @@ impl Session {
         self.spaces
             .get(&space)
             .map_or(u8::MAX, |binding| binding.copies)
+    }
+
+    /// Returns the size of a space's blocks, or 0 if the space is not bound.
+    pub(crate) fn block_bytes(&self, space: u32) -> u32 {
+        self.spaces.get(&space).map_or(0, |it| it.spec.block_bytes)
+    }
+
+    pub(crate) fn is_node(&self) -> bool {
+        matches!(self.caller, Caller::Node(_))
+    }
+
+    /// Returns what this connection has queued.
+    pub(crate) fn levels(&self) -> Levels {
+        Levels {
+            // With shared memory the pins are read leases, which delay nothing.
+            responses: match self.maps_extents {
+                true => 0,
+                false => self.pins.used_bytes(),
+            },
+            flash_reads: self.reads.used_bytes(),
+            puts: self.grants.used_bytes(),
+        }
     }
 
     /// Whether a space's blocks are stored durably.

@@ -296,7 +296,7 @@ mod tests {
     use crate::admission::budget::Budget;
     use crate::connection::Scratch;
     use crate::rdma::DeviceContexts;
-    use crate::server::reactor::Inbox;
+    use crate::server::inbox::Inbox;
     use crate::{Clock, Identity, NodeConfig};
 
     fn shared() -> Shared {
@@ -353,6 +353,11 @@ mod tests {
             scratch: &mut scratch,
             device_contexts: &mut device_contexts,
             now_us: 1_000_000,
+            flow: holdfast_qos::Flow::REPAIR,
+            quantum: crate::admission::scheduler::Quantum::FULL,
+            work: crate::admission::cost::Work::default(),
+            payload_bytes: 0,
+            wait_percent_max: 100,
         };
         let mut exchange = Exchange::default();
         damaged().finish(&mut exchange, &mut context, &[], iter::empty());

@@ -8,6 +8,10 @@ use holdfast_wire::{KeyStatus, Kind};
 pub(crate) const BUCKETS: usize = 28;
 const KINDS: usize = 32;
 
+pub(crate) fn bucket_of(elapsed_us: u64) -> usize {
+    (elapsed_us.max(1).ilog2() as usize).min(BUCKETS - 1)
+}
+
 /// One counter: only ever grows, read without stopping anybody.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
@@ -115,8 +119,7 @@ impl Counters {
     }
 
     pub(crate) fn latency(&self, kind: Kind, elapsed_us: u64) {
-        let bucket = (elapsed_us.max(1).ilog2() as usize).min(BUCKETS - 1);
-        self.latency[kind as usize % KINDS][bucket].add(1);
+        self.latency[kind as usize % KINDS][bucket_of(elapsed_us)].add(1);
     }
 
     /// Counts a key that was asked for.

@@ -7,6 +7,7 @@ use holdfast_tiers::TierStats;
 use holdfast_wire::Kind;
 
 use crate::metrics::counters::{BUCKETS, Counters};
+use crate::metrics::traffic::TenantTraffic;
 
 /// Buckets of a latency histogram: bucket i counts times from 2^i to 2^(i+1) microseconds.
 pub const LATENCY_BUCKETS: usize = BUCKETS;
@@ -47,6 +48,8 @@ pub struct NodeStats {
     pub requests: BTreeMap<&'static str, u64>,
     /// Times from a request's arrival to its last answer's end, by request: one count a bucket.
     pub latency: BTreeMap<&'static str, [u64; LATENCY_BUCKETS]>,
+    /// What each tenant has asked for, by its number.
+    pub tenant_traffic: BTreeMap<u32, TenantTraffic>,
     /// Connections now.
     pub connections: u32,
     /// Epoch of the newest map that the node was told of.

@@ -14,6 +14,8 @@ use super::RdmaSettings;
 use super::device::{RdmaDevice, RdmaPath};
 use super::device_context::{DeviceContext, MESSAGE_BYTES, MESSAGES};
 use super::pair::{Ended, RdmaPair};
+use crate::admission::cost::Work;
+use crate::admission::scheduler::Quantum;
 use crate::connection::session::{Caller, Denied};
 
 /// Cards that one reactor serves at most.
@@ -195,10 +197,17 @@ impl DeviceContexts {
 
     /// Begins what waits on a queue pair, as far as there is room; returns how many requests its
     /// NIC was given.
-    pub(crate) fn post(&mut self, pair: &mut RdmaPair) -> io::Result<u64> {
+    pub(crate) fn post(
+        &mut self,
+        pair: &mut RdmaPair,
+        quantum: &Quantum,
+        work: &mut Work,
+    ) -> io::Result<u64> {
         pair.post(
             &mut self.device_contexts[pair.device_context],
             &mut self.chain,
+            quantum,
+            work,
         )
     }
 

@@ -71,19 +71,20 @@ impl Job {
         self.begun < self.steps.len()
     }
 
-    /// Appends the next write or read to `chain`, with all steps that it can do.
+    /// Appends the next write or read to `chain`, with all steps that it can do. Returns their
+    /// bytes.
     pub(super) fn begin_next(
         &mut self,
         chain: &mut Chain,
         id: u64,
         pieces_max: usize,
         bytes_max: u32,
-    ) {
+    ) -> u64 {
         let left = &self.steps[self.begun..];
         let runs = left.iter().take(pieces_max).map(|step| step.run);
         let count = touching(runs, bytes_max.min(JOINED_BYTES_MAX));
         let Some((first, further)) = left[..count].split_first() else {
-            return;
+            return 0;
         };
         let local = |step: &Step| (step.local.cast_const(), step.run.bytes, step.local_key);
         let rdma = (first.run.address, first.run.key);
@@ -95,6 +96,7 @@ impl Job {
             chain.extend_last(local(step));
         }
         self.begun += count;
+        left[..count].iter().map(|it| u64::from(it.run.bytes)).sum()
     }
 
     /// The request that it ends.

@@ -13,7 +13,9 @@ use super::fetched::FetchedPut;
 use super::job::{Answer, Fetched, Job, Step, Then};
 use super::pieces::{RdmaRegions, Run};
 use crate::admission::budget::Charge;
+use crate::admission::cost::Work;
 use crate::admission::grant::AdmittedPut;
+use crate::admission::scheduler::Quantum;
 use crate::connection::outgoing::RequestInfo;
 
 /// A caller's queue pair: messages that have arrived, and the NIC's work for it.
@@ -125,12 +127,19 @@ impl RdmaPair {
         (self.held.len() - self.arrived.len()) as u32
     }
 
-    /// Whether there is something to do at once.
+    /// Whether a message has arrived, or the queue pair has failed.
     pub(crate) fn has_news(&self) -> bool {
-        // A request whose time is over is answered between two turns: its answer waits for the
-        // next.
-        let can_begin = !self.waiting.is_empty() && self.available() > 0;
-        !self.arrived.is_empty() || self.failure.is_some() || can_begin
+        !self.arrived.is_empty() || self.failure.is_some()
+    }
+
+    /// Returns what the link allows the next job to move, if there is one that could be posted.
+    pub(crate) fn next_link_bytes(&self, quantum: &Quantum) -> Option<usize> {
+        let job = self.waiting.front().filter(|_| self.available() > 0)?;
+        Some(match job.then {
+            _ if !job.has_steps_left() => usize::MAX,
+            Then::Answer(_) => quantum.link_send_bytes,
+            Then::Store(_) => quantum.link_receive_bytes,
+        })
     }
 
     /// Work that may be begun on top of what is under way.
@@ -205,6 +214,8 @@ impl RdmaPair {
         &mut self,
         device_context: &mut DeviceContext,
         chain: &mut Chain,
+        quantum: &Quantum,
+        work: &mut Work,
     ) -> io::Result<u64> {
         let (available, pieces_max) = (self.available(), device_context.pieces_max() as usize);
         while chain.len() < available
@@ -212,7 +223,14 @@ impl RdmaPair {
         {
             let id = self.begun + chain.len() as u64;
             if job.has_steps_left() {
-                job.begin_next(chain, id, pieces_max, self.run_bytes_max);
+                let (moved, allowed) = match job.then {
+                    Then::Answer(_) => (&mut work.sent_bytes, quantum.link_send_bytes),
+                    Then::Store(_) => (&mut work.received_bytes, quantum.link_receive_bytes),
+                };
+                if *moved >= allowed as u64 {
+                    break;
+                }
+                *moved += job.begin_next(chain, id, pieces_max, self.run_bytes_max);
                 if job.has_steps_left() || matches!(job.then, Then::Answer(_)) {
                     continue;
                 }

@@ -54,6 +54,7 @@ pub(super) fn admit(
     if !admission.durable {
         admission.find_stored(spec.space, context);
     }
+    context.payload_bytes = admission.wanted.len() as u64 * u64::from(spec.block_bytes);
     let duplicates = admission.find_duplicates(context);
     let declined = admission.verdicts.contains(&Verdict::NotOwner);
     let statuses = admission.verdicts.iter().map(status_of).collect();

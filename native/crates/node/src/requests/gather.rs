@@ -54,6 +54,7 @@ pub(super) fn gather(
     let block_bytes = first.or(first_cold).unwrap_or(0);
     let hits = (found.iter().flatten().count(), cold.len());
     let (charge, (mut available, mut available_cold)) = take_budget(session, block_bytes, hits);
+    context.payload_bytes = ((available + available_cold) * block_bytes) as u64;
     let copies = session.copies(keys.space);
     let mut excess = Vec::new();
     let mut awaited = Vec::new();
@@ -103,7 +104,7 @@ fn take_budget(
     let fitting = (PAYLOAD_BYTES_MAX as usize).checked_div(block_bytes);
     let fitting = fitting.unwrap_or(0);
     let charged_bytes = charge_of(block_bytes as u64);
-    if cold > 0 {
+    if cold > 0 && !session.backlog.is_flash_overloaded {
         let mut charge = Charge::none(&session.reads, &session.tenant.reads);
         let available = charge.take(charged_bytes, fitting.min(here + cold));
         if available > here {

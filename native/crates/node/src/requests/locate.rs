@@ -30,6 +30,8 @@ pub(super) fn locate(
             // No read has room, or all have come meanwhile. What is in memory needs none.
             cold = engine.locate(keys.space, keys.ids, context.now_ms(), &mut locations);
         }
+        let hits = locations.iter().flatten().count() as u64;
+        context.payload_bytes = hits * u64::from(session.block_bytes(keys.space));
         let mut busy = cold.iter().map(|cold| cold.key).peekable();
         let copies = session.copies(keys.space);
         let found = (0..).zip(keys.ids.iter().zip(locations.drain(..)));

@@ -16,15 +16,16 @@ use holdfast_verbs::Completion;
 use holdfast_wire::{AnswerStatus, Header, Kind, Refusal};
 use mio::event::Event;
 use mio::unix::SourceFd;
-use mio::{Events, Interest, Poll, Registry, Token, Waker};
-use parking_lot::Mutex;
+use mio::{Events, Interest, Poll, Token};
 
+use crate::admission::cost::Work;
+use crate::admission::scheduler::{Quantum, Scheduler};
 use crate::connection::{Connection, Context, Scratch, Turn};
-use crate::metrics::counters::Counters;
+use crate::metrics::traffic::key_counts;
 use crate::rdma::{DEVICES_MAX, DeviceContexts};
+use crate::server::inbox::{Inbox, WAKER};
 use crate::server::shared::Shared;
 
-const WAKER: Token = Token(0);
 const LISTENERS: usize = 1;
 /// What is done on RDMA devices; there are fewer listeners than places before it.
 const RDMA_DEVICES: usize = 8;
@@ -43,48 +44,6 @@ const HANDSHAKES_MAX: usize = 128;
 const FAULTS_MAX: u32 = 16;
 /// Connections taken in a row before others have their turn.
 const ACCEPTS_PER_TURN: usize = 64;
-
-/// How other threads reach a reactor.
-pub(crate) struct Inbox {
-    streams: Mutex<Vec<Stream>>,
-    /// Connections for which something has arrived.
-    woken: Mutex<Vec<Token>>,
-    waker: Waker,
-    pub(crate) counters: Counters,
-}
-
-impl Inbox {
-    pub(crate) fn new(registry: &Registry) -> io::Result<Self> {
-        Ok(Self {
-            streams: Mutex::default(),
-            woken: Mutex::default(),
-            waker: Waker::new(registry, WAKER)?,
-            counters: Counters::default(),
-        })
-    }
-
-    fn hand_over(&self, stream: Stream) -> io::Result<()> {
-        self.streams.lock().push(stream);
-        self.waker.wake()
-    }
-
-    /// Lets a connection have its turn.
-    pub(crate) fn wake_connection(&self, token: Token) {
-        let mut woken = self.woken.lock();
-        let is_first = woken.is_empty();
-        woken.push(token);
-        drop(woken);
-        if is_first {
-            // A reactor that cannot be woken looks by itself within its tick.
-            let _ = self.waker.wake();
-        }
-    }
-
-    /// Makes the reactor look at what has changed.
-    pub(crate) fn wake(&self) -> io::Result<()> {
-        self.waker.wake()
-    }
-}
 
 /// One thread's connections, served in turns.
 pub(crate) struct Reactor {
@@ -107,7 +66,7 @@ pub(crate) struct Reactor {
     newcomers: VecDeque<Token>,
     next_token: usize,
     /// Connections with something to do, each at most once.
-    ready: VecDeque<Token>,
+    scheduler: Scheduler,
     scratch: Scratch,
     tick_at_ms: u64,
     worked_us: u64,
@@ -129,6 +88,7 @@ impl Reactor {
         }
         let device_contexts =
             DeviceContexts::new(poll.registry().try_clone()?, Token(RDMA_DEVICES));
+        let scheduler = Scheduler::new(*shared.qos.settings.lock());
         Ok(Self {
             device_contexts,
             devices_ready: 0,
@@ -143,7 +103,7 @@ impl Reactor {
             connections: HashMap::default(),
             newcomers: VecDeque::new(),
             next_token: CONNECTIONS,
-            ready: VecDeque::new(),
+            scheduler,
             scratch: Scratch::default(),
             tick_at_ms: 0,
             worked_us: 0,
@@ -172,14 +132,14 @@ impl Reactor {
         }
     }
 
-    /// One look at the poller and one turn of every ready connection; false at the end.
+    /// One look at the poller and a round of turns; false at the end.
     fn round(&mut self, events: &mut Events) -> bool {
         let timeout = self.timeout();
         if let Err(error) = self.poll.poll(events, Some(timeout)) {
             let interrupted = error.kind() == io::ErrorKind::Interrupted;
             assert!(interrupted, "the kernel's poller fails: {error}");
         }
-        if timeout.is_zero() && events.is_empty() && self.ready.is_empty() {
+        if timeout.is_zero() && events.is_empty() && self.scheduler.ready_count() == 0 {
             // While it spins, the caller may be waiting for this very core.
             thread::yield_now();
         }
@@ -192,16 +152,7 @@ impl Reactor {
         if self.accepting {
             self.accept();
         }
-        let turns = self.ready.len();
-        for _ in 0..turns {
-            let Some(token) = self.ready.pop_front() else {
-                break;
-            };
-            if let Some(connection) = self.connections.get_mut(&token) {
-                connection.is_queued = false;
-            }
-            self.turn(token, Connection::turn);
-        }
+        let turns = self.serve();
         let now_us = self.shared.clock.monotonic_us();
         if turns > 0 {
             self.worked_us = now_us;
@@ -212,8 +163,37 @@ impl Reactor {
         !self.is_over(now_us / 1000)
     }
 
+    /// Gives as many turns as connections are ready, in fair order; returns how many. While turns
+    /// are short it stops after one turn's work, because a small request may have arrived.
+    fn serve(&mut self) -> usize {
+        let mut now_us = self.shared.clock.monotonic_us();
+        while let Some(token) = self.scheduler.pop_due(now_us) {
+            self.queue(token);
+        }
+        let (turns, mut cost) = (self.scheduler.ready_count(), 0);
+        for turn in 0..turns {
+            if turn > 0 {
+                now_us = self.shared.clock.monotonic_us();
+            }
+            let Some((token, flow, quantum)) = self.scheduler.pop(&self.shared.qos, now_us) else {
+                break;
+            };
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.is_queued = false;
+            }
+            let (next, work) = self.turn(token, quantum, now_us, Connection::turn);
+            self.scheduler.charge(flow, &work, &self.shared.qos, now_us);
+            self.end_turn(token, next, now_us);
+            cost += work.cost();
+            if quantum.is_short() && cost >= quantum.bytes as u64 {
+                break;
+            }
+        }
+        turns
+    }
+
     fn timeout(&self) -> Duration {
-        if !self.ready.is_empty() || self.device_contexts.are_polled() {
+        if self.scheduler.ready_count() > 0 || self.device_contexts.are_polled() {
             return Duration::ZERO;
         }
         let now_us = self.shared.clock.monotonic_us();
@@ -221,7 +201,9 @@ impl Reactor {
         if now_us < self.worked_us + spin_us {
             return Duration::ZERO;
         }
-        let until_tick = Duration::from_micros((self.tick_at_ms * 1000).saturating_sub(now_us));
+        let timer_us = self.scheduler.next_timer_us().unwrap_or(u64::MAX);
+        let wake_us = timer_us.min(self.tick_at_ms * 1000);
+        let until_tick = Duration::from_micros(wake_us.saturating_sub(now_us));
         match self.device_contexts.are_ending() {
             true => until_tick.min(LOOK_AT_ENDING),
             false => until_tick,
@@ -254,14 +236,21 @@ impl Reactor {
             && !connection.is_queued
         {
             connection.is_queued = true;
-            self.ready.push_back(token);
+            let (flow, priority) = connection.class();
+            self.scheduler.push(flow, priority, token);
         }
     }
 
-    /// Lets one connection work, and keeps or drops it as it says.
-    fn turn(&mut self, token: Token, work: impl FnOnce(&mut Connection, &mut Context<'_>) -> Turn) {
+    /// Lets one connection work. Returns what follows, and what it has done.
+    fn turn(
+        &mut self,
+        token: Token,
+        quantum: Quantum,
+        now_us: u64,
+        work: impl FnOnce(&mut Connection, &mut Context<'_>) -> Turn,
+    ) -> (Turn, Work) {
         let Some(connection) = self.connections.get_mut(&token) else {
-            return;
+            return (Turn::Wait, Work::default());
         };
         let mut context = Context {
             shared: &self.shared,
@@ -270,22 +259,41 @@ impl Reactor {
             token,
             scratch: &mut self.scratch,
             device_contexts: &mut self.device_contexts,
-            now_us: self.shared.clock.monotonic_us(),
+            now_us,
+            flow: connection.class().0,
+            quantum,
+            work: Work::default(),
+            payload_bytes: 0,
+            wait_percent_max: self.scheduler.settings.wait_percent_max,
         };
+        let keys_before = key_counts(&self.inbox.counters);
         let turn = catch_unwind(AssertUnwindSafe(|| work(connection, &mut context)));
+        let done = context.work;
+        if let Some(qos) = connection.tenant_qos() {
+            let keys_after = key_counts(&self.inbox.counters);
+            qos.counters.add_keys(keys_before, keys_after);
+        }
         if let Some(look_ms) = connection.next_look_ms() {
             // What was parked just now may end long before an idle reactor looks around.
             self.tick_at_ms = self.tick_at_ms.min(look_ms);
         }
-        match turn {
-            Ok(Turn::Wait) => {}
-            Ok(Turn::Again) => self.queue(token),
-            Ok(Turn::Over) => self.close(token),
-            Err(_) => {
-                self.inbox.counters.panics.add(1);
-                self.scratch = Scratch::default();
-                self.close(token);
-            }
+        if let Some(at_us) = connection.deferred_until_us() {
+            self.scheduler.set_timer(token, at_us);
+        }
+        let turn = turn.unwrap_or_else(|_| {
+            self.inbox.counters.panics.add(1);
+            self.scratch = Scratch::default();
+            Turn::Over
+        });
+        (turn, done)
+    }
+
+    fn end_turn(&mut self, token: Token, next: Turn, now_us: u64) {
+        match next {
+            Turn::Wait => {}
+            Turn::Again => self.queue(token),
+            Turn::Throttled => self.scheduler.wait_for_link(token, now_us),
+            Turn::Over => self.close(token),
         }
     }
 
@@ -435,7 +443,9 @@ impl Reactor {
     fn tick(&mut self, now_ms: u64) {
         let tokens: Vec<Token> = self.connections.keys().copied().collect();
         for token in tokens {
-            self.turn(token, Connection::tick);
+            let now_us = self.shared.clock.monotonic_us();
+            let (next, _) = self.turn(token, Quantum::FULL, now_us, Connection::tick);
+            self.end_turn(token, next, now_us);
         }
         let busy = self.connections.values().any(Connection::is_busy);
         let pause_ms = if busy { TICK_BUSY_MS } else { TICK_IDLE_MS };

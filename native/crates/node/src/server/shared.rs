@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use crate::admission::budget::Budget;
 use crate::admission::connection_slots::ConnectionSlots;
 use crate::admission::denials::Denials;
+use crate::admission::qos::Qos;
 use crate::durable::{Promises, Trust};
 use crate::rdma::{RdmaDevices, SEARCHES_MAX};
 use crate::repair::delete_log::DeleteLog;
@@ -19,6 +20,9 @@ use crate::server::route::Route;
 use crate::server::tls::Tls;
 use crate::shm::regions::RegionBudget;
 use crate::{Clock, NodeConfig};
+
+/// The bodies of one tenant's requests that may wait for its limits, bytes.
+pub(crate) const DEFERRED_BYTES_MAX: u64 = 64 << 20;
 
 /// Bounds of one tenant over all its connections.
 #[derive(Debug)]
@@ -33,6 +37,8 @@ pub(crate) struct TenantBudgets {
     pub(crate) pins: Arc<Budget>,
     /// Blocks that are read from flash, and those that wait with them.
     pub(crate) reads: Arc<Budget>,
+    /// Bodies of requests that wait for the tenant's limits.
+    pub(crate) deferred: Arc<Budget>,
     /// Callers' memory that the node may read.
     pub(crate) regions: RegionBudget,
 }
@@ -61,6 +67,7 @@ pub(crate) struct Shared {
     pub(crate) denials: Denials,
     pub(crate) promises: Promises,
     pub(crate) trust: Trust,
+    pub(crate) qos: Qos,
     stopping: AtomicBool,
     stop_at_ms: AtomicU64,
 }
@@ -84,6 +91,7 @@ impl Shared {
             denials: Denials::default(),
             promises: Promises::default(),
             trust: Trust::default(),
+            qos: Qos::default(),
             stopping: AtomicBool::new(false),
             stop_at_ms: AtomicU64::new(u64::MAX),
             engine,
@@ -132,6 +140,7 @@ impl Shared {
                 grants: Budget::new(self.config.tenant_bytes_in_flight_max),
                 pins: Budget::new(self.config.pin_bytes_max),
                 reads: Budget::new(self.config.pin_bytes_max),
+                deferred: Budget::new(DEFERRED_BYTES_MAX),
                 regions: RegionBudget::of_tenant(self.config.connections_max),
             })
         });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mio::Token;
 
-use crate::server::reactor::Inbox;
+use crate::server::inbox::Inbox;
 
 /// How another thread lets a connection have its turn.
 #[derive(Clone)]

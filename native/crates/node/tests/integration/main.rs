@@ -14,6 +14,7 @@ mod limits;
 mod load;
 mod moves;
 mod pull;
+mod qos;
 mod rebuild;
 mod rights;
 mod shared_memory;

@@ -54,6 +54,9 @@ fn an_answer_that_waits_too_long_behind_another_shrinks_to_a_word() {
     let mut caller = rig.open(TCP);
     let body = keys_body(SPACE, 0, &ids);
     let slow = caller.send(Kind::Get, &body);
+    eventually("the first answer is begun", || {
+        rig.counter("bytes_sent") > 1 << 16
+    });
     caller.deadline_ms = 100;
     let late = caller.send(Kind::Get, &keys_body(SPACE, 0, &ids[..3]));
     eventually("the second answer is given up", || {

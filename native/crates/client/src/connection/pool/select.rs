@@ -7,14 +7,16 @@
 
 use std::time::Instant;
 
-use holdfast_wire::TransportKind;
+use holdfast_wire::{KeyStatus, TransportKind};
 
 use super::ConnectionPool;
+use super::failures::Interrupted;
 use crate::connection::Connection;
 use crate::ops::request::{Request, RequestKind};
 
 impl ConnectionPool {
-    /// Queues an operation's request and returns the number of its connection.
+    /// Queues an operation's request and returns the number of its connection. A get that
+    /// would wait too long there ends as busy.
     ///
     /// # Errors
     /// Returns the request if no connection to the node can be opened.
@@ -36,7 +38,15 @@ impl ConnectionPool {
         let Some(number) = chosen else {
             return Err(Box::new(request));
         };
-        self.enqueue(number, request);
+        let connection = self.connections.get_mut(&number);
+        if connection.is_some_and(|it| it.is_overloaded_for(&request, now)) {
+            self.interrupted.push_back(Interrupted {
+                status: KeyStatus::Busy,
+                ..Interrupted::unsent(node, request)
+            });
+        } else {
+            self.enqueue(number, request);
+        }
         Ok(number)
     }
 

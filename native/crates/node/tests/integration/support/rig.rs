@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_engine::EngineConfig;
-use holdfast_node::{Clock, Identity, Node, NodeConfig, NodeError, NodeStats};
+use holdfast_node::{Clock, Identity, Node, NodeConfig, NodeError, NodeStats, QosSettings};
 use holdfast_tiers::TieredStore;
 use holdfast_wire::{TICKET_BYTES, Ticket, TicketKind, TransportKind};
 
@@ -39,6 +39,15 @@ impl Rig {
 
     /// A node whose settings `change` has changed.
     pub fn with(change: impl FnOnce(&mut NodeConfig)) -> Self {
+        Self::with_both(change, QosSettings::default())
+    }
+
+    /// A node with other scheduling settings.
+    pub fn with_qos(qos: QosSettings) -> Self {
+        Self::with_both(|_| {}, qos)
+    }
+
+    fn with_both(change: impl FnOnce(&mut NodeConfig), qos: QosSettings) -> Self {
         let mut config = NodeConfig::new(Identity {
             cluster: CLUSTER,
             node: NODE,
@@ -53,7 +62,7 @@ impl Rig {
         };
         config.fault_injection = true;
         change(&mut config);
-        Self::start(|clock| Node::new(config, clock))
+        Self::start(|clock| Node::new(config, clock).inspect(|node| node.configure_qos(qos)))
     }
 
     /// A node over a store of the test's own.

@@ -1,0 +1,1 @@
+"""Load scenarios with several tenants, driven by locust: `make load`."""

@@ -1,0 +1,110 @@
+"""Divides a gateway's slots for calls in progress among tenants."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from threading import Lock
+
+from holdfast.errors import Busy
+
+_HELD_PER_FREE_MAX = 3
+"""A tenant may hold this many slots for each one that is free: three quarters if it is alone."""
+_STANDING_PART = 4
+"""A queue whose first call has waited for this part of its time takes no further calls."""
+
+
+class CallSlots:
+    """Dynamic thresholds (Choudhury and Hahne, 1998): the fewer slots are free, the fewer one
+    tenant may hold. The last slot goes only to a tenant that has none. Thread-safe.
+    """
+
+    def __init__(self, slots: int) -> None:
+        self._slots = self._free = slots
+        self._held: Counter[str] = Counter()
+        self._lock = Lock()
+
+    def try_take(self, tenant: str) -> bool:
+        """Takes a slot if the tenant may have one more."""
+        with self._lock:
+            held, free = self._held[tenant], self._free
+            if held >= _HELD_PER_FREE_MAX * free or (held and free == 1):
+                return False
+            self._held[tenant] += 1
+            self._free -= 1
+            return True
+
+    def give_back(self, tenant: str) -> None:
+        """Frees one of the tenant's slots."""
+        with self._lock:
+            self._free += 1
+            self._held[tenant] -= 1
+            if not self._held[tenant]:
+                del self._held[tenant]
+
+    def held_by(self, tenant: str) -> int:
+        """Returns the number of the tenant's slots."""
+        return self._held[tenant]
+
+    def refusal(self) -> Busy:
+        """Returns the error for a call that gets no slot."""
+        return Busy(
+            f"the tenant has used its share of the gateway's limit of {self._slots} calls: retry"
+        )
+
+    @contextmanager
+    def hold(self, tenant: str) -> Iterator[None]:
+        """Holds a slot during its body. Raises Busy without waiting."""
+        if not self.try_take(tenant):
+            raise self.refusal()
+        try:
+            yield
+        finally:
+            self.give_back(tenant)
+
+
+class QueuedCallSlots:
+    """`CallSlots` for one event loop, where a call may wait up to `wait_s` for its slot."""
+
+    def __init__(self, slots: int, wait_s: float) -> None:
+        self._slots = CallSlots(slots)
+        self._wait_s = wait_s
+        self._queues: dict[str, deque[tuple[float, asyncio.Future[None]]]] = {}
+
+    async def take(self, tenant: str) -> None:
+        """Returns once the call has a slot. Raises Busy, and at once behind a standing queue."""
+        if tenant not in self._queues and self._slots.try_take(tenant):
+            return
+        loop = asyncio.get_running_loop()
+        queue = self._queues.setdefault(tenant, deque())
+        if queue and loop.time() - queue[0][0] > self._wait_s / _STANDING_PART:
+            raise self._slots.refusal()
+        granted: asyncio.Future[None] = loop.create_future()
+        queue.append(waiter := (loop.time(), granted))
+        try:
+            await asyncio.wait([granted], timeout=self._wait_s)
+        except BaseException:
+            if granted.done():
+                self.give_back(tenant)
+            raise
+        finally:
+            if not granted.done():
+                queue.remove(waiter)
+                if not queue:
+                    del self._queues[tenant]
+        if not granted.done():
+            raise self._slots.refusal()
+
+    def give_back(self, tenant: str) -> None:
+        """Frees a slot. Of the waiting tenants, the one with the fewest slots goes first."""
+        self._slots.give_back(tenant)
+        while self._queues:
+            first = min(self._queues, key=self._slots.held_by)
+            if not self._slots.try_take(first):
+                return
+            queue = self._queues.pop(first)
+            queue.popleft()[1].set_result(None)
+            if queue:
+                self._queues[first] = queue  # It goes to the end, so that equals take turns.

@@ -1,0 +1,79 @@
+"""Passes every unary call of the tenants' services through the operation scheduler."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from google.protobuf.descriptor import ServiceDescriptor
+
+from holdfast_kvstore.errors import Busy, HoldfastError, NotLeader
+from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX
+from holdfast_kvstore.qos import WEIGHT_DEFAULT
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.services.callers import authenticate
+from holdfast_proto import meta_pb2 as meta
+from holdfast_proto import namespace_pb2 as ns
+
+_Handler = Callable[[Any, Any], Awaitable[Any]]
+_UNKNOWN_CALLERS = 0
+"""Calls with keys that this member does not know share one flow. Their handlers refuse them."""
+_WAIT_PART = 0.5
+"""The part of a call's remaining time for which it may be kept waiting."""
+
+
+def schedule_calls(service: ServiceDescriptor, servicer: object, member: MemberContext) -> None:
+    """Wraps the unary handlers of `servicer`, so that a new RPC cannot be forgotten."""
+    for method in service.methods:
+        if not method.server_streaming:
+            setattr(servicer, method.name, _scheduled(getattr(servicer, method.name), member))
+
+
+def _scheduled(handler: _Handler, member: MemberContext) -> _Handler:
+    scheduler = member.scheduler
+    deadline_s_max = member.config.raft.command_deadline_ms / 1000
+
+    @functools.wraps(handler)
+    async def run(request: Any, context: Any) -> Any:
+        tenant, qos = _caller_qos(member)
+        operations = _operations(request)
+        counted = operations if qos.max_ops else 0
+
+        def wait_s_max() -> float:
+            return _WAIT_PART * min(context.time_remaining() or deadline_s_max, deadline_s_max)
+
+        if counted:
+            await scheduler.take_operations(tenant, qos.max_ops, counted, wait_s_max())
+        try:
+            weight = qos.weight or WEIGHT_DEFAULT
+            async with scheduler.turn(tenant, weight, operations, wait_s_max()):
+                reply = await handler(request, context)
+        except (Busy, NotLeader):
+            scheduler.refund(tenant, counted)
+            raise
+        if counted and isinstance(reply, ns.BatchResults):
+            # A batch may end early, and the client sends the rest again.
+            scheduler.refund(tenant, counted - len(reply.results))
+        return reply
+
+    return run
+
+
+def _caller_qos(member: MemberContext) -> tuple[int, meta.TenantQos]:
+    try:
+        with member.machine.view() as view:
+            tenant, _ = authenticate(member, view)
+    except HoldfastError:
+        return _UNKNOWN_CALLERS, meta.TenantQos()
+    return tenant.number, tenant.qos
+
+
+def _operations(request: Any) -> int:
+    """Returns what a call counts for. Keeping a connection alive is free, so that a tenant at its
+    limit still gets tickets and the cluster map."""
+    if isinstance(request, ns.ReadBatch | ns.WriteBatch):
+        return min(len(request.operations), BATCH_OPERATIONS_MAX)
+    if isinstance(request, meta.OpenSpaceRequest):
+        return int(request.create)
+    return int(not isinstance(request, meta.AuthenticateRequest | meta.MapRequest))

@@ -1,0 +1,55 @@
+//! Queues a connection's requests: small reads first, and no get that would end too late.
+//!
+//! The receive window keeps most of a backlog of gets in the client, where no node can see it. A
+//! plain queue would send each get just before its deadline, so that none ends in time.
+
+use std::time::Instant;
+
+use super::Connection;
+use crate::ops::request::{Request, RequestKind};
+
+/// A get is refused if it is expected to end after this part of its time.
+const WAIT_PERCENT_MAX: u64 = 75;
+/// A node that has sent nothing for this part of a get's time is unresponsive, not overloaded.
+const SILENT_PART: u32 = 4;
+
+impl Connection {
+    /// Returns whether a get would end too late behind the requests that wait, on a connection that
+    /// makes progress. It is called for every new request, which keeps the estimate current.
+    pub(crate) fn is_overloaded_for(&mut self, request: &Request, now: Instant) -> bool {
+        let now_us = now.saturating_duration_since(self.opened_at).as_micros() as u64;
+        self.drain_meter.observe(self.outstanding_bytes, now_us);
+        if request.kind != RequestKind::Get || self.waiting.is_empty() || self.overtakes(request) {
+            return false;
+        }
+        let left = request.deadline.saturating_duration_since(now);
+        let is_recent = |at| now.saturating_duration_since(at) < left / SILENT_PART;
+        let (bytes, left_us) = (request.payload_bytes(), left.as_micros() as u64);
+        let meter = &self.drain_meter;
+        let time_us = meter.drain_time_us(self.outstanding_bytes + bytes, left_us, now_us);
+        self.received_at.is_some_and(is_recent)
+            && time_us.is_some_and(|time_us| time_us > left_us * WAIT_PERCENT_MAX / 100)
+    }
+
+    /// Takes a request; it is sent as soon as the node's limits allow.
+    pub(crate) fn submit(&mut self, request: Request) {
+        self.outstanding_bytes += request.payload_bytes();
+        self.drain_meter.note_added(self.outstanding_bytes);
+        match self.overtakes(&request) {
+            true => self.waiting.push_front(request),
+            false => self.waiting.push_back(request),
+        }
+    }
+
+    /// Whether a lookup or a small get can be sent while the receive window holds bulk gets back.
+    fn overtakes(&self, request: &Request) -> bool {
+        let Some(front) = self.waiting.front() else {
+            return false;
+        };
+        (request.kind == RequestKind::Exists || request.is_small_get())
+            && !front.is_small_get()
+            && self.holds_back(front)
+            && !self.holds_back(request)
+            && !self.uses_rdma(request)
+    }
+}

@@ -1,0 +1,79 @@
+//! What a request is expected to cost, and what a turn did cost.
+
+use holdfast_qos::SMALL_BYTES_MAX;
+use holdfast_wire::Kind;
+use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
+
+use crate::connection::exchange::Request;
+use crate::connection::session::Session;
+
+/// A request occupies a reactor about as long as sending this many bytes does.
+const REQUEST_COST_BYTES: u64 = 8 << 10;
+/// The same for each of its keys.
+const KEY_COST_BYTES: u64 = 256;
+
+/// The most that a request can take of its tenant's limits.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Cost {
+    /// Its operations.
+    pub(crate) keys: u64,
+    /// Its payload if every block is moved.
+    pub(crate) bytes: u64,
+}
+
+impl Cost {
+    /// Reads the cost without decoding the request: every body with keys starts with the space, a
+    /// word of its own and the number of keys. The request's handler rejects a malformed one.
+    pub(crate) fn of(request: &Request<'_>, session: &Session) -> Self {
+        let moves_blocks = match request.header.kind {
+            Kind::Get | Kind::GetOffered | Kind::Put | Kind::PutOffered => true,
+            Kind::Exists | Kind::Delete | Kind::Pin | Kind::Stat => false,
+            _ => return Self::default(),
+        };
+        let [space, _, keys, ..] = request.body.as_chunks::<4>().0 else {
+            return Self::default();
+        };
+        let keys = u64::from(u32::from_le_bytes(*keys).min(KEYS_PER_REQUEST_MAX));
+        let block_bytes = match moves_blocks {
+            true => session.block_bytes(u32::from_le_bytes(*space)),
+            false => 0,
+        };
+        Self {
+            keys,
+            bytes: keys * u64::from(block_bytes),
+        }
+    }
+
+    pub(crate) fn is_small(self) -> bool {
+        self.keys > 0 && self.bytes <= SMALL_BYTES_MAX
+    }
+}
+
+/// What a connection has done in one turn.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Work {
+    /// Bytes sent over the network, or given to an RDMA device to write.
+    pub(crate) sent_bytes: u64,
+    /// Bytes received over the network, or given to an RDMA device to read.
+    pub(crate) received_bytes: u64,
+    /// Bytes moved within the host.
+    pub(crate) local_bytes: u64,
+    pub(crate) requests: u64,
+    pub(crate) keys: u64,
+    /// Whether a tenant made a small request.
+    pub(crate) has_small_request: bool,
+}
+
+impl Work {
+    /// Notes that the connection does not use the network.
+    pub(crate) fn count_as_local(&mut self) {
+        self.local_bytes += self.sent_bytes + self.received_bytes;
+        (self.sent_bytes, self.received_bytes) = (0, 0);
+    }
+
+    /// Returns the cost for fair queueing, in bytes.
+    pub(crate) fn cost(&self) -> u64 {
+        let moved_bytes = self.sent_bytes + self.received_bytes + self.local_bytes;
+        moved_bytes + self.requests * REQUEST_COST_BYTES + self.keys * KEY_COST_BYTES
+    }
+}

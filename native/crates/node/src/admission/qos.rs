@@ -1,0 +1,114 @@
+//! The quality-of-service state that all reactors of a node share.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use holdfast_qos::{Flow, TokenBucket};
+use parking_lot::Mutex;
+
+use super::tenant_qos::{Demand, TenantQos};
+use crate::{Node, TenantTraffic};
+
+/// The link may save up this much time. It covers a reactor's late wakeup, and bounds the queue in
+/// the NIC that a small response meets.
+const LINK_BURST_US: u64 = 4000;
+
+/// How a node schedules its work.
+#[derive(Debug, Clone, Copy)]
+pub struct QosSettings {
+    /// What the network carries in each direction, bytes per second; 0 if it is not the bottleneck.
+    pub network_bytes_per_s: u64,
+    /// The weight of other nodes' reads for rebalancing and repair.
+    pub repair_weight: u32,
+    /// The work of one turn while another tenant makes small requests, bytes.
+    pub short_turn_bytes: usize,
+    /// The service to others that a pausing tenant keeps its claim on, bytes.
+    pub credit_bytes: u64,
+    /// A request is refused as busy if it would wait for more than this part of its deadline.
+    pub wait_percent_max: u8,
+}
+
+impl Default for QosSettings {
+    fn default() -> Self {
+        Self {
+            network_bytes_per_s: 0,
+            repair_weight: 1,
+            short_turn_bytes: 128 << 10,
+            credit_bytes: 32 << 20,
+            wait_percent_max: 70,
+        }
+    }
+}
+
+/// The network's capacity in each direction.
+pub(crate) struct Link {
+    pub(crate) send: TokenBucket,
+    pub(crate) receive: TokenBucket,
+}
+
+/// The settings, the link, and each tenant's weight, limits and traffic.
+pub(crate) struct Qos {
+    pub(crate) settings: Mutex<QosSettings>,
+    pub(crate) link: Mutex<Link>,
+    tenants: Mutex<HashMap<u32, Arc<TenantQos>>>,
+}
+
+impl Default for Qos {
+    fn default() -> Self {
+        Self {
+            settings: Mutex::default(),
+            link: Mutex::new(Link {
+                send: TokenBucket::new(LINK_BURST_US),
+                receive: TokenBucket::new(LINK_BURST_US),
+            }),
+            tenants: Mutex::default(),
+        }
+    }
+}
+
+impl Qos {
+    /// Returns a tenant's state. Number 0 stands for the other nodes.
+    pub(crate) fn tenant(&self, tenant: u32) -> Arc<TenantQos> {
+        let mut tenants = self.tenants.lock();
+        let new = || Arc::new(TenantQos::new(tenant));
+        Arc::clone(tenants.entry(tenant).or_insert_with(new))
+    }
+
+    pub(crate) fn traffic(&self) -> BTreeMap<u32, TenantTraffic> {
+        let tenants = self.tenants.lock();
+        let tenants = tenants.iter().filter(|it| *it.0 != Flow::REPAIR.id);
+        tenants.map(|it| (*it.0, it.1.counters.read())).collect()
+    }
+}
+
+impl Node {
+    /// Replaces the default scheduling settings. Call it before [`Node::start`].
+    pub fn configure_qos(&self, settings: QosSettings) {
+        let (qos, now_us) = (&self.shared.qos, self.shared.clock.monotonic_us());
+        *qos.settings.lock() = settings;
+        let repair = qos.tenant(Flow::REPAIR.id);
+        repair.set(settings.repair_weight, (0, 0), now_us);
+        let mut link = qos.link.lock();
+        link.send.set_rate(settings.network_bytes_per_s, now_us);
+        link.receive.set_rate(settings.network_bytes_per_s, now_us);
+    }
+
+    /// Sets a tenant's weight, and this node's share of its limits; 0 means no limit.
+    pub fn set_tenant_qos(&self, tenant: u32, weight: u32, bytes_per_s: u64, ops_per_s: u64) {
+        let now_us = self.shared.clock.monotonic_us();
+        let tenant = self.shared.qos.tenant(tenant);
+        tenant.set(weight, (bytes_per_s, ops_per_s), now_us);
+    }
+
+    /// Returns a limited tenant's demand for bytes and for operations since the last call.
+    #[must_use]
+    pub fn take_demand(&self, tenant: u32) -> [Demand; 2] {
+        let now_us = self.shared.clock.monotonic_us();
+        self.shared.qos.tenant(tenant).take_demand(now_us)
+    }
+
+    /// Drops the settings and counters of a deleted tenant.
+    pub fn forget_tenant(&self, tenant: u32) {
+        self.shared.qos.tenants.lock().remove(&tenant);
+    }
+}

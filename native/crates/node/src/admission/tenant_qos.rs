@@ -1,0 +1,141 @@
+//! One tenant's weight, and this node's share of its limits on bytes and operations.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use holdfast_qos::{Flow, Position, TokenBucket};
+use parking_lot::Mutex;
+
+use super::cost::Cost;
+use crate::metrics::traffic::TrafficCounters;
+
+/// A tenant may save up this much time of its rate.
+const BURST_US: u64 = 250_000;
+
+/// What a tenant asked of one limit during some time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// The cost of its requests, including those that were refused.
+    pub requested: u64,
+    /// The cost that is not paid for yet, at the end of that time.
+    pub debt: u64,
+    /// Whether the limit delayed or refused a request.
+    pub was_throttled: bool,
+}
+
+struct Limit {
+    bucket: TokenBucket,
+    demand: Demand,
+}
+
+/// A request's places in the lines for bytes and for operations, where it costs any.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reservation([Option<Position>; 2]);
+
+/// What the limits decide about a new request.
+pub(crate) enum Admission {
+    Start,
+    /// It may start after about so many microseconds.
+    Wait(Reservation, u64),
+    /// It would have to wait too long for the limit of this name.
+    Refuse(&'static str),
+}
+
+/// Shared by all connections of a tenant.
+pub(crate) struct TenantQos {
+    number: u32,
+    weight: AtomicU32,
+    /// Spares tenants without limits the lock.
+    is_limited: AtomicBool,
+    limits: Mutex<[Limit; 2]>,
+    pub(crate) counters: TrafficCounters,
+}
+
+impl TenantQos {
+    pub(super) fn new(number: u32) -> Self {
+        let limit = |_| Limit {
+            bucket: TokenBucket::new(BURST_US),
+            demand: Demand::default(),
+        };
+        Self {
+            number,
+            weight: AtomicU32::new(1),
+            is_limited: AtomicBool::new(false),
+            limits: Mutex::new(std::array::from_fn(limit)),
+            counters: TrafficCounters::default(),
+        }
+    }
+
+    pub(crate) fn flow(&self) -> Flow {
+        Flow {
+            id: self.number,
+            weight: self.weight.load(Ordering::Relaxed),
+        }
+    }
+
+    pub(super) fn set(&self, weight: u32, rates: (u64, u64), now_us: u64) {
+        self.weight.store(weight, Ordering::Relaxed);
+        for (limit, rate) in self.limits.lock().iter_mut().zip([rates.0, rates.1]) {
+            limit.bucket.set_rate(rate, now_us);
+        }
+        self.is_limited.store(rates != (0, 0), Ordering::Relaxed);
+    }
+
+    /// Takes a request's cost, unless the request would wait for longer than `wait_us_max`.
+    pub(crate) fn admit(&self, cost: Cost, wait_us_max: u64, now_us: u64) -> Admission {
+        if !self.is_limited.load(Ordering::Relaxed) {
+            return Admission::Start;
+        }
+        let (mut limits, costs) = (self.limits.lock(), [cost.bytes, cost.keys]);
+        let (mut positions, mut waits_us) = ([None; 2], [0; 2]);
+        for (index, limit) in limits.iter_mut().enumerate() {
+            if costs[index] > 0 {
+                let position = limit.bucket.end_of_line();
+                positions[index] = Some(position);
+                waits_us[index] = limit.bucket.wait_us(position, now_us);
+                limit.demand.requested = limit.demand.requested.saturating_add(costs[index]);
+                limit.demand.was_throttled |= waits_us[index] > 0;
+            }
+        }
+        if let Some(index) = waits_us.iter().position(|wait_us| *wait_us > wait_us_max) {
+            return Admission::Refuse(["bandwidth", "operation"][index]);
+        }
+        for (limit, cost) in limits.iter_mut().zip(costs) {
+            limit.bucket.take(cost, now_us);
+        }
+        match waits_us[0].max(waits_us[1]) {
+            0 => Admission::Start,
+            wait_us => Admission::Wait(Reservation(positions), wait_us),
+        }
+    }
+
+    /// Returns the microseconds until a waiting request may start, at the present rates.
+    pub(crate) fn wait_us(&self, reservation: Reservation, now_us: u64) -> u64 {
+        let mut limits = self.limits.lock();
+        let waits_us = (limits.iter_mut().zip(reservation.0))
+            .filter_map(|(limit, position)| Some(limit.bucket.wait_us(position?, now_us)));
+        waits_us.max().unwrap_or(0)
+    }
+
+    /// Gives back the cost of a waiting request that will not start. It still counts as demand.
+    pub(crate) fn cancel(&self, cost: Cost) {
+        for (limit, cost) in self.limits.lock().iter_mut().zip([cost.bytes, cost.keys]) {
+            limit.bucket.refund(cost);
+        }
+    }
+
+    /// Gives back the bytes of blocks that were missing in a get, or present in a put.
+    pub(crate) fn refund_unmoved(&self, bytes: u64) {
+        if bytes > 0 && self.is_limited.load(Ordering::Relaxed) {
+            let limit = &mut self.limits.lock()[0];
+            limit.bucket.refund(bytes);
+            limit.demand.requested = limit.demand.requested.saturating_sub(bytes);
+        }
+    }
+
+    pub(super) fn take_demand(&self, now_us: u64) -> [Demand; 2] {
+        self.limits.lock().each_mut().map(|limit| Demand {
+            debt: limit.bucket.balance(now_us).min(0).unsigned_abs(),
+            ..std::mem::take(&mut limit.demand)
+        })
+    }
+}

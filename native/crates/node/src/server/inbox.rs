@@ -1,0 +1,53 @@
+//! The inbox through which other threads hand work to a reactor.
+
+use std::io;
+
+use holdfast_transport::Stream;
+use mio::{Registry, Token, Waker};
+use parking_lot::Mutex;
+
+use crate::metrics::counters::Counters;
+
+pub(super) const WAKER: Token = Token(0);
+
+/// How other threads reach a reactor.
+pub(crate) struct Inbox {
+    pub(super) streams: Mutex<Vec<Stream>>,
+    /// Connections for which something has arrived.
+    pub(super) woken: Mutex<Vec<Token>>,
+    waker: Waker,
+    pub(crate) counters: Counters,
+}
+
+impl Inbox {
+    pub(crate) fn new(registry: &Registry) -> io::Result<Self> {
+        Ok(Self {
+            streams: Mutex::default(),
+            woken: Mutex::default(),
+            waker: Waker::new(registry, WAKER)?,
+            counters: Counters::default(),
+        })
+    }
+
+    pub(super) fn hand_over(&self, stream: Stream) -> io::Result<()> {
+        self.streams.lock().push(stream);
+        self.waker.wake()
+    }
+
+    /// Lets a connection have its turn.
+    pub(crate) fn wake_connection(&self, token: Token) {
+        let mut woken = self.woken.lock();
+        let is_first = woken.is_empty();
+        woken.push(token);
+        drop(woken);
+        if is_first {
+            // A reactor that cannot be woken looks by itself within its tick.
+            let _ = self.waker.wake();
+        }
+    }
+
+    /// Makes the reactor look at what has changed.
+    pub(crate) fn wake(&self) -> io::Result<()> {
+        self.waker.wake()
+    }
+}
