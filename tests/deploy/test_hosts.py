@@ -23,16 +23,25 @@ CLUSTER = """
 hosts = [{metanodes}]
 nodes.down_after_ms = "2m"
 raft.election_ticks = 30
+encrypt = true
 
 [datanode]
 hosts = ["data-[1-{data_nodes}]"]
 arena_mib = "96MiB"
 prefault = false
+join_deadline_s = "10m"  # Nothing here restarts a node that gives up.
+encrypt = true
+metrics.listen = "0.0.0.0:9400"
 flash = {{path = "/var/lib/holdfast/flash", size_mib = "256MiB"}}
 
 [gateway.grpc]
 hosts = ["gateway"]
 max_calls = 32
+
+[gateway.s3]
+hosts = ["gateway"]
+port = 8443
+metrics_listen = "0.0.0.0:9402"
 """
 METANODES = '"10.78.0.[1-3]"'
 SYSTEMCTL = 'echo "$*" >>/run/systemctl.log; [ "$1" != is-active ] || [ -e "/run/$3.active" ]'
@@ -101,8 +110,9 @@ def deployment(tmp_path_factory):
             machines.add(name)
         deployed = Deployment(machines, folder)
         deployed.init()
-        for name in reversed(hosts):
+        for name in hosts:
             deployed.install(name)
+        for name in reversed(hosts):
             deployed.boot(name)
         deployed.first_report = deployed.validate("--wait", "150s", accepted=True)
         yield deployed
@@ -115,9 +125,11 @@ def subjects(report, level):
 def test_three_and_six_nodes_are_accepted_and_measured(deployment):
     report = deployment.first_report
     passed = subjects(report, "fine")
-    assert passed["data nodes"] == "6 up, on 6 hosts"
+    assert passed["data nodes"] == "6 up, on 6 hosts, with TLS"
     assert passed["metadata nodes"].startswith("3 voters")
-    assert {"KV blocks", "volumes", "grpc gateway gateway:7310"} <= set(passed)
+    assert {"KV blocks", "volumes", "grpc gateway gateway:7310", "s3 gateway gateway:8443"} <= set(
+        passed
+    )
     assert sorted(node["host"] for node in report["nodes"]) == [f"data-{n}" for n in range(1, 7)]
     for node in report["nodes"]:
         assert min(node["put_bytes_per_s"], node["get_bytes_per_s"]) > 0
@@ -148,6 +160,14 @@ def test_installing_again_changes_nothing_and_other_hosts_files_are_refused(depl
     assert "these files are for data-2, but this host was installed as data-1" in refused.stderr
 
 
+def test_the_files_of_another_cluster_are_refused(deployment, tmp_path):
+    run_with({}, "init", str(deployment.file), "--output", str(tmp_path / "other"))
+    script = tmp_path / "other/hosts/data-1/install.sh"
+    assert (
+        "another cluster's CA" in deployment.machines["data-1"].run("sh", script, status=2).stderr
+    )
+
+
 @pytest.mark.full
 def test_hosts_are_added_and_certificates_renewed_without_loss(deployment, tmp_path):
     key = tmp_path / "key"
@@ -163,7 +183,8 @@ def test_hosts_are_added_and_certificates_renewed_without_loss(deployment, tmp_p
         deployment.install(name)
         deployment.boot(name)
     for name in ("meta-1", "data-1"):
-        assert "systemctl restart" in deployment.install(name).stdout
+        # A renewed certificate needs no restart, but the data node's list of members has changed.
+        assert ("systemctl restart" in deployment.install(name).stdout) == (name == "data-1")
         (unit,) = deployment.machines[name].daemons
         deployment.machines[name].kill(unit)
         deployment.boot(name)
@@ -202,6 +223,8 @@ def test_an_interrupted_validation_leaves_nothing(deployment):
 def test_a_broken_cluster_is_rejected_with_each_cause(deployment):
     machines = deployment.machines
     machines["gateway"].kill("holdfast-gateway@grpc.service")
+    token = machines["gateway"].path("/etc/holdfast/gateway-s3.token")
+    token.write_text(f"{token.read_text()[:-9]}00000000\n")
     # This node still sends heartbeats, so only a call from a client can find the fault.
     machines["operator"].run("ip", "route", "add", "unreachable", machines["data-3"].address)
     inventory = deployment.output / "inventory.toml"
@@ -211,4 +234,5 @@ def test_a_broken_cluster_is_rejected_with_each_cause(deployment):
     )
     assert problems["data node data-9:7400"] == "has not joined"
     assert "grpc gateway gateway:7310" in problems
+    assert "returned 5" in problems["s3 gateway gateway:8443"]
     assert [name for name in problems if name.endswith("(data-3:7400)")]

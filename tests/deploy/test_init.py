@@ -12,11 +12,15 @@ from cryptography import x509
 from holdfast import Context
 from holdfast.cli.deploy import credentials
 from holdfast.cli.exit_codes import ExitCode
+from holdfast_kvstore.bearer import GATEWAY_TOKEN
+from holdfast_kvstore.secret import Secret
+from holdfast_kvstore.tls_files import is_signed_by
 from tests.client.command_runner import run_with
 
 METANODES = '[metanode]\nhosts = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]\n'
 DATANODES = '[datanode]\nhosts = ["gpu[09-10]"]\narena_mib = "1GiB"\n'
 GATEWAYS = '[gateway.grpc]\nhosts = ["edge"]\nnames = ["storage.example.com"]\n'
+SECRET = (".key", ".token")
 CLUSTER = METANODES + DATANODES + GATEWAYS
 
 
@@ -63,6 +67,35 @@ def test_each_host_gets_only_its_own_secrets_with_tight_modes(init, output):
     assert len(keys) == 6 and all(holders(name) == {name.split("/")[1]} for name in keys)
     for path in (output, *output.rglob("*")):
         assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
+
+
+def test_tokens_and_master_keys_go_only_to_the_hosts_that_use_them(init, output):
+    data = f'{DATANODES}encrypt = true\nmetrics.listen = "0.0.0.0:9400"\n'
+    init(f'{METANODES}{data}{GATEWAYS}[gateway.s3]\nhosts = ["s3"]')
+    held = {
+        host: {it.name for it in (output / "hosts" / host).iterdir() if it.suffix in SECRET}
+        for host in ("10.0.0.1", "gpu09", "edge", "s3")
+    }
+    assert held == {
+        "10.0.0.1": {"metanode.key"},
+        "gpu09": {"datanode.key", "datanode-encryption.key", "metrics.token"},
+        "edge": {"gateway-grpc.key"},
+        "s3": {"gateway-s3.key", "gateway-s3.token"},
+    }
+    assert not (output / "hosts/s3/secret").exists()
+
+
+def test_a_gateway_token_is_kept_until_the_secret_is_rotated(init, output):
+    cluster = f'{CLUSTER}[gateway.s3]\nhosts = ["s3"]'
+    token, secret = output / "hosts/s3/gateway-s3.token", output / "private/secret"
+    init(cluster)
+    first, old = token.read_text(), secret.read_text()
+    secret.write_text(f"{old}{'n' * 32}\n")
+    init(cluster)
+    assert token.read_text() == first
+    secret.write_text(f"{'n' * 32}\n{old}")
+    init(cluster)
+    assert GATEWAY_TOKEN.verify(Secret(b"n" * 32), token.read_text().strip(), 0)
 
 
 def test_a_gateways_certificate_covers_its_further_names(init, output):
@@ -179,6 +212,17 @@ def test_an_existing_ca_and_secret_are_adopted(init, output, tmp_path):
     init()
     for name in ("hosts/gpu09/ca.pem", "hosts/gpu09/secret"):
         assert (output / name).read_bytes() == (tmp_path / "old" / name).read_bytes()
+
+
+def test_a_new_ca_signs_while_both_are_trusted(init, output, tmp_path):
+    init()
+    init(CLUSTER, "--output", str(tmp_path / "new"))
+    old, new = ((folder / "ca.pem").read_bytes() for folder in (output, tmp_path / "new"))
+    (output / "private/ca.pem").write_bytes(new + old)
+    (tmp_path / "new/private/ca.key").replace(output / "private/ca.key")
+    init(CLUSTER, "--renew")
+    assert (output / "hosts/gpu09/ca.pem").read_bytes() == new + old
+    assert is_signed_by((output / "hosts/gpu09/datanode.pem").read_bytes(), new)
 
 
 @pytest.mark.parametrize(

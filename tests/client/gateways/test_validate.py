@@ -7,6 +7,7 @@ import pytest
 
 import holdfast
 from holdfast.cli.exit_codes import ExitCode
+from holdfast.gateways.fuse.mount_points import missing_requirement
 from holdfast.local_cluster.layout import GATEWAYS
 from tests.client.command_runner import run_with, runner
 from tests.patience import PATIENT
@@ -20,6 +21,7 @@ def test_the_gateways_of_a_local_cluster_are_found_and_no_tenant_stays(served, t
     shown = runner(served, tmp_path / "context.toml")(*QUICK).stdout
     for name in GATEWAYS:
         assert f"{name} gateway 127.0.0.1:" in shown
+    assert ("mount\tfine" in shown) == (missing_requirement() is None)
     assert shown.endswith("The cluster is accepted.\n")
     assert [tenant.name for tenant in served.admin.list_tenants()] == before
 

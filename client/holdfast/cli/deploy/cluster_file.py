@@ -17,7 +17,7 @@ from holdfast_kvstore.config_file import read_toml
 from holdfast_kvstore.policies import LIMITS
 
 METANODE, DATANODE = "metanode", "datanode"
-GATEWAY_PORTS = {"grpc": 7310}
+GATEWAY_PORTS = {"grpc": 7310, "s3": 7320, "console": 7330}
 _PORTS = {METANODE: 7300, DATANODE: 7400, **GATEWAY_PORTS}
 _LABEL = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _DNS_NAME = re.compile(rf"({_LABEL}\.)*(?![0-9]+\Z){_LABEL}")

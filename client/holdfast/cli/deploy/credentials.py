@@ -1,7 +1,8 @@
-"""A cluster's secret, its certificate authority, and the certificates that the CA issues."""
+"""A cluster's secret, keys and tokens, its certificate authority, and the CA's certificates."""
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import secrets
 from collections.abc import Sequence
@@ -14,8 +15,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from holdfast.cli.deploy.cluster_file import is_ip_address
 from holdfast.cli.deploy.folder import PRIVATE, OutputFolder
-from holdfast.errors import ConfigInvalid
-from holdfast_kvstore.secret import load_secret
+from holdfast.errors import ConfigInvalid, Unauthenticated
+from holdfast_kvstore.bearer import GATEWAY_TOKEN
+from holdfast_kvstore.secret import Secret, load_secret
 from holdfast_kvstore.text import as_utf8
 from holdfast_kvstore.tls_files import is_signed_by
 
@@ -41,8 +43,9 @@ class Credentials:
         self._now = datetime.now(UTC)
         self.secret = folder.kept("secret", _new_secret)
         """The contents of the cluster secret's file."""
-        if (path := folder.path / PRIVATE / "secret").exists():
-            load_secret(f"file:{path}")
+        path = folder.path / PRIVATE / "secret"
+        first = load_secret(f"file:{path}").reveal() if path.exists() else self.secret.strip()
+        self._signing_secret = Secret(first)
         self._key = self._parse_key("ca.key", folder.kept("ca.key", _new_key))
         self.ca_pem = as_utf8(folder.kept("ca.pem", self._new_authority))
         """The CA's certificate."""
@@ -52,6 +55,29 @@ class Credentials:
         self.ca_expiry = self._authority.not_valid_after_utc
         if self.ca_expiry < self._now:
             raise ConfigInvalid(f"{path.with_name('ca.pem')} expired on {self.ca_expiry:%Y-%m-%d}")
+
+    def metrics_token(self) -> bytes:
+        """Returns the file with the bearer token of Prometheus."""
+        return self._folder.kept("metrics.token", _new_secret)
+
+    def encryption_key(self, role: str) -> bytes:
+        """Returns the file with the master keys of one kind of node."""
+        return self._folder.kept(f"{role}-encryption.key", _new_secret)
+
+    def gateway_token(self, name: str) -> bytes:
+        """Returns the gateway token called `name`. It is renewed as a certificate is, and also
+        when the cluster secret has been rotated."""
+        file, now_s = f"tokens/{name}.token", int(self._now.timestamp())
+        kept = self._folder.read(file)
+        if kept is not None and not self._renew:
+            later_s = now_s + int(_RENEW_WITHIN.total_seconds())
+            with contextlib.suppress(Unauthenticated):
+                GATEWAY_TOKEN.verify(self._signing_secret, kept.decode("latin-1").strip(), later_s)
+                return kept
+        life_s = int(_CERTIFICATE_LIFE.total_seconds())
+        token = f"{GATEWAY_TOKEN.issue(self._signing_secret, now_s, life_s)}\n".encode()
+        self._folder.store(file, token)
+        return token
 
     def key_pair(self, name: str, hosts: Sequence[str]) -> tuple[bytes, bytes]:
         """Returns the PEM certificate and private key called `name`, valid for `hosts`.

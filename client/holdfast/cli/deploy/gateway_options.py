@@ -22,16 +22,15 @@ def own_options(service: Service) -> Settings:
     return {name.replace("_", "-"): value for name, value in service.settings.items()}
 
 
-def environment_file(service: Service, members: Sequence[str], files: Settings) -> bytes:
+def environment_file(service: Service, members: Sequence[str], credentials: Settings) -> bytes:
     """Returns the file from which the gateway's unit takes its options. Raises ConfigInvalid.
 
     Args:
         service: The gateway.
         members: The addresses of the metadata nodes.
-        files: For each option that names a credential, the name of its file.
+        credentials: The options that name the gateway's certificate, key and tokens.
     """
-    paths = {option: f"/etc/holdfast/{name}" for option, name in files.items()}
-    options = {"listen": listen_address(service), **paths, **own_options(service)}
+    options = {"listen": listen_address(service), **credentials, **own_options(service)}
     words = [f"--address={','.join(members)}", "--ca-cert=/etc/holdfast/ca.pem"]
     words += _checked_words(service.role, options)
     return f'{HEADER}OPTIONS="{" ".join(words)}"\n'.encode()

@@ -13,8 +13,10 @@ from holdfast.cli.deploy.cluster_file import DATANODE, METANODE, Service, Settin
 from holdfast.cli.deploy.credentials import Credentials
 from holdfast.cli.deploy.folder import OutputFolder
 from holdfast.cli.deploy.members import membership_settings
-from holdfast.cli.deploy.node_configs import HEADER, STATE_FOLDER, setting, toml_file
+from holdfast.cli.deploy.node_configs import HEADER, METRICS_TOKEN, STATE_FOLDER, setting, toml_file
+from holdfast.errors import ConfigInvalid
 
+_ETC = "/etc/holdfast"
 _RESOURCES = resources.files("holdfast.cli.deploy")
 
 
@@ -73,14 +75,27 @@ class HostFolders:
         host.files[f"systemd/{unit}"] = (_RESOURCES / "systemd" / unit).read_bytes()
         host.files[f"systemd/{unit}.d/storage.conf"] = _storage_drop_in(settings)
         self._add_certificate(host, node)
+        if setting(settings, "metrics.token") == f"file:{METRICS_TOKEN}":
+            host.files[METRICS_TOKEN] = self._credentials.metrics_token()
+        if node.settings.get("encrypt"):
+            host.files[f"{node.role}-encryption.key"] = self._credentials.encryption_key(node.role)
 
     def _add_gateway(self, host: _Host, service: Service) -> None:
-        files = {}
-        if not {"tls-cert", "tls-key"} & set(gateway_options.own_options(service)):
-            files = {"tls-cert": f"{service.stem}.pem", "tls-key": f"{service.stem}.key"}
+        own, stem, options = gateway_options.own_options(service), service.stem, {}
+        if ("tls-cert" in own) != ("tls-key" in own):
+            raise ConfigInvalid("tls_cert and tls_key go together: give both")
+        if "tls-cert" not in own:
             self._add_certificate(host, service)
-        host.files[f"{service.stem}.env"] = gateway_options.environment_file(
-            service, self._members, files
+            options = {"tls-cert": f"{_ETC}/{stem}.pem", "tls-key": f"{_ETC}/{stem}.key"}
+        if service.role == "s3" and "token" not in own:
+            name = f"{stem}-{folder_name(service.host)}"
+            host.files[f"{stem}.token"] = self._credentials.gateway_token(name)
+            options["token"] = f"file:{_ETC}/{stem}.token"
+        if "metrics-listen" in own and "metrics-token" not in own:
+            host.files[METRICS_TOKEN] = self._credentials.metrics_token()
+            options["metrics-token"] = f"file:{_ETC}/{METRICS_TOKEN}"
+        host.files[f"{stem}.env"] = gateway_options.environment_file(
+            service, self._members, options
         )
         template = "holdfast-gateway@.service"
         host.files[f"systemd/{template}"] = (_RESOURCES / "systemd" / template).read_bytes()

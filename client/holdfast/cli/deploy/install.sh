@@ -15,7 +15,13 @@ fail() {
 
 # place SOURCE TARGET OWNER MODE: replaces a file atomically, and notes whether its content changed.
 place() {
-    cmp -s "$1" "$2" || changed="$changed ${2##*/}"
+    if ! cmp -s "$1" "$2"; then
+        changed="$changed ${2##*/}"
+        case $1 in
+        *node.pem | */gateway-*.pem | */gateway-s3.token) ;; # Daemons read these again by themselves.
+        *) needs_restart=yes ;;
+        esac
+    fi
     install -D -o "$3" -g "$3" -m "$4" "$1" "$2.partial"
     mv -f "$2.partial" "$2"
 }
@@ -27,12 +33,15 @@ installed() {
 
 here=$(cd "$(dirname "$0")" && pwd)
 changed=
+needs_restart=
 [ "$(id -u)" = 0 ] || fail "run this script as root"
 [ $# -le 1 ] || fail "give at most one wheel"
 # shellcheck source=/dev/null
 . "$here/install.env"
 
-if [ -e /etc/holdfast/ca.pem ] && ! cmp -s "$here/ca.pem" /etc/holdfast/ca.pem; then
+# The first line of a certificate holds its serial number. While a CA is replaced, a file has two.
+serials=$(sed -n '/BEGIN CERTIFICATE/{n;p}' "$here/ca.pem" | tr -d '\r')
+if [ -e /etc/holdfast/ca.pem ] && ! grep -qF -e "$serials" /etc/holdfast/ca.pem; then
     fail "this host has another cluster's CA; to replace it, delete /etc/holdfast/ca.pem"
 fi
 former=$(installed HOST)
@@ -41,11 +50,16 @@ as $former; if its address has changed, delete /etc/holdfast/install.env"
 
 if [ $# = 1 ]; then
     [ -f "$1" ] || fail "wheel $1 does not exist"
-    [ -x /opt/holdfast/bin/pip ] || "${PYTHON:-python3}" -m venv /opt/holdfast
+    if [ ! -x /opt/holdfast/bin/pip ]; then
+        "${PYTHON:=python3}" -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
+            fail "$PYTHON is not Python 3.11 or newer: set PYTHON"
+        "$PYTHON" -m venv /opt/holdfast
+    fi
     /opt/holdfast/bin/pip install --quiet "$1"
     # pip skips a wheel whose version number is installed already.
     /opt/holdfast/bin/pip install --quiet --force-reinstall --no-deps "$1"
     changed=" /opt/holdfast"
+    needs_restart=yes
 fi
 [ -x /opt/holdfast/bin/holdfast ] || fail "Holdfast is not in /opt/holdfast: pass its wheel"
 
@@ -72,7 +86,7 @@ done
 
 systemctl daemon-reload
 for unit in $UNITS; do
-    if [ -n "$changed" ] && systemctl is-active --quiet "$unit"; then
+    if [ -n "$needs_restart" ] && systemctl is-active --quiet "$unit"; then
         echo "$unit is running. To apply the change: systemctl restart $unit"
     fi
     # A data node waits for the metadata nodes, so hosts can be installed in any order.

@@ -20,7 +20,12 @@ def secrets_manifest(release: Release, credentials: Credentials) -> bytes:
     for node in (METANODE, DATANODE):
         name = service_name(release, node)
         pem, key = credentials.key_pair(node, (name, f"*.{name}"))
-        secrets[node] = {"secret": credentials.secret, "tls.crt": pem, "tls.key": key}
+        secrets[node] = {
+            "secret": credentials.secret,
+            "tls.crt": pem,
+            "tls.key": key,
+            "encryption.key": credentials.encryption_key(node),
+        }
     for role in GATEWAY_PORTS:
         name = service_name(release, f"gateway-{role}")
         parts = name.split(".")
@@ -29,6 +34,8 @@ def secrets_manifest(release: Release, credentials: Credentials) -> bytes:
         names = (name, *short_names, "localhost", *release.gateway_names)
         pem, key = credentials.key_pair(f"gateway-{role}", names)
         secrets[f"gateway-{role}"] = {"tls.crt": pem, "tls.key": key}
+    secrets["gateway-s3"]["gateway.token"] = credentials.gateway_token("gateway-s3")
+    shared = {"ca.pem": credentials.ca_pem, "metrics.token": credentials.metrics_token()}
     items = [
         {
             "apiVersion": "v1",
@@ -36,7 +43,7 @@ def secrets_manifest(release: Release, credentials: Credentials) -> bytes:
             "metadata": {"name": f"{release.name}-{component}", "namespace": release.namespace},
             "data": {
                 name: base64.b64encode(content).decode()
-                for name, content in {"ca.pem": credentials.ca_pem, **files}.items()
+                for name, content in (shared | files).items()
             },
         }
         for component, files in secrets.items()

@@ -16,6 +16,7 @@ from holdfast_metanode import config as metanode
 
 HEADER = "# Written by `holdfast init`. To change it, edit the cluster file and run that again.\n"
 STATE_FOLDER = PurePosixPath("/var/lib/holdfast")
+METRICS_TOKEN = "metrics.token"
 _RESERVED = {
     "advertise": "use the host's address and port",
     "member.advertise": "use the host's address and port",
@@ -39,6 +40,7 @@ def metanode_settings(node: Service, membership: Settings, planned_nodes: int) -
             "advertise": node.address,
         },
         "cluster": {"secret": "file:secret", "planned_nodes": planned_nodes},
+        "nodes": {"require_tls": True},
         "tls": {"certificate": "metanode.pem", "key": "metanode.key", "ca_file": "ca.pem"},
     }
     settings = merged(merged(generated, membership), _own_settings(node))
@@ -57,7 +59,7 @@ def datanode_settings(node: Service, members: Sequence[str]) -> Settings:
         "advertise": node.address,
         "unix_path": "/run/holdfast/datanode.sock",
         "host": node.host,
-        "insecure_network": True,
+        "tls": {"certificate": "datanode.pem", "key": "datanode.key"},
     }
     settings = merged(generated, _own_settings(node))
     # A device needs no size, but this machine cannot see that the path is one.
@@ -105,7 +107,19 @@ def _own_settings(node: Service) -> Settings:
                 f"{name} is {path!r}, it must be an absolute path without spaces or special "
                 "characters"
             )
-    return node.settings
+    own = dict(node.settings)
+    encrypt = own.pop("encrypt", False)
+    if not isinstance(encrypt, bool):
+        raise ConfigInvalid("encrypt must be true or false")
+    if encrypt and "encryption" in own:
+        raise ConfigInvalid(
+            "set encrypt for a generated key, or [encryption] for your own: not both"
+        )
+    if encrypt:
+        own["encryption"] = {"key_file": f"{node.role}-encryption.key"}
+    if setting(own, "metrics.listen") is not None:
+        own = merged({"metrics": {"token": f"file:{METRICS_TOKEN}"}}, own)
+    return own
 
 
 def _check(settings: Settings, load: Callable[[Path], object]) -> None:

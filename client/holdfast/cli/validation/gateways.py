@@ -5,8 +5,13 @@ What a gateway stores is also read with the Python client, which shows that it s
 
 from __future__ import annotations
 
+import http.client
+import json
 import os
-from collections.abc import Callable
+import re
+import ssl
+from collections.abc import Callable, Mapping
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,7 +20,10 @@ import grpc
 from holdfast import Cluster, Tls, Volume
 from holdfast.cli.validation.data_path import BLOCK_BYTES, FILE_BYTES, SPACE, expect_equal
 from holdfast.cli.validation.scratch import ScratchTenant
+from holdfast.cli.validation.sigv4 import signed_headers
 from holdfast.errors import Unavailable
+from holdfast_kvstore.addresses import split_address
+from holdfast_kvstore.tls_files import read_certificates
 from holdfast_proto import storage_pb2 as pb
 from holdfast_proto.storage_pb2_grpc import StorageStub
 
@@ -70,5 +78,71 @@ def _grpc_calls(stub: StorageStub, target: GatewayTarget) -> str:
     return "blocks and files work"
 
 
-EXERCISES: dict[str, Callable[[GatewayTarget], str]] = {"grpc": exercise_grpc}
+def exercise_s3(target: GatewayTarget) -> str:
+    """Lists buckets, and stores, reads and deletes an object, with signed requests."""
+    key = target.cluster.keys.create(description="holdfast validate")
+
+    def call(method: str, path: str, body: bytes = b"") -> bytes:
+        headers = signed_headers(key, method, target.address, path, body)
+        return _http_call(target, method, path, body, headers)[0]
+
+    buckets, volume = call("GET", "/"), target.volume
+    if volume is None:
+        return "authentication works"
+    expect_equal("the list of buckets", f"<Name>{volume.name}</Name>".encode() in buckets, True)
+    name, content = os.urandom(8).hex(), os.urandom(FILE_BYTES)
+    call("PUT", f"/{volume.name}/{name}", content)
+    expect_equal("the file in the volume", volume.get(name), content)
+    expect_equal("the object", call("GET", f"/{volume.name}/{name}"), content)
+    call("DELETE", f"/{volume.name}/{name}")
+    return "list, put, get and delete work"
+
+
+def exercise_console(target: GatewayTarget) -> str:
+    """Loads the page, logs in as the tenant, lists its volumes and logs out."""
+    _http_call(target, "GET", "/", b"", {})
+    headers = {"content-type": "application/json"}
+    login = json.dumps({"tenant": target.tenant.name, "key": target.tenant.key}).encode()
+    body, cookie = _http_call(target, "POST", "/api/login", login, headers)
+    try:
+        headers |= {"cookie": cookie, "x-holdfast-csrf": json.loads(body)["csrf_token"]}
+    except (ValueError, KeyError, TypeError):
+        raise Unavailable("the response to the login is not that of a console") from None
+    volumes, _ = _http_call(target, "GET", "/api/volumes", b"", headers)
+    _http_call(target, "POST", "/api/logout", b"{}", headers)
+    if target.volume is not None:
+        expect_equal("the list of volumes", f'"{target.volume.name}"'.encode() in volumes, True)
+    return "the page, login and the list of volumes work"
+
+
+def _http_call(
+    target: GatewayTarget, method: str, path: str, body: bytes, headers: Mapping[str, str]
+) -> tuple[bytes, str]:
+    """Returns the body and cookie of a successful response. Raises Unavailable and OSError."""
+    host, port = split_address(target.address)
+    timeout = 2 * target.tenant.deadline_s
+    connection = http.client.HTTPConnection(host, port, timeout)
+    if target.ca_file:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        pem = read_certificates(Path(target.ca_file), "CA file")
+        tls.load_verify_locations(cadata=pem.decode("ascii", errors="ignore"))
+        connection = http.client.HTTPSConnection(host, port, timeout=timeout, context=tls)
+    try:
+        with closing(connection):
+            connection.request(method, path, body, headers)
+            response = connection.getresponse()
+            content = response.read(2 * FILE_BYTES)
+    except http.client.HTTPException as error:
+        raise Unavailable(f"{method} {path} got no valid HTTP response: {error!r}") from None
+    if response.status >= 300:
+        text = re.sub(r"(<[^>]*>|\s)+", " ", content[:1000].decode(errors="replace")).strip()
+        raise Unavailable(f"{method} {path} returned {response.status}: {text[:300]}")
+    return content, response.getheader("set-cookie", "").partition(";")[0]
+
+
+EXERCISES: dict[str, Callable[[GatewayTarget], str]] = {
+    "grpc": exercise_grpc,
+    "s3": exercise_s3,
+    "console": exercise_console,
+}
 """By protocol. Each returns what it has shown, or raises HoldfastError or OSError."""

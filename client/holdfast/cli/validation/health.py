@@ -109,7 +109,9 @@ def _datanodes(status: pb.StatusReply, inventory: Inventory, expected: int) -> I
     yield from faults
     if not faults:
         hosts = counted(len({node.host for node in status.nodes}), "host")
-        yield fine(subject, f"{len(status.nodes)} up, on {hosts}")
+        encrypted = sum(node.tls for node in status.nodes)
+        tls = {0: "without", len(status.nodes): "with"}.get(encrypted, f"{encrypted} of them with")
+        yield fine(subject, f"{len(status.nodes)} up, on {hosts}, {tls} TLS")
     if any(node.groups_to_move for node in status.nodes):
         yield note(subject, "rebalancing is in progress", "validate again when it has ended")
 

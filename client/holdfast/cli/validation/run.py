@@ -16,6 +16,7 @@ from holdfast.cli.output.node_health import is_responsive
 from holdfast.cli.validation import data_path, health
 from holdfast.cli.validation.gateways import EXERCISES, GatewayTarget
 from holdfast.cli.validation.measurement import NodeMeter
+from holdfast.cli.validation.mount import exercise_mount
 from holdfast.cli.validation.outliers import find_outliers
 from holdfast.cli.validation.scratch import ScratchTenant, new_tenant_name, remove_tenant
 from holdfast.errors import DeadlineExceeded, HoldfastError, Unavailable
@@ -121,6 +122,9 @@ class Validation:
                 with self._reporting("volumes", _SEE_NODES):
                     volume = data_path.create_volume(cluster, redundancy)
                     self._add(fine("volumes", data_path.exercise_files(volume)))
+            if volume is not None:
+                with self._reporting("mount", "run `holdfast mount` by hand, and see its log"):
+                    self._add(exercise_mount(tenant, volume))
             self._exercise_gateways(tenant, cluster, volume)
         with (
             self._reporting("measurement", _SEE_NODES),

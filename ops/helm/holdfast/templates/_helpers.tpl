@@ -1,0 +1,162 @@
+{{/* Unless it says otherwise, a template takes a list of the root context and a component. */}}
+
+{{- define "holdfast.name" -}}
+{{ (first .).Release.Name }}-{{ last . }}
+{{- end }}
+
+{{/* The DNS name of a component's Service. `holdfast init` issues certificates for it. */}}
+{{- define "holdfast.host" -}}
+{{- $root := first . -}}
+{{ include "holdfast.name" . }}.{{ $root.Release.Namespace }}.svc.{{ $root.Values.clusterDomain }}
+{{- end }}
+
+{{- define "holdfast.selector" -}}
+app.kubernetes.io/name: holdfast
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{- define "holdfast.metadata" -}}
+name: {{ include "holdfast.name" . }}
+namespace: {{ (first .).Release.Namespace | quote }}
+labels:
+  {{- include "holdfast.selector" . | nindent 2 }}
+  app.kubernetes.io/version: {{ (first .).Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
+{{- end }}
+
+{{/* Takes the root context. Returns the addresses of the first metadata nodes, with commas. */}}
+{{- define "holdfast.members" -}}
+{{- $host := include "holdfast.host" (list . "metanode") }}
+{{- range $ordinal := until (int .Values.metanode.bootstrapCount) }}
+{{- if $ordinal }},{{ end }}{{ $.Release.Name }}-metanode-{{ $ordinal }}.{{ $host }}:7300
+{{- end }}
+{{- end }}
+
+{{/* Takes a prefix and a map. Helm's toToml would write whole numbers as floats. */}}
+{{- define "holdfast.toml" -}}
+{{- $prefix := first . }}
+{{- range $key, $value := last . }}
+{{- if kindIs "map" $value }}
+{{- include "holdfast.toml" (list (printf "%s%s." $prefix $key) $value) }}
+{{- else }}
+{{ $prefix }}{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the root context. Returns, as YAML, the settings that both kinds of node have. */}}
+{{- define "holdfast.nodeSettings" -}}
+tls:
+  certificate: /etc/holdfast/secrets/tls.crt
+  key: /etc/holdfast/secrets/tls.key
+  ca_file: /etc/holdfast/secrets/ca.pem
+{{- if .Values.encryption }}
+encryption: {key_file: /etc/holdfast/secrets/encryption.key}
+{{- end }}
+{{- if .Values.metrics }}
+metrics: {listen: "0.0.0.0:9400", token: "file:/etc/holdfast/secrets/metrics.token"}
+{{- end }}
+{{- end }}
+
+{{/* Takes the root context, and the values that place the pod. */}}
+{{- define "holdfast.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- with (first .).Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ . | quote }}
+  {{- end }}
+{{- end }}
+nodeSelector: {{ toJson (last .).nodeSelector }}
+tolerations: {{ toJson (last .).tolerations }}
+{{- end }}
+
+{{/* Takes the root context, and whether the container locks memory for RDMA. */}}
+{{- define "holdfast.container" -}}
+{{- $image := (first .).Values.image -}}
+image: "{{ $image.repository }}:{{ $image.tag | default (first .).Chart.AppVersion }}"
+imagePullPolicy: {{ $image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+  {{- if last . }}
+    add: [IPC_LOCK]
+  # Kubernetes gives added capabilities only to root.
+  runAsNonRoot: false
+  runAsUser: 0
+  {{- end }}
+{{- end }}
+
+{{- define "holdfast.secretVolume" -}}
+name: secrets
+secret: {secretName: {{ include "holdfast.name" . }}, defaultMode: 288} # 0440
+{{- end }}
+
+{{- define "holdfast.antiAffinity" -}}
+{{- if (first .).Values.antiAffinity -}}
+affinity:
+  podAntiAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      - topologyKey: kubernetes.io/hostname
+        labelSelector:
+          matchLabels:
+            {{- include "holdfast.selector" . | nindent 12 }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the root context, a component and its port. */}}
+{{- define "holdfast.headlessService" -}}
+{{- $component := initial . -}}
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "holdfast.metadata" $component | nindent 2 }}
+spec:
+  clusterIP: None
+  # Nodes must find each other in order to become ready.
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "holdfast.selector" $component | nindent 4 }}
+  ports:
+    - {name: holdfast, port: {{ last . }}}
+{{- end }}
+
+{{- define "holdfast.disruptionBudget" -}}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  {{- include "holdfast.metadata" . | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "holdfast.selector" . | nindent 6 }}
+{{- end }}
+
+{{/* Takes a storage class and a size. */}}
+{{- define "holdfast.claim" -}}
+metadata: {name: data}
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with first . }}
+  storageClassName: {{ . | quote }}
+  {{- end }}
+  resources:
+    requests: {storage: {{ last . }}}
+{{- end }}
+
+{{/* Takes the name of a gateway. */}}
+{{- define "holdfast.gatewayPort" -}}
+{{ get (dict "grpc" 7310 "s3" 7320 "console" 7330) . }}
+{{- end }}

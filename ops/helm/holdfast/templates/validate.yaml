@@ -1,0 +1,32 @@
+apiVersion: v1
+kind: Pod
+metadata:
+  {{- include "holdfast.metadata" (list . "validate") | nindent 2 }}
+  annotations:
+    helm.sh/hook: test
+spec:
+  restartPolicy: Never
+  {{- include "holdfast.pod" (list . .Values.gatewayPods) | nindent 2 }}
+  containers:
+    - name: validate
+      {{- include "holdfast.container" (list . false) | nindent 6 }}
+      args:
+        - validate
+        - --address={{ include "holdfast.members" . }}
+        - --ca-cert=/etc/holdfast/secrets/ca.pem
+        - --secret=file:/etc/holdfast/secrets/secret
+        - --data-nodes={{ int .Values.datanode.replicas }}
+        - --wait=3m
+        {{- range $protocol, $values := .Values.gateways }}
+        {{- if $values.replicas }}
+        {{- $host := include "holdfast.host" (list $ (printf "gateway-%s" $protocol)) }}
+        - --gateway={{ $protocol }}={{ $host }}:{{ include "holdfast.gatewayPort" $protocol }}
+        {{- end }}
+        {{- end }}
+        {{- range .Values.validateArgs }}
+        - {{ . | quote }}
+        {{- end }}
+      volumeMounts:
+        - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}
+  volumes:
+    - {{ include "holdfast.secretVolume" (list . "operator") | indent 6 | trim }}

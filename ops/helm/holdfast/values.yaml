@@ -1,0 +1,72 @@
+# The chart mounts Secrets that `holdfast init` writes: see docs/operations/containers.md.
+
+image:
+  repository: holdfast
+  tag: ""  # The chart's appVersion by default.
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The same as `domain` in the cluster file.
+clusterDomain: cluster.local
+
+# Keeps two nodes of one kind off the same Kubernetes node. Turn it off only to try the chart out.
+antiAffinity: true
+
+# Encrypts flash and metadata at rest. It cannot be changed after the first start.
+encryption: false
+
+# Serves metrics on the port `metrics`, to callers with metrics.token of the operator's Secret.
+metrics: false
+
+metanode:
+  # The Raft id of each pod, in the order of their ordinals. To add a node, append an unused id.
+  # To replace a pod whose disk is lost, remove that member, and give the pod an unused id.
+  ids: [1, 2, 3]
+  # The members 1 to N bootstrap the cluster, and all others join. Never change it afterwards.
+  bootstrapCount: 3
+  storage: 20Gi
+  storageClassName: ""
+  # Further settings of docs/reference/configuration.md, such as {nodes: {out_after_ms: 10m}}.
+  settings: {}
+  resources:
+    requests: {cpu: "1", memory: 1Gi}
+  nodeSelector: {}
+  tolerations: []
+
+datanode:
+  replicas: 6
+  arenaMiB: 16384
+  # With 0, nodes have no flash, and the cluster has no volumes.
+  flashMiB: 102400
+  # The pod requests this much memory besides its arena.
+  overheadMiB: 1024
+  storageClassName: ""
+  # How long a rolling update waits after each node, so that the node can catch up.
+  minReadySeconds: 60
+  settings: {}
+  # What is set here takes precedence over the computed memory request.
+  resources:
+    requests: {cpu: "2"}
+  nodeSelector: {}
+  tolerations: []
+
+# Puts data nodes on the host's network and gives them an RDMA device. RDMA is not encrypted.
+rdma:
+  enabled: false
+  # The resource that your RDMA device plugin offers.
+  resource: rdma/hca_shared_devices_a
+
+# A gateway with 0 replicas is left out. `args` are further options of `holdfast gateway NAME`.
+gateways:
+  grpc: {replicas: 0, serviceType: ClusterIP, args: []}
+  s3: {replicas: 0, serviceType: ClusterIP, args: []}
+  console: {replicas: 0, serviceType: ClusterIP, args: []}
+
+gatewayPods:
+  resources:
+    requests: {cpu: "1", memory: 512Mi}
+  nodeSelector: {}
+  tolerations: []
+
+# Further options of `holdfast validate`, which `helm test` runs.
+validateArgs: []

@@ -1,0 +1,272 @@
+"""Lints and renders the Helm chart and the compose file, and runs daemons as they describe.
+
+No container engine takes part. Each container is a process on a machine of its own, with the
+rendered command, variables, user and volumes, and with this checkout in place of the image.
+"""
+
+import base64
+import json
+import re
+import subprocess
+import tomllib
+from functools import partial
+from pathlib import Path
+
+import pytest
+import yaml
+
+from holdfast.local_cluster.waiting import wait_for
+from holdfast_datanode.config import load_config as load_datanode_config
+from holdfast_metanode.config import load_config as load_metanode_config
+from ops.programs import find
+from tests.client.command_runner import run_with
+from tests.deploy.machines import COMMAND_S, Machines
+from tests.repository.source_files import ROOT
+from tests.rounds import full_only
+
+CHART, CONTAINER = ROOT / "ops/helm/holdfast", ROOT / "ops/container"
+CONTAINERFILE = (CONTAINER / "Containerfile").read_text()
+(USER,) = re.findall(r"^USER (\d+):", CONTAINERFILE, re.MULTILINE)
+(ENTRYPOINT,) = map(json.loads, re.findall(r"^ENTRYPOINT (.*)", CONTAINERFILE, re.MULTILINE))
+GATEWAYS = ("grpc", "s3", "console")
+PATIENT = ["--deadline=30s", "--duration=0", "--json"]
+EVERYTHING = {
+    "encryption": True,
+    "metrics": True,
+    "gateways": {name: {"replicas": 1} for name in GATEWAYS},
+}
+
+
+def helm(tmp_path, command, values, status=0):
+    (tmp_path / "values.json").write_text(json.dumps(values))
+    done = subprocess.run(
+        [find("helm"), *command, CHART, "--namespace=ai", "--values", tmp_path / "values.json"],
+        env={"HOME": str(tmp_path), "KUBECONFIG": str(tmp_path / "no-cluster")},
+        capture_output=True,
+        text=True,
+        timeout=COMMAND_S,
+    )
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stderr if status else done.stdout
+
+
+def render(tmp_path, values):
+    documents = filter(None, yaml.safe_load_all(helm(tmp_path, ["template", "hf"], values)))
+    return {(it["kind"], it["metadata"]["name"]): it for it in documents}
+
+
+def loaded(tmp_path, load, text):
+    (tmp_path / "node.toml").write_text(text)
+    return load(tmp_path / "node.toml")
+
+
+@pytest.mark.parametrize("values", [{}, EVERYTHING | {"rdma": {"enabled": True}}])
+def test_the_chart_lints_and_every_workload_has_probes_and_a_budget(tmp_path, values):
+    helm(tmp_path, ["lint", "--strict"], values)
+    objects = render(tmp_path, values)
+    workloads = [key for key in objects if key[0] in ("StatefulSet", "Deployment")]
+    assert len(workloads) == 2 + len(values.get("gateways", ()))
+    for kind, name in workloads:
+        pod = objects[kind, name]["spec"]["template"]
+        assert {"readinessProbe", "livenessProbe"} <= set(pod["spec"]["containers"][0])
+        budget = objects["PodDisruptionBudget", name]["spec"]
+        assert budget["maxUnavailable"] == 1
+        assert budget["selector"]["matchLabels"] == pod["metadata"]["labels"]
+        assert objects["Service", name]["spec"]["selector"] == pod["metadata"]["labels"]
+
+
+def test_the_rdma_option_gives_data_nodes_the_device_and_the_hosts_network(tmp_path):
+    settings = {"rdma": {"traffic_class": 106}, "weight": 20_000_000}
+    objects = render(tmp_path, {"rdma": {"enabled": True}, "datanode": {"settings": settings}})
+    pod = objects["StatefulSet", "hf-datanode"]["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    assert pod["hostNetwork"] and container["securityContext"]["capabilities"]["add"] == [
+        "IPC_LOCK"
+    ]
+    assert container["resources"]["limits"] == {"rdma/hca_shared_devices_a": 1}
+    assert container["resources"]["requests"]["memory"] == "17408Mi"
+    text = objects["ConfigMap", "hf-datanode"]["data"]["datanode.toml"]
+    config = loaded(tmp_path, load_datanode_config, text)
+    assert config.offers_rdma and (config.rdma.traffic_class, config.weight) == (106, 20_000_000)
+
+
+def test_a_replaced_metadata_pod_joins_and_scaling_restarts_no_pod(tmp_path):
+    before = render(tmp_path, {})
+    after = render(tmp_path, {"metanode": {"ids": [1, 4, 3, 5, 6]}, "datanode": {"replicas": 9}})
+    for name in ("hf-metanode", "hf-datanode"):
+        old, new = (objects["StatefulSet", name]["spec"] for objects in (before, after))
+        assert old["template"] == new["template"] and old["replicas"] < new["replicas"]
+    files = after["ConfigMap", "hf-metanode"]["data"]
+    configs = [
+        loaded(tmp_path, load_metanode_config, files[f"hf-metanode-{n}.toml"]) for n in (0, 1)
+    ]
+    assert [(it.member.id, bool(it.cluster.join)) for it in configs] == [(1, False), (4, True)]
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"metanode": {"ids": [1]}}, "bootstrapCount"),
+        ({"metanode": {"ids": [2, 1, 3]}}, "id 2 belongs to pod 1"),
+        ({"datanode": {"arenaMib": 64}}, "arenaMib"),
+        ({"gateways": {"nfs": {"replicas": 1}}}, "nfs"),
+    ],
+)
+def test_wrong_values_are_named(tmp_path, values, message):
+    assert message in helm(tmp_path, ["template", "hf"], values, status=1)
+
+
+def test_the_image_is_built_from_all_sources_and_has_one_version_everywhere():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    sources = project["tool"]["hatch"]["build"]["targets"]["sdist"]["only-include"]
+    included = re.findall(r"^!(.*)", (ROOT / ".dockerignore").read_text(), re.MULTILINE)
+    assert set(included) == {*sources, "pyproject.toml", "requirements.lock", "ops/systemd"}
+    version = project["project"]["version"]
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version
+    assert {service["image"] for service in compose_services().values()} == {f"holdfast:{version}"}
+    cargo = tomllib.loads((ROOT / "native/Cargo.toml").read_text())
+    assert f"FROM rust:{cargo['workspace']['package']['rust-version']}-" in CONTAINERFILE
+
+
+def test_the_compose_file_has_a_service_for_each_host_with_only_its_own_files(tmp_path):
+    run_with({}, "init", str(CONTAINER / "cluster.toml"), "--output", str(tmp_path / "files"))
+    services = compose_services()
+    del services["cli"]
+    assert set(services) == {host.name for host in (tmp_path / "files/hosts").iterdir()}
+    for name, service in services.items():
+        (files,) = (it for it in service["volumes"] if it["source"] == "files")
+        assert files["read_only"] and files["volume"]["subpath"] == f"hosts/{name}"
+        assert all(port["host_ip"] == "127.0.0.1" for port in service.get("ports", ()))
+
+
+def compose_services():
+    command = ["--file", CONTAINER / "compose.yaml", "--profile=cli", "config", "--format=json"]
+    done = subprocess.run(
+        [find("docker-compose"), *command], capture_output=True, text=True, timeout=COMMAND_S
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    return json.loads(done.stdout)["services"]
+
+
+def mount_volume(machine, source: Path, target: str, read_only: bool) -> None:
+    source.mkdir(parents=True, exist_ok=True)
+    machine.run("chown", "-R", f"{USER}:{USER}", source)
+    machine.mount(source, target, read_only=read_only)
+
+
+def passed(machines, validation):
+    assert validation.returncode == 0, (validation, machines.logs())
+    findings = json.loads(validation.stdout)["findings"]
+    return {it["subject"].split(" gateway ")[0] for it in findings if it["level"] == "fine"}
+
+
+@pytest.mark.process
+@pytest.mark.full
+def test_the_services_of_the_compose_file_form_a_valid_cluster(tmp_path):
+    services = compose_services()
+    (arguments,) = re.findall(r"--rm cli (init .*)", (CONTAINER / "compose.yaml").read_text())
+    with Machines(tmp_path) as machines:
+        for name in services:
+            machines.add(name)
+        cli, variables = machines["cli"], services.pop("cli")["environment"]
+        mount_volume(cli, tmp_path / "volumes/files", "/var/lib/holdfast", read_only=False)
+        arguments = arguments.replace("/cluster.toml", str(CONTAINER / "cluster.toml")).split()
+        cli.run("env", "--chdir=/var/lib/holdfast", *ENTRYPOINT, *arguments, user=USER)
+        for name, service in services.items():
+            mount_volume(machines[name], tmp_path / name / "run", "/run/holdfast", read_only=False)
+            for it in service["volumes"]:
+                source = tmp_path / "volumes" / it["source"] / it["volume"].get("subpath", "")
+                mount_volume(machines[name], source, it["target"], it.get("read_only", False))
+            words = [*(service.get("entrypoint") or ENTRYPOINT), *service["command"]]
+            machines[name].start(name, [word.replace("$$", "$") for word in words], USER)
+        command = [*ENTRYPOINT, "validate", *PATIENT, "--wait=150s"]
+        validation = cli.run(*command, user=USER, variables=variables, status=None)
+        assert passed(machines, validation) >= {"KV blocks", "volumes", *GATEWAYS}
+        for name, service in services.items():
+            if "healthcheck" in service:
+                machines[name].run(*service["healthcheck"]["test"][1:], user=USER)
+
+
+class Pod:
+    """Prepares a pod's volumes and variables as a kubelet does."""
+
+    def __init__(self, machine, spec, objects):
+        self.machine = machine
+        (self.container,) = spec["containers"]
+        assert str(spec["securityContext"]["runAsUser"]) == USER
+        fields = {"metadata.name": machine.name, "spec.nodeName": f"node-of-{machine.name}"}
+        self.variables = {
+            it["name"]: fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
+            for it in self.container.get("env", ())
+        }
+        volumes = {volume["name"]: volume for volume in spec["volumes"]}
+        for mount in self.container["volumeMounts"]:
+            (folder := machine.folder / mount["name"]).mkdir()
+            volume = volumes.get(mount["name"], {})
+            if "configMap" in volume:
+                for name, text in objects["ConfigMap", volume["configMap"]["name"]]["data"].items():
+                    (folder / name).write_text(text)
+            if "secret" in volume:
+                for name, data in objects["Secret", volume["secret"]["secretName"]]["data"].items():
+                    (folder / name).write_bytes(base64.b64decode(data))
+                    (folder / name).chmod(volume["secret"]["defaultMode"])
+            mount_volume(machine, folder, mount["mountPath"], mount.get("readOnly", False))
+        words = [*self.container.get("command", ENTRYPOINT), *self.container.get("args", ())]
+        self.command = [re.sub(r"\$\((\w+)\)", lambda it: self.variables[it[1]], w) for w in words]
+
+    def passes(self, probe):
+        ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
+        if "exec" in probe:
+            command = probe["exec"]["command"]
+        elif "tcpSocket" in probe:
+            port = ports[probe["tcpSocket"]["port"]]
+            command = ["bash", "-c", f": </dev/tcp/{self.machine.address}/{port}"]
+        else:
+            get = probe["httpGet"]
+            url = f"{get['scheme']}://{self.machine.address}:{ports[get['port']]}{get['path']}"
+            command = ["python", "-c", HTTP_PROBE, url]
+        return self.machine.run(*command, user=USER, status=None).returncode == 0
+
+
+HTTP_PROBE = """
+import ssl, sys, urllib.request
+urllib.request.urlopen(sys.argv[1], timeout=30, context=ssl._create_unverified_context())
+"""
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("nodes", "values"), [(1, {}), full_only(3, EVERYTHING)], ids=["small", "everything"]
+)
+def test_the_pods_of_the_chart_pass_their_probes_and_helm_test(tmp_path, nodes, values):
+    metanode = {"ids": [1, 2, 3][:nodes], "bootstrapCount": nodes}
+    metanode["settings"] = {"nodes": {"down_after_ms": "2m"}, "raft": {"election_ticks": 30}}
+    datanode = {"replicas": nodes, "arenaMiB": 128, "flashMiB": 256}
+    datanode["settings"] = {"join_deadline_s": "10m"}  # Nothing here restarts a node that gives up.
+    objects = render(tmp_path, values | {"metanode": metanode, "datanode": datanode})
+    (tmp_path / "k8s.toml").write_text('[kubernetes]\nrelease = "hf"\nnamespace = "ai"')
+    run_with({}, "init", str(tmp_path / "k8s.toml"))
+    for secret in json.loads((tmp_path / "k8s/secrets.json").read_text())["items"]:
+        objects["Secret", secret["metadata"]["name"]] = secret
+    with Machines(tmp_path) as machines:
+        pods = []
+        for (kind, name), it in objects.items():
+            for ordinal in range(it.get("spec", {}).get("replicas", 0)):
+                pod, service = f"{name}-{ordinal}", f"{name}.ai.svc.cluster.local"
+                machine = machines.add(
+                    pod, f"{pod}.{service}" if kind == "StatefulSet" else service
+                )
+                pods.append(Pod(machine, it["spec"]["template"]["spec"], objects))
+        test = Pod(machines.add("test"), objects["Pod", "hf-validate"]["spec"], objects)
+        for pod in pods:
+            pod.machine.start("container", pod.command, USER, pod.variables)
+        validation = test.machine.run(
+            *test.command, *PATIENT, "--wait=150s", user=USER, status=None
+        )
+        assert passed(machines, validation) >= {"KV blocks", "volumes", *values.get("gateways", ())}
+        hosts = {node["host"] for node in json.loads(validation.stdout)["nodes"]}
+        assert hosts == {f"node-of-hf-datanode-{ordinal}" for ordinal in range(nodes)}
+        for pod in pods:
+            for name in {"startupProbe", "readinessProbe", "livenessProbe"} & set(pod.container):
+                check = partial(pod.passes, pod.container[name])
+                wait_for(f"the {name} of {pod.machine.name}", check, COMMAND_S)
