@@ -8,9 +8,9 @@ from holdfast_metanode.cluster.activity import summarize
 
 def stats(seconds, tenants=(7,)):
     """Each second, each tenant makes as many requests as its number."""
-    counters = {it: {"requests": it * seconds, "read_bytes": 1000 * seconds} for it in tenants}
-    latency = {"get": [0, 0, 0, 98 * seconds, 0, 2 * seconds]}
-    return {"tenant_traffic": counters, "keys_hit": 3 * seconds, "latency_us_log2": latency}
+    latency = [0, 0, 0, 98 * seconds, 0, 2 * seconds]
+    shared = {"read_bytes": 1000 * seconds, "hits": 3 * seconds, "read_latency_us_log2": latency}
+    return {"tenant_traffic": {it: shared | {"requests": it * seconds} for it in tenants}}
 
 
 def test_rates_follow_the_last_seconds_and_idle_tenants_are_left_out():

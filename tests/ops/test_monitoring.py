@@ -105,6 +105,7 @@ def test_every_endpoint_needs_its_token(live):
 
 def test_usage_is_served_by_name(live):
     assert eventually(live.meta, META + "space_memory_bytes", tenant="local", space="model")
+    assert eventually(live.data, DATA + "tenant_read_bytes_total", tenant="local") >= len(BLOCK)
     total = scrape(live.meta)
     assert total(META + "volume_bytes", tenant="local", volume="data") == len(BLOCK)
     assert total(META + "volume_quota_bytes", tenant="local", volume="data") == 1 << 30
@@ -135,6 +136,9 @@ def test_top_shows_the_operator_every_tenant_and_node(live, tmp_path):
     assert list(sample["nodes"].values()) == [sample["total"]]
     assert 0 < sample["total"]["hit_rate"] < 1
     assert 0 < sample["total"]["read_p50_s"] <= sample["total"]["read_p99_s"]
+    assert sample["tenants"]["local"] == sample["total"]
+    hits_per_s = sample["total"]["hits_per_s"]
+    assert sample["total"]["read_bytes_per_s"] == pytest.approx(hits_per_s * len(BLOCK), rel=0.5)
     assert sample["tenants"]["idle"]["requests_per_s"] == 0
     names = [line.split("\t")[0] for line in run("--deadline", "60", "top").stdout.splitlines()]
     assert sorted(names) == ["1 data-1", "NODE", "TENANT", "idle", "local"]
@@ -261,7 +265,6 @@ def test_every_panel_of_the_dashboard_has_data(query):
     panels = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
     expressions = [target["expr"] for panel in panels for target in panel.get("targets", ())]
     assert len(expressions) > 30
-    expressions = [it for it in expressions if DATA + "tenant_" not in it]
     for expression in expressions:
         for name, value in {"$job": ".*", "$tenant": ".*", "$__rate_interval": "5m"}.items():
             expression = expression.replace(name, value)  # noqa: PLW2901

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from itertools import zip_longest
 from typing import Any
 
@@ -13,8 +13,6 @@ from holdfast_proto import activity_pb2 as pb
 WINDOW_S = 5.0
 """Rates are averages over about this long."""
 TENANTS_REPORTED_MAX = 256
-_READS = ("get", "get_offered")
-_WRITES = ("put", "put_offered")
 _RATES = tuple(field.name for field in pb.Rates.DESCRIPTOR.fields)
 _Counters = Mapping[str, Any]
 """The counters behind `Rates` by its field names, and two latency histograms."""
@@ -47,25 +45,13 @@ class TrafficMeter:
 
 
 def node_counters(stats: Mapping[str, Any]) -> _Counters:
-    """Returns the counters of the whole node in the form that the native node has for a tenant."""
-
-    def total(*names: str) -> int:
-        return sum(stats.get(name, 0) for name in names)
-
-    def latency(kinds: Sequence[str]) -> list[int]:
-        histograms = (stats.get("latency_us_log2", {}).get(kind, ()) for kind in kinds)
-        return [sum(counts) for counts in zip_longest(*histograms, fillvalue=0)]
-
-    return {
-        "read_bytes": total("bytes_sent", "remote_bytes_written"),
-        "written_bytes": total("bytes_received", "bytes_copied", "remote_bytes_read"),
-        "requests": total(*(f"requests_{kind}" for kind in (*_READS, *_WRITES, "exists"))),
-        "hits": total("keys_hit"),
-        "misses": total("keys_missed"),
-        "busy": total("keys_busy"),
-        "read_latency_us_log2": latency(_READS),
-        "write_latency_us_log2": latency(_WRITES),
-    }
+    """Returns the sums of all tenants' counters, which leave out rebalancing and repair."""
+    tenants = stats.get("tenant_traffic", {}).values()
+    sums: dict[str, Any] = {name: sum(it.get(name, 0) for it in tenants) for name in _RATES}
+    for name in ("read_latency_us_log2", "write_latency_us_log2"):
+        buckets = zip_longest(*(it.get(name, ()) for it in tenants), fillvalue=0)
+        sums[name] = [sum(counts) for counts in buckets]
+    return sums
 
 
 def _traffic(tenant_number: int, now: _Counters, then: _Counters, seconds: float) -> pb.Traffic:
