@@ -21,7 +21,7 @@ from holdfast.gateways._server.metrics import MetricsEndpoint
 from holdfast.gateways.fuse import mount_points
 
 _SECONDS_MAX = 600.0
-_EXIT_S = 120.0
+_EXIT_S = 10.0
 
 Directory = Annotated[Path, typer.Argument(help="The mount point.", callback=home_expanded)]
 Timeout = Annotated[
@@ -157,4 +157,8 @@ def umount(
 
     Example: [bold]holdfast umount images[/]
     """
-    mount_points.unmount(directory, lazy=lazy, force=force, wait_s=_EXIT_S)
+    if not mount_points.unmount(directory, lazy=lazy, force=force, wait_s=_EXIT_S):
+        inform(
+            f"{directory} is unmounted, but its process still runs: a container may have a copy "
+            "of the mount, or the cluster is unavailable. It ends by itself."
+        )

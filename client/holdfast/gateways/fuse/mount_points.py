@@ -144,8 +144,10 @@ def hold(directory: Path) -> None:
         fcntl.flock(os.open(directory, os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
 
 
-def unmount(directory: Path, *, lazy: bool = False, force: bool = False, wait_s: float) -> None:
+def unmount(directory: Path, *, lazy: bool = False, force: bool = False, wait_s: float) -> bool:
     """Unmounts, and waits until the server has stored what it still had and released its locks.
+
+    Returns False if that wait ran out. A container that has a copy of the mount keeps it served.
 
     Args:
         directory: The mount point.
@@ -158,8 +160,7 @@ def unmount(directory: Path, *, lazy: bool = False, force: bool = False, wait_s:
         raise NotFound(f"no volume is mounted at {directory}")
     is_served = not (force or lazy) and _is_served(mounted)
     _unmount(mounted, 0 if is_served else _MNT_DETACH | (_MNT_FORCE if force else 0))
-    if is_served:
-        _wait_for_server(mounted.path, wait_s)
+    return not is_served or _wait_for_server(mounted.path, wait_s)
 
 
 def _unmount(mounted: Mounted, flags: int) -> None:
@@ -181,15 +182,13 @@ def _unmount(mounted: Mounted, flags: int) -> None:
     raise FailedPrecondition(f"cannot unmount {mounted.path}: {reason}")
 
 
-def _wait_for_server(directory: Path, wait_s: float) -> None:
+def _wait_for_server(directory: Path, wait_s: float) -> bool:
     deadline_s = time.monotonic() + wait_s
     while _is_held(directory):
         if time.monotonic() > deadline_s:
-            raise DeadlineExceeded(
-                f"{directory} is unmounted, but its server still runs after {wait_s:g} s: it "
-                "waits for the cluster, or the mount is still in use in a container"
-            )
+            return False
         time.sleep(_POLL_S)
+    return True
 
 
 def _is_held(directory: Path) -> bool:

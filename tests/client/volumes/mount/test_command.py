@@ -1,5 +1,6 @@
 """`holdfast mount` and `holdfast umount`, with prefixes, snapshots and limited keys."""
 
+import contextlib
 import errno
 import json
 import os
@@ -40,11 +41,15 @@ def test_a_background_mount_is_replaced_after_a_kill_and_ends_with_umount(
         os.kill(pid, signal.SIGKILL)
         wait_for("the end", lambda: errno_of(os.statvfs, point) == errno.ENOTCONN, WAIT_S)
         log.write_text("")
-        mount()
+        pid = mount()
         with (point / "f").open() as file:
             assert "in use" in run("umount", str(point), expect=ExitCode.FAILED).stderr
             assert file.read() == "kept"
-        run("umount", str(point))
+        if "still runs" in run("umount", str(point)).output:
+            # Another test has made a mount namespace meanwhile, which has a copy of the mount.
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGTERM)
+            wait_for("the exit", lambda: '"unmounted"' in log.read_text(), WAIT_S)
         assert '"unmounted"' in log.read_text()
         assert not list(point.iterdir())
     finally:
