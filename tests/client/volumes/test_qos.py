@@ -21,9 +21,7 @@ def tenant(flash_cluster):
     key = admin.create_tenant(name).api_key
     return (
         lambda **settings: admin.set_tenant_qos(name, **settings),
-        lambda **options: holdfast.connect(
-            flash_cluster.address, tenant=name, key=key, **options
-        ),
+        lambda **options: holdfast.connect(flash_cluster.address, tenant=name, key=key, **options),
     )
 
 

@@ -137,6 +137,14 @@ def s3_gateway(
     token: Token = "",
     domain: Domains = None,
     region: Annotated[str, typer.Option(help="Location that buckets report.")] = DEFAULT_REGION,
+    anonymous_key: Annotated[
+        str,
+        typer.Option(
+            help="Turn on public ACLs: unsigned requests act with this access key. Loopback only.",
+            metavar="KEY_ID",
+            show_default=False,
+        ),
+    ] = "",
     tls_cert: Certificate = None,
     tls_key: PrivateKey = None,
     max_connections: ConnectionsMax = 1024,
@@ -169,7 +177,7 @@ def s3_gateway(
         upstream, listener, max_calls, max_clients, stall_timeout, grace, metrics=metrics
     )
     source = token_from(token) if token else token_from_secret(secret)
-    serve(S3Config(shared, source, domain or ["localhost"], region, max_connections))
+    serve(S3Config(shared, source, domain or ["localhost"], region, max_connections, anonymous_key))
 
 
 @app.command("console")

@@ -12,6 +12,7 @@ from holdfast.errors import HoldfastError
 from holdfast.gateways._server.client import Client
 from holdfast.gateways.s3.auth.authenticator import Identity
 from holdfast.gateways.s3.backend import Backend, Group
+from holdfast.gateways.s3.config import S3Config
 from holdfast.gateways.s3.payload.body import Body
 from holdfast.gateways.s3.protocol import xml_reader
 from holdfast.gateways.s3.protocol.request import Request
@@ -25,12 +26,15 @@ Opened = TypeVar("Opened", bound=AbstractContextManager[Any])
 class Call:
     """What a handler gets. Calls to the cluster are made with the caller's own access key."""
 
-    def __init__(self, request: Request, identity: Identity, backend: Backend, region: str) -> None:
+    def __init__(
+        self, request: Request, identity: Identity, backend: Backend, config: S3Config
+    ) -> None:
         self.request = request
         self.bucket, self.key = request.bucket, request.key
         self.headers, self.query = request.headers, request.query
         self.tenant = identity.key.tenant
-        self.region = region
+        self.is_anonymous = identity.is_anonymous
+        self.config, self.region = config, config.region
         self.backend = backend
         self._identity = identity
         self._kept: ExitStack | None = None

@@ -18,6 +18,7 @@ from holdfast.gateways._server.key_lookup import KeyLookup
 from holdfast.gateways._server.metrics import GatewayMetrics
 from holdfast.gateways._server.refusals import RefusalReporter
 from holdfast.gateways.s3.auth.authenticator import Identity, authenticate
+from holdfast.gateways.s3.auth.public_access import serve_unsigned
 from holdfast.gateways.s3.auth.refusal import refusal_of
 from holdfast.gateways.s3.backend import Backend
 from holdfast.gateways.s3.call import Call
@@ -102,10 +103,12 @@ class Dispatcher:
         if request.method == "OPTIONS":
             record.operation = "Preflight"
             return await _respond(record, await self._preflight(request))
-        record.identity = await authenticate(request, request.method, self._keys)
+        record.identity = await authenticate(
+            request, request.method, self._keys, self._config.anonymous_key
+        )
         operation = self._router.find(request)
         record.operation = operation.name
-        call = Call(request, record.identity, self._backend, self._config.region)
+        call = Call(request, record.identity, self._backend, self._config)
         await self._slots.take(call.tenant)
         try:
             if "origin" in request.headers:
@@ -114,6 +117,10 @@ class Dispatcher:
             for name in ("x-amz-expected-bucket-owner", "x-amz-source-expected-bucket-owner"):
                 if request.headers.get(name, call.tenant) != call.tenant:
                     raise S3Error("AccessDenied", f"{name} is not the tenant of the access key")
+            if call.is_anonymous:
+                return await _respond(
+                    record, await serve_unsigned(call, operation.name, operation.handler)
+                )
             return await _respond(record, await operation.handler(call))
         finally:
             self._slots.give_back(call.tenant)
@@ -126,7 +133,7 @@ class Dispatcher:
             identity = await authenticate(request, preflight.method, self._keys)
         if identity is None:
             return preflight.deferred()
-        call = Call(request, identity, self._backend, self._config.region)
+        call = Call(request, identity, self._backend, self._config)
         await self._slots.take(call.tenant)
         try:
             return await preflight.decided(call)

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 
 from holdfast.gateways._server.http import Response
+from holdfast.gateways.s3.auth import public_access
 from holdfast.gateways.s3.call import Call
 from holdfast.gateways.s3.payload import body
 from holdfast.gateways.s3.protocol.errors import S3Error, not_implemented
@@ -31,12 +32,12 @@ _ALWAYS = (
     "x-amz-user-agent",
 )
 _VALUES = {
-    "x-amz-acl": ("private", "bucket-owner-full-control", "bucket-owner-read"),
+    "x-amz-acl": (*public_access.PRIVATE, *public_access.PUBLIC),
     "x-amz-bucket-object-lock-enabled": ("false",),
     "x-amz-object-ownership": ("BucketOwnerEnforced",),
     "x-amz-storage-class": ("STANDARD",),
 }
-"""Headers that are supported only where they ask for what Holdfast does anyway."""
+"""Headers that are supported only with these values."""
 METADATA_PREFIX = "x-amz-meta-"
 """Among an operation's headers, it stands for all that start with it."""
 

@@ -151,12 +151,14 @@ class Signer(SigV4Auth):
 
 
 @contextlib.contextmanager
-def own_gateway(served, listener=None, token=None, domains=("localhost",), **limits):
+def own_gateway(
+    served, listener=None, token=None, domains=("localhost",), anonymous_key="", **limits
+):
     """Runs a gateway in this process, and yields its address."""
     upstream = Upstream(served.address, metadata_s=WAIT_S)
     shared = GatewayConfig(upstream, listener or Listener("127.0.0.1:0"), **limits)
     token = token or token_from_secret(f"file:{served.secret_path}")
-    gateway = S3Gateway(S3Config(shared, token, domains))
+    gateway = S3Gateway(S3Config(shared, token, domains, anonymous_key=anonymous_key))
     address = gateway.start()
     try:
         yield address

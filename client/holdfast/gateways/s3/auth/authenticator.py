@@ -23,13 +23,20 @@ class Identity:
 
     key: KnownKey
     chunk_verifier: ChunkVerifier | None
+    is_anonymous: bool = False
+    """Whether the request is unsigned, and `key` is the gateway's anonymous key."""
 
 
-async def authenticate(request: Request, method: str, keys: KeyLookup) -> Identity:
+async def authenticate(
+    request: Request, method: str, keys: KeyLookup, anonymous_key: str = ""
+) -> Identity:
     """Verifies that the request was signed for `method`. Raises S3Error and Unauthenticated.
 
     It then removes the signature from the request's query, and moves the headers out of it.
     """
+    is_signed = "authorization" in request.headers or _SIGNATURE_PARAMETERS & request.query.keys()
+    if anonymous_key and not is_signed:
+        return Identity(await keys.find(anonymous_key), None, is_anonymous=True)
     signature = _signature_of(request, method)
     key = await keys.find(signature.key_id)
     identity = Identity(key, signature.verify(key.secret))

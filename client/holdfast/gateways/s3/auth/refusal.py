@@ -26,7 +26,7 @@ def refusal_of(request: Request, identity: Identity | None, error: Exception) ->
     return Refusal(
         address=request.exchange.host,
         key_id=identity.key.id if identity else _claimed_key_id(request),
-        is_authenticated=identity is not None,
+        is_authenticated=identity is not None and not identity.is_anonymous,
         action=request.method,
         reason=reason,
         volume=request.bucket,

@@ -1,11 +1,9 @@
-"""ACLs and policies, as far as they describe the truth: everything is private to its tenant.
-
-Access keys decide who may do what, so any other ACL is refused.
-"""
+"""ACLs and policies. Access keys decide who may do what, so there are only canned ACLs."""
 
 from __future__ import annotations
 
 from holdfast.gateways._server.http import Response
+from holdfast.gateways.s3.auth import public_access
 from holdfast.gateways.s3.call import Call
 from holdfast.gateways.s3.objects.reading import stat
 from holdfast.gateways.s3.protocol.errors import S3Error, not_implemented
@@ -13,37 +11,38 @@ from holdfast.gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast.gateways.s3.routing import operation
 
 _GRANTEE = (
-    '<Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="CanonicalUser">'
+    '<Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="{}">{}</Grantee>'
 )
+_EVERYONE = "http://acs.amazonaws.com/groups/global/AllUsers"
 
 
 @operation("GetBucketAcl", "GET /bucket acl")
 async def get_bucket_acl(call: Call) -> Response:
-    """Returns the one ACL that there is."""
-    await call.on_volume(lambda volume: volume.info())
-    return _private_acl(call)
+    """Returns the grants of the canned ACL."""
+    return _grants(call, await call.get_property(public_access.ACL))
 
 
 @operation("GetObjectAcl", "GET /bucket/key acl", ["versionId"])
 async def get_object_acl(call: Call) -> Response:
-    """Returns the one ACL that there is."""
-    await stat(call)
-    return _private_acl(call)
+    """Returns the grants of the canned ACL."""
+    return _grants(call, public_access.acl_of(call, await stat(call)))
 
 
 @operation("PutBucketAcl", "PUT /bucket acl", headers=["x-amz-acl"])
 async def put_bucket_acl(call: Call) -> Response:
-    """Accepts only an ACL that changes nothing."""
-    await _require_private(call)
-    await call.on_volume(lambda volume: volume.info())
+    """Sets a canned ACL."""
+    await _require_canned(call)
+    await call.set_property(public_access.ACL, public_access.requested(call))
     return Response()
 
 
 @operation("PutObjectAcl", "PUT /bucket/key acl", ["versionId"], ["x-amz-acl"])
 async def put_object_acl(call: Call) -> Response:
-    """Accepts only an ACL that changes nothing."""
-    await _require_private(call)
-    await stat(call)
+    """Sets a canned ACL."""
+    await _require_canned(call)
+    xattrs = {public_access.ACL: public_access.xattrs_for(call).get(public_access.ACL)}
+    version = call.query.get("versionId")
+    await call.on_volume(lambda it: it.objects.set_attributes(call.key, version, xattrs=xattrs))
     return Response()
 
 
@@ -56,22 +55,27 @@ async def get_bucket_policy(call: Call) -> Response:
 
 @operation("GetBucketPolicyStatus", "GET /bucket policyStatus")
 async def get_bucket_policy_status(call: Call) -> Response:
-    """No bucket is public."""
-    await call.on_volume(lambda volume: volume.info())
-    return document("PolicyStatus", fields(IsPublic=False))
+    """Only its ACL can make a bucket public."""
+    acl = await call.get_property(public_access.ACL)
+    return document("PolicyStatus", fields(IsPublic=acl in public_access.PUBLIC))
 
 
-def _private_acl(call: Call) -> Response:
-    grantee = f"{_GRANTEE}{fields(ID=call.tenant, DisplayName=call.tenant)}</Grantee>"
-    grant = element("Grant", grantee, fields(Permission="FULL_CONTROL"))
-    return document("AccessControlPolicy", call.owner(), element("AccessControlList", grant))
+def _grants(call: Call, acl: str) -> Response:
+    everyone = _GRANTEE.format("Group", fields(URI=_EVERYONE))
+    owner = _GRANTEE.format("CanonicalUser", fields(ID=call.tenant, DisplayName=call.tenant))
+    granted = [
+        *((everyone, it) for it in public_access.PUBLIC.get(acl, ())),
+        (owner, "FULL_CONTROL"),
+    ]
+    grants = [element("Grant", grantee, fields(Permission=it)) for grantee, it in granted]
+    return document("AccessControlPolicy", call.owner(), element("AccessControlList", *grants))
 
 
-async def _require_private(call: Call) -> None:
+async def _require_canned(call: Call) -> None:
     if "x-amz-acl" in call.headers:
         await call.body.read_all(0)
         return
     grants = (await call.xml("AccessControlPolicy")).child("AccessControlList").all("Grant")
     found = {(it.child("Grantee").text_of("ID"), it.text_of("Permission")) for it in grants}
     if found != {(call.tenant, "FULL_CONTROL")}:
-        raise not_implemented("ACLs other than private: use access keys and presigned URLs")
+        raise not_implemented("grants to others than the owner: use access keys and presigned URLs")

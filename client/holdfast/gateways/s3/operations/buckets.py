@@ -6,6 +6,7 @@ import re
 from typing import Literal
 
 from holdfast.gateways._server.http import Response
+from holdfast.gateways.s3.auth import public_access
 from holdfast.gateways.s3.call import Call
 from holdfast.gateways.s3.config import DEFAULT_REGION
 from holdfast.gateways.s3.protocol import xml_reader
@@ -53,7 +54,7 @@ async def list_buckets(call: Call) -> Response:
     headers=["x-amz-acl", "x-amz-bucket-object-lock-enabled", "x-amz-object-ownership"],
 )
 async def create_bucket(call: Call) -> Response:
-    """As in S3's first region, creating one's own bucket again changes nothing."""
+    """As in S3's first region, creating one's own bucket again changes only its ACL."""
     if not _NEW_NAME.fullmatch(call.bucket):
         raise S3Error(
             "InvalidBucketName",
@@ -64,9 +65,12 @@ async def create_bucket(call: Call) -> Response:
         root = xml_reader.parse(data, "CreateBucketConfiguration").allow("LocationConstraint")
         if root.text_of("LocationConstraint") not in (None, "", call.region):
             raise S3Error("InvalidLocationConstraint", f"this gateway's region is {call.region}")
+    acl = public_access.requested(call)
     await call.on_client(
         lambda it: it.volumes.keep(call.bucket, it.cluster.volume(call.bucket, create=True))
     )
+    if "x-amz-acl" in call.headers:
+        await call.set_property(public_access.ACL, acl)
     return Response(200, {"Location": f"/{call.bucket}"})
 
 

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 
 from holdfast import ObjectInfo
 from holdfast.gateways._server.http import Response
+from holdfast.gateways.s3.auth import public_access
 from holdfast.gateways.s3.call import Call
 from holdfast.gateways.s3.objects import attributes, conditions, reading
 from holdfast.gateways.s3.objects.content import Content
@@ -29,6 +30,7 @@ _PAGE_MAX = 1000
 async def get_object(call: Call) -> Response:
     """Returns one version of an object, or a range or part of it."""
     file, data = await reading.open_object(call)
+    public_access.require_readable(call, file.info)
     response, start, end = _describe(call, file.info)
     if data is not None:
         response.body = data[start:end]
@@ -43,7 +45,9 @@ async def get_object(call: Call) -> Response:
 @operation("HeadObject", "HEAD /bucket/key", _PARAMETERS, _HEADERS)
 async def head_object(call: Call) -> Response:
     """Returns the headers of `get_object`."""
-    return _describe(call, await reading.stat(call))[0]
+    info = await reading.stat(call)
+    public_access.require_readable(call, info)
+    return _describe(call, info)[0]
 
 
 @operation(

@@ -7,6 +7,7 @@ from functools import partial
 from holdfast import ObjectInfo, ObjectPut, ObjectWriter, Volume
 from holdfast.errors import HoldfastError
 from holdfast.gateways._server.http import Response
+from holdfast.gateways.s3.auth import public_access
 from holdfast.gateways.s3.call import Call
 from holdfast.gateways.s3.objects import attributes, conditions, copy_source, writing
 from holdfast.gateways.s3.objects.content import Content
@@ -31,6 +32,7 @@ async def put_object(call: Call) -> Response:
     """Commits the object only after its body has passed every check."""
     size = writing.expected_size(call)
     body, (given, xattrs) = call.body, attributes.from_headers(call.headers)
+    xattrs |= public_access.xattrs_for(call)
     if (name := call.headers.get("x-amz-checksum-algorithm")) is not None:
         body.compute(algorithm_named(name))
     required = await conditions.of_write(call)
@@ -77,6 +79,7 @@ async def _copy(call: Call, source: Source) -> Response:
         if source.is_destination and name is None and "x-amz-storage-class" not in call.headers:
             raise S3Error("InvalidRequest", "a copy of an object to itself must replace metadata")
         given["metadata"], xattrs = original.metadata, attributes.header_xattrs(original)
+    xattrs |= public_access.xattrs_for(call)
     if _is_copied(call, _TAGGING_DIRECTIVE):
         given["tags"] = original.tags
     content = Content.load(original.xattrs, original.etag)

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from holdfast import ObjectInfo, PartInfo, UploadInfo
 from holdfast.errors import NotFound, PermissionDenied
 from holdfast.gateways._server.http import Response
+from holdfast.gateways.s3.auth import public_access
 from holdfast.gateways.s3.call import Call
 from holdfast.gateways.s3.objects import attributes, conditions, multipart, reading
 from holdfast.gateways.s3.objects.content import XATTR, Content
@@ -39,6 +40,7 @@ class _NamedPart(NamedTuple):
 async def create_multipart_upload(call: Call) -> Response:
     """Notes the attributes of the future object."""
     (given, xattrs), headers = attributes.from_headers(call.headers), {}
+    xattrs |= public_access.xattrs_for(call)
     if _ALGORITHM in call.headers:
         algorithm = checksums.algorithm_named(call.headers[_ALGORITHM])
         kind = _checked_type(algorithm, call.headers.get(_TYPE, algorithm.types[0]))
