@@ -128,6 +128,8 @@ class Transfer:
             return StorageFull(
                 f"the data nodes have no free flash capacity{details}: delete files or add nodes"
             )
+        if Status.REFUSED in statuses and not self._is_put:
+            return Unavailable(f"data nodes refused to serve {count} chunks{details}")
         if Status.REFUSED in statuses:
             return QuotaExceeded(
                 f"data nodes refused {count} chunks{details}: the tenant may have reached its "
