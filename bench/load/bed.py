@@ -91,7 +91,7 @@ class Bed:
         (folder / "job.json").write_bytes(JOB_FORM.dump_json(job))
         report, users = f"{self.reports}-{job.tenant.name}", str(len(job.users))
         command = (
-            *(sys.executable, "-m", "locust", "--locustfile", _ROOT / "bench/load/locustfile.py"),
+            *(sys.executable, "-m", "locust", "--locustfile", f"{_ROOT}/bench/load/locustfile.py"),
             *("--headless", "--only-summary", "--users", users, "--spawn-rate", users),
             *("--html", f"{report}.html", "--exit-code-on-error", "0", *job.users),
         )
