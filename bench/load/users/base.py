@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from abc import abstractmethod
 from pathlib import Path
 
 import gevent
@@ -27,9 +28,9 @@ class TenantUser(User):
     def prepare(self) -> None:
         """Connects, before the clock starts."""
 
+    @abstractmethod
     def run_step(self, step: Step) -> None:
         """Makes some requests."""
-        raise NotImplementedError
 
     def end_step(self, step: Step) -> None:
         """Finishes the requests that are in flight."""

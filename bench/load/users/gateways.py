@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import random
 import time
+from abc import abstractmethod
 
 import gevent
 import grpc
@@ -22,12 +23,13 @@ _TIMEOUT_S = 30.0
 class _FileUser(TenantUser):
     abstract = True
 
+    @abstractmethod
     def put(self, data: bytes) -> Outcome:
-        raise NotImplementedError
+        """Replaces the file with `data`."""
 
+    @abstractmethod
     def get(self, data: bytes) -> Outcome:
         """Fails unless the file holds `data`."""
-        raise NotImplementedError
 
     def run_step(self, step: Step) -> None:
         data = random.randbytes(SMALL_BYTES)
