@@ -58,7 +58,7 @@ class Job:
     users: tuple[str, ...]
     """One user of each of these classes."""
     steps: tuple[Step, ...]
-    is_background: bool = True
+    is_background: bool = False
     """Whether the process runs only when no other generator wants the core."""
     pause_s: float = 0.001
     """Between the requests of a user that makes one at a time."""

@@ -29,11 +29,10 @@ def noisy_neighbour(reports: Path) -> list[Figure]:
     step_s, rounds = 1.5, 5
     with bed(LocalLayout(), reports) as here:
         steps = (Step(2 * step_s * rounds),)
+        off_and_on = (Step(step_s, "pause"), Step(step_s)) * rounds
         small, flood = here.run(
-            Job(here.tenant("small"), ("SmallGets",), steps, is_background=False),
-            Job(
-                here.tenant("flood"), ("BulkGets",), (Step(step_s, "pause"), Step(step_s)) * rounds
-            ),
+            Job(here.tenant("small"), ("SmallGets",), steps),
+            Job(here.tenant("flood"), ("BulkGets",), off_and_on, is_background=True),
         )
     periods = [(n * step_s + _SETTLE_S, (n + 1) * step_s) for n in range(2 * rounds)]
     p99s = np.array([small.between(*period).latency_us(0.99) for period in periods])
