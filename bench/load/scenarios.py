@@ -87,10 +87,21 @@ def limit(reports: Path) -> list[Figure]:
 
 
 def overload(reports: Path) -> list[Figure]:
-    """A tenant finds a node's peak, and then sends three times as much with a 200 ms deadline."""
+    """A tenant finds a node's peak, and then sends three times as much with a 200 ms deadline.
+
+    Without a link, the bottleneck is the generator's own core, on which the refused requests take
+    time from the served ones. That figure has no bound, because it does not measure the cluster.
+    """
+    return [
+        _goodput("overload_goodput", _LINK_MIB_PER_S, Bound(0.85, 0.95), reports),
+        _goodput("overload_goodput_client_bound", 0, None, Path(f"{reports}-client")),
+    ]
+
+
+def _goodput(name: str, link_mib_per_s: int, bound: Bound | None, reports: Path) -> Figure:
     peak_s, open_s = 2.0, 3.0
     steps = (Step(peak_s), Step(open_s, "open")) * _ROUNDS
-    with bed(LocalLayout(), reports) as here:
+    with bed(LocalLayout(network_mib_per_s=link_mib_per_s), reports) as here:
         tenant = here.tenant("overload")
         job = Job(
             tenant, ("BulkGets",), steps, keys_per_get=8, depth=4, buffers=160, deadline_s=0.2
@@ -105,7 +116,7 @@ def overload(reports: Path) -> list[Figure]:
         **{outcome.name.lower(): str(samples.count(outcome)) for outcome in Outcome},
         "busy after": f"{samples.latency_us(0.5, Outcome.BUSY) / 1000:.0f} ms",
     }
-    return [Figure("overload_goodput", "", list(goodputs / peaks), Bound(0.85, 0.95), shown)]
+    return Figure(name, "", list(goodputs / peaks), bound, shown)
 
 
 def protocols(reports: Path) -> list[Figure]:
