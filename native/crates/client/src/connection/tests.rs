@@ -323,7 +323,7 @@ fn a_node_is_asked_for_more_when_little_is_still_to_come() {
     Refusal::encode("no room", &mut words);
     header.encode(&words, &mut refusal);
     bed.tell_bytes(&refusal).expect("a refusal");
-    bed.ask_for(RequestKind::Get, 1, 1 << 10);
+    bed.ask_for(RequestKind::Get, 1, 1 << 19);
     assert_eq!(bed.connection.waiting.len(), 1);
     let mut small = Bed::ready();
     for _ in 0..9 {
