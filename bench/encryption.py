@@ -103,7 +103,7 @@ def _small_gets(here: Bed) -> Callable[[], Sample]:
 
 
 def _puts(here: Bed, storage_class: str = "cache") -> Callable[[], Sample]:
-    """Each sample stores the set anew, after deleting it off the clock."""
+    """Each sample stores the set again, after an untimed delete."""
     space = here.cluster.space(
         "puts", block_bytes=BLOCK_BYTES, storage_class=storage_class, create=True, force=True
     )

@@ -178,7 +178,7 @@ def verify(
     checkpoint: Annotated[
         Path | None,
         typer.Option(
-            help="Also compare with this file if it exists. If all is intact, write it anew.",
+            help="Also compare with this file if it exists. If all is intact, update it.",
             callback=home_expanded,
         ),
     ] = None,

@@ -152,10 +152,13 @@ class Connection(asyncio.Protocol):
     async def drain(self) -> None:
         """Returns when the queued data has been sent."""
         if self._is_congested:
-            self.deadline_s = monotonic() + self._stall_s
-            while self._is_congested:
-                await self._wait()
-            self.deadline_s = math.inf
+            await self._wait_until_sent()
+
+    async def _wait_until_sent(self) -> None:
+        self.deadline_s = monotonic() + self._stall_s
+        while self._is_congested:
+            await self._wait()
+        self.deadline_s = math.inf
 
     async def receive(self) -> None:
         """Returns when more of a request has arrived."""
