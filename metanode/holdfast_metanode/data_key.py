@@ -58,6 +58,4 @@ def open_log(
     folder: Path, data_key: holdfast_native.EncryptionKey | None
 ) -> holdfast_native.RaftLog:
     """Opens the Raft log in a member's folder. Raises RaftLogError."""
-    if data_key is None:
-        return holdfast_native.RaftLog.open(folder / _LOG_FOLDER)
     return holdfast_native.RaftLog.open(folder / _LOG_FOLDER, key=data_key)

@@ -16,6 +16,7 @@ from holdfast_kvstore.secret import load_secret
 from holdfast_metanode import daemon
 from holdfast_metanode.config import parse_config
 from holdfast_metanode.daemon import Metanode
+from holdfast_metanode.data_key import open_log
 from holdfast_native import RaftEffects, RaftLog
 from holdfast_proto import meta_pb2 as meta
 from tests.metanode.member_processes import wait_until
@@ -54,18 +55,17 @@ class Trio:
         self._logs: dict[Path, FaultyLog] = {}
         self._nodes: dict[str, Metanode] = {}
         self.client = MetadataClient(self._addresses, load_secret(f"file:{folder / 'secret'}"))
-        monkeypatch.setattr(daemon, "RaftLog", self)
+        monkeypatch.setattr(daemon, "open_log", self._open_log)
 
-    def open(self, path: Path) -> FaultyLog:
-        """Stands in for `RaftLog.open`."""
-        self._logs[path] = FaultyLog(RaftLog.open(path))
-        return self._logs[path]
+    def _open_log(self, folder: Path, data_key: Any) -> FaultyLog:
+        self._logs[folder] = FaultyLog(open_log(folder, data_key))
+        return self._logs[folder]
 
     def _data(self, address: str) -> Path:
         return self._folder / f"data-{self._addresses.index(address) + 1}"
 
     def log_of(self, address: str) -> FaultyLog:
-        return self._logs[self._data(address) / "raft"]
+        return self._logs[self._data(address)]
 
     def _make(self, number: int, address: str) -> Metanode:
         members = [{"id": at, "address": found} for at, found in enumerate(self._addresses, 1)]

@@ -18,7 +18,8 @@ Reply = TypeVar("Reply", bound=Message)
 
 def message_of(kind: type[Reply], value: DataclassInstance) -> Reply:
     """Returns a value, such as an `Entry`, as the message whose fields have the same names."""
-    return kind(**{field.name: getattr(value, field.name) for field in fields(value)})
+    names = [field.name for field in fields(value) if field.name in kind.DESCRIPTOR.fields_by_name]
+    return kind(**{name: getattr(value, name) for name in names})
 
 
 def given(request: Message, *names: str) -> dict[str, Any]:
