@@ -17,6 +17,8 @@ Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")
 _BATCHES_IN_FLIGHT_MAX = 2
 """Of one group. With few in flight, requests gather, and each batch carries many of them."""
+_SECOND_BATCH_AFTER_S = 0.05
+"""A second batch only keeps a slow one from holding up the group."""
 _BATCH_ITEMS_MAX = 128
 
 
@@ -35,6 +37,7 @@ class Group(NamedTuple):
 class _Queue:
     waiting: list[tuple[Any, asyncio.Future[Any]]] = field(default_factory=list)
     senders: set[asyncio.Task[None]] = field(default_factory=set)
+    in_flight: int = 0
 
 
 class Backend:
@@ -70,12 +73,18 @@ class Backend:
         self._threads.shutdown()
 
     async def _send_waiting(self, group: Group, queue: _Queue) -> None:
-        while batch := queue.waiting[:_BATCH_ITEMS_MAX]:
+        while queue.waiting:
+            if queue.in_flight:
+                await asyncio.sleep(_SECOND_BATCH_AFTER_S)
+            if not (batch := queue.waiting[:_BATCH_ITEMS_MAX]):
+                break
             del queue.waiting[:_BATCH_ITEMS_MAX]
+            queue.in_flight += 1
             try:
                 outcomes = await self.start(self._send, group, [item for item, _ in batch])
             except Exception as error:
                 outcomes = [error] * len(batch)
+            queue.in_flight -= 1
             for (_, future), outcome in zip(batch, outcomes, strict=True):
                 if not future.done():
                     is_error = isinstance(outcome, Exception)

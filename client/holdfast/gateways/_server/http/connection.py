@@ -12,6 +12,7 @@ from typing import cast
 import httptools
 import structlog
 
+from holdfast.gateways._server.http.bulk import BULK_BYTES_MIN, send_while_ready
 from holdfast.gateways._server.http.exchange import Disconnected, Exchange, Response
 
 Handler = Callable[[Exchange], Awaitable[None]]
@@ -148,6 +149,16 @@ class Connection(asyncio.Protocol):
         if self._is_closed or self._transport.is_closing():
             raise Disconnected
         self._transport.write(data)
+
+    async def send(self, data: bytes | memoryview) -> None:
+        """Returns when the data has been sent."""
+        transport = self._transport
+        is_bulk = len(data) >= BULK_BYTES_MIN and not self.is_tls
+        if is_bulk and not transport.is_closing() and not transport.get_write_buffer_size():
+            descriptor, data = transport.get_extra_info("socket").fileno(), memoryview(data)
+            data = data[await send_while_ready(descriptor, data) :]
+        self.write(data)
+        await self.drain()
 
     async def drain(self) -> None:
         """Returns when the queued data has been sent."""

@@ -41,6 +41,9 @@ class Channel(Protocol):
     def write(self, data: bytes | memoryview) -> None:
         """Queues data for the client. Raises Disconnected."""
 
+    async def send(self, data: bytes | memoryview) -> None:
+        """Returns when the data has been sent. Raises Disconnected."""
+
     async def drain(self) -> None:
         """Returns when the queued data has been sent. Raises Disconnected."""
 
@@ -150,11 +153,10 @@ class Exchange:
         async for piece in body:
             if not piece:
                 continue
-            self._channel.write(
+            await self._channel.send(
                 b"%x\r\n%b\r\n" % (len(piece), bytes(piece)) if is_chunked else piece
             )
             self.sent_bytes += len(piece)
-            await self._channel.drain()
         if is_chunked:
             self._channel.write(b"0\r\n\r\n")
 

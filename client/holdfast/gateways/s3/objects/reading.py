@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import NamedTuple
 
+import numpy as np
+
 from holdfast import ObjectInfo, PinnedFile, Volume
 from holdfast.errors import HoldfastError
 from holdfast.gateways.s3.call import Call
@@ -41,7 +43,8 @@ async def stream(
 
     def read(index: int, at: int) -> memoryview:
         if len(buffers) < 2:
-            buffers.append(memoryview(bytearray(min(_PIECE_BYTES, end - at))))
+            # It is not cleared, because a read fills all of it that is sent.
+            buffers.append(np.empty(min(_PIECE_BYTES, end - at), np.uint8).data)
         piece = buffers[index % 2][: min(end - at, _PIECE_BYTES - at % _PIECE_BYTES)]
         file.read_into(piece, at)
         return piece

@@ -1,0 +1,34 @@
+"""Sends large pieces from threads. The kernel's copy is most of a download's cost, and on the
+event loop it would confine all downloads to one core."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import select
+from concurrent.futures import ThreadPoolExecutor
+
+BULK_BYTES_MIN = 1 << 20
+_WAIT_MS_MAX = 5
+"""A client that reads nothing for this long is left to the event loop, which has the deadlines."""
+_SENDERS = ThreadPoolExecutor(max(4, os.cpu_count() or 1), "http-send")
+
+
+async def send_while_ready(descriptor: int, data: memoryview) -> int:
+    """Writes to a non-blocking socket for as long as it takes data, and returns how much."""
+    # The thread has a descriptor of its own, because the connection may be closed meanwhile.
+    sending = _SENDERS.submit(_send, os.dup(descriptor), data)
+    return await asyncio.shield(asyncio.wrap_future(sending))
+
+
+def _send(descriptor: int, data: memoryview) -> int:
+    sent, ready = 0, select.poll()
+    ready.register(descriptor, select.POLLOUT)
+    try:
+        while sent < len(data) and ready.poll(_WAIT_MS_MAX):
+            sent += os.write(descriptor, data[sent:])
+    except OSError:
+        pass  # The event loop meets the same error with the rest.
+    finally:
+        os.close(descriptor)
+    return sent
