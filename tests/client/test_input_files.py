@@ -23,6 +23,7 @@ from tests.chaos.certificate import write_self_signed
 from tests.client.command_process import run_command
 from tests.metanode.member_processes import Members
 from tests.patience import PATIENT
+from tests.support.secure_clusters import exactly
 
 DATA_NODE = """data_directory = "state"
 members = ["127.0.0.1:7300"]
@@ -186,7 +187,7 @@ def test_the_ca_of_another_cluster_is_named(config: Path, tmp_path: Path) -> Non
 
 @pytest.mark.process
 def test_upgrading_a_cluster_that_signed_with_a_comment(tmp_path: Path) -> None:
-    with holdfast.local(data_nodes=0, directory=tmp_path) as local:
+    with exactly(holdfast.LocalLayout(data_nodes=0), tmp_path) as local:
         config, secret = local.members[0].config_path, local.secret_path.read_text()
     commented = f"# the secret of this cluster\n{secret}"
     # The folder as an earlier release left it.

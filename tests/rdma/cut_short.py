@@ -22,6 +22,8 @@ from ops.soft_roce.waiting import wait_for
 from tests.rdma.blocks_over_rdma import BLOCK_BYTES, LIMIT_S, Bytes, contents, keys, over_rdma
 
 COUNT = 24
+KILLS_LIMIT_S = 420.0
+"""A kill can come too late, and each further attempt must wait for the node to start again."""
 CUTS = 2
 REUSED = 7
 
@@ -147,7 +149,7 @@ def scenario_rdma_node_killed(cluster: RigCluster) -> None:
             blocks.store()
             return not result.all_hit
 
-        wait_for("a death in mid-transfer", was_cut, LIMIT_S)
+        wait_for("a death in mid-transfer", was_cut, KILLS_LIMIT_S)
         assert blocks.space.get(blocks.names, blocks.target).all_hit
         assert np.array_equal(blocks.stored, blocks.read)
 
@@ -172,7 +174,7 @@ def scenario_rdma_node_killed_in_a_put(cluster: RigCluster) -> None:
             blocks.check_hits(got)
             return not put.all_kept
 
-        wait_for("a death in mid-transfer", was_cut, LIMIT_S)
+        wait_for("a death in mid-transfer", was_cut, KILLS_LIMIT_S)
 
 
 @contextlib.contextmanager
