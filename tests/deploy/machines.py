@@ -104,7 +104,7 @@ class Machines:
 
     def __init__(self, folder: Path):
         if os.geteuid() != 0:
-            pytest.skip("network and mount namespaces need root")
+            pytest.fail("these tests make network and mount namespaces: run them as root")
         self._folder = folder
         self._names = ["127.0.0.1 localhost"]
         self.all: dict[str, Machine] = {}
