@@ -9,11 +9,13 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import structlog
 
 from holdfast_datanode.cluster.catch_up import CatchUp
+from holdfast_datanode.cluster.knowledge import store_knowledge
 from holdfast_datanode.cluster.load import load_of
 from holdfast_datanode.cluster.membership import Description, Membership
 from holdfast_datanode.cluster.metadata_client import MetadataClient
@@ -135,7 +137,12 @@ class DataNode:
         node, identity = self._start_node(parts, membership, directory, incarnation)
         node.set_first_epoch(membership.joined_epoch)
         restored = config.flash.path is not None
-        view = View(identity.node, node, restored=restored)
+        view = View(
+            identity.node,
+            node,
+            restored=restored,
+            held_spaces=lambda: node.stats().get("spaces", ()),
+        )
         recovered_file = directory.recovered_file if restored else None
         trust = Trust(node, recovered_file, is_new=identity != known)
         self._start_workers(
@@ -277,13 +284,14 @@ class DataNode:
         )
         repair = RepairWorker(node, view, tickets(), pace, budgets, trust, on_damage=scrub.hurry)
         report = membership.report_moves
+        store = partial(store_knowledge, directory.knowledge_file)
         workers: list[Worker] = [
             RebalanceWorker(node, view, tickets(), report, pace, repair, budget=budgets.move),
             RebuildWorker(
                 node, view, tickets(), pace, budget=budgets.rebuild, durable_status=repair.status
             ),
             repair,
-            ReleaseWorker(node, view, pace.release_after_ms),
+            ReleaseWorker(node, view, pace.release_after_ms, store=store),
             ExpireWorker(node, pace.expire_interval_ms),
             scrub,
         ]

@@ -69,6 +69,11 @@ class DataDirectory:
         return self.path / "flash-recovered"
 
     @property
+    def knowledge_file(self) -> Path:
+        """The newest cluster map and counters that this node has heard of."""
+        return self.path / "cluster-map"
+
+    @property
     def scrubbed_file(self) -> Path:
         """Empty; as old as the last pass that read every block."""
         return self.path / "scrubbed"

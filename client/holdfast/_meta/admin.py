@@ -8,6 +8,7 @@ from google.protobuf.message import Message
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._meta.audit.log import AuditLog
+from holdfast._meta.backup_admin import BackupAdmin
 from holdfast._meta.credentials import ClusterCredential, TokenCredential
 from holdfast._meta.members import check_address
 from holdfast._meta.metadata import MetadataClient
@@ -273,6 +274,11 @@ class AdminClient:
         """Raises the cluster's feature level. It cannot be lowered again."""
         check_integer("level", level, 0, _UINT32_MAX)
         return self._call(methods.RAISE_LEVEL, pb.RaiseLevelRequest(level=level))
+
+    @property
+    def backups(self) -> BackupAdmin:
+        """Backups and recovery mode. These calls need the cluster secret."""
+        return BackupAdmin(self._call)
 
     def rotate_signing_key(self) -> pb.RotateSigningKeyReply:
         """Generates a new ticket signing key. The previous one is trusted until the next rotation.

@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 from google.protobuf.message import Message
 
 from holdfast_proto import activity_pb2 as activity
-from holdfast_proto import audit_pb2, gateway_pb2, residency_pb2, sites_pb2
+from holdfast_proto import audit_pb2, gateway_pb2, recovery_pb2, residency_pb2, sites_pb2
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as streams
@@ -114,3 +114,8 @@ REMOVE_MEMBER = Method(_PREFIX + "Admin/RemoveMember", pb.MemberReply)
 TRANSFER_LEADER = Method(_PREFIX + "Admin/TransferLeader", pb.MemberReply)
 RAISE_LEVEL = Method(_PREFIX + "Admin/RaiseLevel", pb.StatusReply)
 ROTATE_SIGNING_KEY = Method(_PREFIX + "Admin/RotateSigningKey", pb.RotateSigningKeyReply)
+
+CREATE_BACKUP = Method(_PREFIX + "Backups/CreateBackup", recovery_pb2.BackupRecord)
+READ_BACKUP = Method(_PREFIX + "Backups/ReadBackup", recovery_pb2.BackupPiece)
+RELEASE_BACKUP = Method(_PREFIX + "Backups/ReleaseBackup", recovery_pb2.BackupRecord)
+FINISH_RECOVERY = Method(_PREFIX + "Backups/FinishRecovery", recovery_pb2.RecoveryRecord)

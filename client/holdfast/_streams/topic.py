@@ -158,7 +158,8 @@ class Topic:
             elif fetched.topic_id != info.id:  # The topic was deleted and created again.
                 return
             else:
-                yield from itertools.islice(records_from(fetched, partition, offset), last - offset)
+                found = records_from(fetched, partition, offset)  # A restore leaves a gap.
+                yield from itertools.takewhile(lambda record: record.offset < last, found)
                 offset = fetched.next_offset
 
     def consumer(

@@ -10,6 +10,7 @@ from holdfast import Context
 from holdfast.cli.commands import (
     admin_token,
     audit,
+    backup,
     bench,
     completion,
     copy,
@@ -138,6 +139,7 @@ app.add_typer(policy.app, name="policy")
 app.add_typer(space.app, name="space")
 app.add_typer(node.app, name="node")
 app.add_typer(member.app, name="member")
+app.add_typer(backup.app, name="backup")
 app.add_typer(kv.app, name="kv")
 app.add_typer(gateway.app, name="gateway")
 app.add_typer(bench.app, name="bench")

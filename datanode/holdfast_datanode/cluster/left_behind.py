@@ -27,11 +27,14 @@ class LeftBehind:
         self._kept: npt.NDArray[np.bool_] | None = None
         self._left: npt.NDArray[np.bool_] = np.zeros(0, dtype=np.bool_)
 
-    def drop_returning(self, assignment: Assignment, space_known: int) -> None:
+    def drop_returning(
+        self, assignment: Assignment, space_known: int, *, is_recovering: bool = False
+    ) -> None:
         """To be called before the route of `assignment` is installed.
 
         space_known: highest number of the spaces that were known before. Blocks of a newer one did
         not stay behind: they were put here just now.
+        is_recovering: nothing is dropped, and a returning group keeps what stayed behind.
         """
         if assignment.kept is None:
             return
@@ -40,7 +43,7 @@ class LeftBehind:
             self._kept = kept
             self._left = ~kept if self._restored else np.zeros_like(kept)
             entered = _groups(assignment.entered, assignment.group_count)
-            if self._restored and entered.any():
+            if self._restored and entered.any() and not is_recovering:
                 # Somebody else had them while this node was away, and was told of deletes.
                 self._drop(entered, assignment.space_last)
             return
@@ -50,9 +53,9 @@ class LeftBehind:
             self._kept, self._left = (np.repeat(each, parts) for each in (self._kept, self._left))
         self._left |= self._kept & ~kept
         returning = self._left & kept
-        if returning.any():
+        if returning.any() and not is_recovering:
             self._drop(returning, space_known)
-            self._left &= ~returning
+        self._left &= ~returning
         self._kept = kept
 
     def _drop(self, groups: npt.NDArray[np.bool_], space_last: int) -> None:

@@ -13,16 +13,18 @@ from typing import Any
 import structlog
 
 from holdfast_datanode.cluster.denials import Denial, Denials
+from holdfast_datanode.cluster.knowledge import load_knowledge
 from holdfast_datanode.cluster.load import USAGE_ROWS_PER_HEARTBEAT, space_loads, tenant_loads
 from holdfast_datanode.cluster.metadata_client import MetadataClient
 from holdfast_datanode.cluster.traffic import TrafficMeter
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.identity import DataDirectory, Identity
-from holdfast_kvstore.errors import HoldfastError, Internal, NotFound, WrongCluster
+from holdfast_kvstore.errors import HoldfastError, Internal, NotFound, Unavailable, WrongCluster
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.randomness import RANDOM
 from holdfast_kvstore.tickets import TICKET_VERSION_MAX
 from holdfast_proto import meta_pb2
+from holdfast_proto.recovery_pb2 import NodeKnowledge
 
 _log = structlog.get_logger(__name__)
 _WATCH_MS = 60_000
@@ -34,6 +36,7 @@ _BEHIND_S_MAX = 1.0
 _SILENT_INTERVALS = 2
 """Heartbeats that fail to come until others may have done without this node."""
 _RETRY_S_MIN, _RETRY_S_MAX = 0.05, 1.0
+_REPORT_AGAIN_S = 0.25
 _FATAL = (WrongCluster, NotFound)
 """Another cluster answers, or an operator removed this node."""
 _LOAD_FIELDS = tuple(
@@ -126,6 +129,34 @@ class Membership:
         `cancelled` is set.
         """
         ended = cancelled or self._stopping
+        ends_at_s = self._monotonic_s() + deadline_ms / 1000
+        while True:
+            try:
+                return self._join_once(description, deadline_ms, ended)
+            except HoldfastError as error:
+                if not self._report_if_restored(error, None):
+                    raise
+                if ended.wait(_REPORT_AGAIN_S) or self._monotonic_s() >= ends_at_s:
+                    raise Unavailable(error.message) from None
+
+    def _report_if_restored(self, error: HoldfastError, known: NodeKnowledge | None) -> bool:
+        """Returns whether `error` asks for a report. Without `known`, the stored one is sent."""
+        if error.details.get("reason") != "restored":
+            return False
+        if self._identity is not None:
+            report = NodeKnowledge(node=self._identity.node, cluster_id=self._identity.cluster_id)
+            report.MergeFrom(known or load_knowledge(self._directory.knowledge_file))
+            try:
+                self._metadata.report_knowledge(report, self._deadline_ms)
+            except WrongCluster:
+                raise
+            except HoldfastError as failure:
+                _log.warning("failed to report to the restored cluster", error=failure.message)
+        return True
+
+    def _join_once(
+        self, description: Description, deadline_ms: int, ended: threading.Event
+    ) -> Identity:
         try:
             return self._join_as_known(description, deadline_ms, ended)
         except NotFound:
@@ -278,6 +309,7 @@ class Membership:
                 if isinstance(error, _FATAL):
                     self._on_fatal(error)
                     return
+                self._report_if_restored(error, view.knowledge)
                 _log.warning("heartbeat failed", error=error.message)
             # After a pause of the process the missed ones are not made up for.
             due_s = max(due_s + self._interval_s, self._monotonic_s())

@@ -26,6 +26,7 @@ from holdfast_kvstore.reconnect import drive_reconnect
 from holdfast_kvstore.secret import NONCE_BYTES, Secret, body_digest, naming_origin, sign
 from holdfast_kvstore.tls_files import is_unknown_issuer
 from holdfast_proto import meta_pb2, meta_pb2_grpc
+from holdfast_proto.recovery_pb2 import NodeKnowledge, RecoveryRecord
 
 SIGNATURE_KEY = "holdfast-signature"
 _SERVICE = "/holdfast.v1.Membership/"
@@ -128,6 +129,12 @@ class MetadataClient:
     ) -> meta_pb2.MovesDoneReply:
         """Reports groups whose blocks this node has taken over. Raises HoldfastError."""
         return self._call("MovesDone", lambda stub: stub.MovesDone, request, deadline_ms)
+
+    def report_knowledge(self, request: NodeKnowledge, deadline_ms: int) -> RecoveryRecord:
+        """Tells a restored cluster what this node last heard. Raises HoldfastError."""
+        return self._call(
+            "ReportKnowledge", lambda stub: stub.ReportKnowledge, request, deadline_ms
+        )
 
     def peer_ticket(self, request: meta_pb2.PeerTicketRequest, deadline_ms: int) -> meta_pb2.Ticket:
         """A ticket for reading on other data nodes. Raises HoldfastError."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 
 import structlog
@@ -19,6 +19,7 @@ from holdfast_kvstore.errors import Corrupt
 from holdfast_kvstore.map_codec import decode_map
 from holdfast_kvstore.map_delta import patch_map
 from holdfast_proto import meta_pb2
+from holdfast_proto.recovery_pb2 import NodeKnowledge
 
 _log = structlog.get_logger(__name__)
 _NUMBERS_SKIPPED_MAX = 4_096
@@ -28,8 +29,23 @@ _NO_TENANT = meta_pb2.TenantInfo()
 class View:
     """What this node knows of its cluster. One thread applies; any thread reads."""
 
-    def __init__(self, node: int, serving: Serving, *, restored: bool = False) -> None:
-        """restored: the node may have started with blocks of an earlier life, on flash."""
+    def __init__(
+        self,
+        node: int,
+        serving: Serving,
+        *,
+        restored: bool = False,
+        held_spaces: Callable[[], Iterable[int]] = tuple,
+    ) -> None:
+        """restored: the node may have started with blocks of an earlier life, on flash.
+
+        held_spaces: returns the numbers of the spaces that have blocks here.
+        """
+        self._held_spaces = held_spaces
+        self.is_recovering = False
+        """Whether the cluster is in recovery mode, in which nothing is dropped."""
+        self.knowledge: NodeKnowledge | None = None
+        """What a restored cluster needs to know. It is replaced, never changed."""
         self._node = node
         self._serving = serving
         self._left_behind = LeftBehind(serving, restored=restored)
@@ -118,14 +134,26 @@ class View:
             spaces = self._spaces.updated(view)
             assignment = self._next_assignment(view, spaces)
             if not self._version:
-                self._serving.set_spaces_alive(sorted(spaces.redundancies))
+                spared = self._held_spaces() if view.is_recovering else ()
+                self._serving.set_spaces_alive(sorted({*spaces.redundancies, *spared}))
             self._serving.set_ticket_keys([(k.key_id, k.public_key) for k in view.ticket_keys])
             if assignment is not None and assignment is not self._assignment:
-                self._left_behind.drop_returning(assignment, self._space_number_max)
+                self._left_behind.drop_returning(
+                    assignment, self._space_number_max, is_recovering=view.is_recovering
+                )
             if assignment is not None and assignment.epoch != self.epoch:
                 self._serving.set_route(assignment.epoch, assignment.group_count, assignment.owned)
-            self._apply_spaces(spaces, view.space_last)
+            self._apply_spaces(spaces, view)
             self._apply_tenants(view)
+            self.is_recovering = view.is_recovering
+            tenant_last = self.knowledge.tenant_last if self.knowledge else 0
+            self.knowledge = NodeKnowledge(
+                map=self._map_bytes,
+                view_version=view.version,
+                generation=view.generation,
+                space_last=self._space_number_max,
+                tenant_last=max([tenant_last, *self._tenants]),
+            )
             self._assignment = assignment
             self._version = view.version
         self._applied.set()
@@ -159,13 +187,17 @@ class View:
         )
         return assignment
 
-    def _apply_spaces(self, spaces: Spaces, last: int) -> None:
-        known, last = spaces.redundancies, max(last, spaces.number_max)
+    def _apply_spaces(self, spaces: Spaces, view: meta_pb2.NodeView) -> None:
+        known, last = spaces.redundancies, max(view.space_last, spaces.number_max)
         vanished = set() if spaces is self._spaces else self._spaces.redundancies.keys() - known
         if self._version and last > self._space_number_max:
             # Made and deleted between two views: its blocks may be here, and nobody names it.
             first = max(self._space_number_max + 1, last - _NUMBERS_SKIPPED_MAX)
             vanished |= {number for number in range(first, last + 1) if number not in known}
+        if view.is_recovering:
+            vanished = set()
+        elif self.is_recovering:
+            vanished |= {it for it in self._held_spaces() if it <= last and it not in known}
         for number in sorted(vanished):
             self._serving.drop_space(number)
             _log.info("space dropped", space=number)

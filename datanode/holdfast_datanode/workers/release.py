@@ -9,6 +9,7 @@ from typing import ClassVar
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.native.interface import BlockMover
 from holdfast_datanode.workers.worker import Worker
+from holdfast_proto.recovery_pb2 import NodeKnowledge
 
 _PASSES = 2
 """A put that was let in before the route changed may commit after the first pass."""
@@ -20,6 +21,7 @@ class ReleaseWorker(Worker):
     """Keeps blocks of groups that the map gives to this node, now or before the moves are done.
 
     What goes elsewhere stays for a while: clients that have not seen the newest map still read it.
+    Each map is passed to `store` first, so that a restored cluster can learn where the blocks went.
     """
 
     name: ClassVar[str] = "release"
@@ -30,11 +32,14 @@ class ReleaseWorker(Worker):
         view: View,
         delay_ms: int,
         *,
+        store: Callable[[NodeKnowledge], None] = lambda _: None,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         super().__init__()
         self._blocks = blocks
         self._view = view
+        self._store = store
+        self._stored: NodeKnowledge | None = None
         self._delay_s = delay_ms / 1000
         self._monotonic_s = monotonic_s
         self._due_s = 0.0
@@ -44,8 +49,12 @@ class ReleaseWorker(Worker):
 
     def work(self) -> float | None:
         """One bounded sweep over the index, if the map asks for another set than before."""
-        assignment = self._view.assignment
-        if assignment is None or assignment.kept is None:
+        with self._view.held() as assignment:
+            known, is_recovering = self._view.knowledge, self._view.is_recovering
+        if known is not None and known is not self._stored:
+            self._store(known)
+            self._stored = known
+        if assignment is None or assignment.kept is None or is_recovering:
             return None
         wanted = (assignment.group_count, assignment.kept, assignment.space_last)
         if wanted != self._kept:

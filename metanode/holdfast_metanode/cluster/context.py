@@ -15,6 +15,7 @@ from holdfast_metanode.cluster.append_notifier import AppendNotifier
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.gateway_registry import GatewayRegistry
 from holdfast_metanode.cluster.leadership import Leadership
+from holdfast_metanode.cluster.node_reports import NodeReports
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
@@ -46,6 +47,7 @@ class MemberContext:
     activity: ActivityHistory = field(default_factory=ActivityHistory, kw_only=True)
     gateways: GatewayRegistry = field(default_factory=GatewayRegistry, kw_only=True)
     leadership: Leadership
+    reports: NodeReports = field(default_factory=NodeReports, kw_only=True)
     tickets: TicketIssuer
     node_ca: Callable[[], bytes]
     """Returns the PEM certificates that verify data nodes, or nothing if none are configured."""

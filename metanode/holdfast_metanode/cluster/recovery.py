@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from holdfast_kvstore.errors import Corrupt, FailedPrecondition, NotFound
 from holdfast_metanode import identity
+from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.data_key import open_log, unlock
@@ -77,7 +78,7 @@ def make_only_member(config: MetanodeConfig) -> None:
                             f"{data} holds no bootstrapped cluster: use the data folder of another "
                             "member"
                         )
-                continue_alone(beside, config.member.id, recovered.term)
+                continue_alone(beside, config.member.id, recovered.term, SystemClock().unix_ms())
                 _copy(beside, store)
             finally:
                 beside.close()

@@ -13,6 +13,7 @@ from holdfast_kvstore.map_delta import diff_maps
 from holdfast_kvstore.tickets import key_id
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.decoded_rows import DecodedRows, decoded_spaces
+from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import StateView, served_space, tenant_qos
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -98,6 +99,7 @@ class NodeUpdates:
         delta = diff_maps(old.map, new.map) if base and new.epoch != old.epoch else b""
         spaces, spaces_deleted = _changes(old.spaces, new.spaces)
         tenants, tenants_deleted = _changes(old.tenants, new.tenants)
+        recovery = recovery_of(view.reader)
         return meta.NodeView(
             version=version,
             base_version=base,
@@ -112,6 +114,8 @@ class NodeUpdates:
                 meta.TicketKey(key_id=key_id(key), public_key=key) for key in view.map().ticket_keys
             ],
             space_last=new.space_last,
+            generation=recovery.generation,
+            is_recovering=recovery.is_recovering,
         )
 
 

@@ -26,6 +26,7 @@ from holdfast_metanode.commands.nodes import (
     undrain_node,
 )
 from holdfast_metanode.commands.operation import Operation
+from holdfast_metanode.commands.recovery import apply as recovery
 from holdfast_metanode.commands.sites import apply as change_sites
 from holdfast_metanode.commands.spaces import create_space, delete_space
 from holdfast_metanode.commands.tenants import (
@@ -77,6 +78,7 @@ _DECLARED: tuple[Operation[Any], ...] = (
     moves_done.apply,
     publish_events.apply,
     raise_level.apply,
+    recovery.apply,
     register_member.apply,
     remove_node.apply,
     revoke_access_key.apply,

@@ -20,6 +20,7 @@ from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.hidden_rows import HiddenRowScan
 from holdfast_metanode.state.namespace.lifecycle import LifecycleScan
 from holdfast_metanode.state.namespace.slices import DELETE_TICKET_MS, due_slices, find_slice
+from holdfast_metanode.state.recovery import is_recovering
 from holdfast_metanode.state.view import StateView
 from holdfast_native import NativeError
 from holdfast_proto import command_pb2 as records
@@ -68,11 +69,15 @@ class Collector:
         while True:
             is_busy = False
             try:
-                is_busy = self._member.host.role_status.leads and await step()
+                is_busy = self._may_collect() and await step()
             except HoldfastError as error:
                 self.counts["gc_failures"] += 1
                 _LOG.info("garbage collection failed and will be retried", error=error.message)
             await asyncio.sleep(_BUSY_S if is_busy else _IDLE_S)
+
+    def _may_collect(self) -> bool:
+        with self._member.machine.view() as view:
+            return self._member.host.role_status.leads and not is_recovering(view.reader)
 
     async def _propose(self, step: records.CollectGarbage) -> None:
         step.grace_ms = self._grace_ms

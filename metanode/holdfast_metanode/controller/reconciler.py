@@ -18,9 +18,11 @@ from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.controller.redirects import Pressure
 from holdfast_metanode.state.durable_demand import DurableDemandCache
 from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_metanode.state.recovery import recovery_of
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.audit_pb2 import AuditRecord
+from holdfast_proto.recovery_pb2 import RecoveryCommand
 
 _LOG = structlog.get_logger("controller")
 _INTERVAL_S = 0.1
@@ -64,8 +66,12 @@ class Reconciler:
         with self._member.machine.view() as view:
             bootstrapped = view.bootstrapped()
             is_new = bootstrapped and view.epoch() == _FIRST_EPOCH
+            recovery = recovery_of(view.reader)
         if not bootstrapped:
             await self._bootstrap()
+            return
+        if recovery.awaits_nodes:
+            await self._resume(recovery.map_epoch)
             return
         if is_new:  # the leader that bootstrapped the cluster did not get this far
             await self._raise_first_level()
@@ -73,6 +79,16 @@ class Reconciler:
         await self._judge()
         await self._place()
         await self._promote()
+
+    async def _resume(self, restored_epoch: int) -> None:
+        member = self._member
+        with member.machine.view() as view:
+            restored = view.map()
+        if member.reports.are_enough(restored, restored_epoch, member.clock.monotonic_ms()):
+            resume = RecoveryCommand(resume=member.reports.highest)
+            await member.proposer.propose(records.Command(recovery=resume))
+            member.detector.start(member.clock.monotonic_ms())
+            _LOG.warning("serving in recovery mode until `holdfast backup finish`")
 
     async def _bootstrap(self) -> None:
         config = self._member.config

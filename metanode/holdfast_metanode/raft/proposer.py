@@ -21,6 +21,7 @@ from holdfast_metanode.raft.requests import (
     Read,
 )
 from holdfast_metanode.raft.waiters import no_leader, outcome_unknown
+from holdfast_metanode.state.recovery import check_resumed
 from holdfast_proto import command_pb2 as records
 
 _LOOK_S = 0.01
@@ -41,6 +42,7 @@ class Proposer:
         self._clock = clock
         self._deadline_ms = deadline_ms
         self._level_seen = 1
+        self._has_resumed = False
 
     async def read_point(self) -> None:
         """Once this returns, the local state holds everything acknowledged before the call."""
@@ -54,6 +56,10 @@ class Proposer:
         The command carries the audit record of the call that proposes it, if that is audited.
         Raises also what the operation itself was refused with.
         """
+        if not self._has_resumed and not command.recovery.HasField("resume"):
+            with self._machine.view() as view:
+                check_resumed(view.reader)
+            self._has_resumed = True  # Only a stopped member is ever restored.
         command.version = level_of(command)
         if command.version > self._level_seen:
             await self._check_level(command)

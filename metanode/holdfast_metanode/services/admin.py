@@ -22,9 +22,11 @@ from holdfast_metanode.services.node_checks import check_drain, check_durable_re
 from holdfast_metanode.services.node_info import member_statuses, node_info, node_infos
 from holdfast_metanode.services.survivals import Survivals
 from holdfast_metanode.services.usage import add_space_usage, add_usage
+from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.durable_demand import DurableDemand, DurableDemandCache
 from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import space_info, tenant_info
 from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import command_pb2 as records
@@ -55,6 +57,7 @@ class AdminService(AdminServicer):
             demand = self._demand.of(view)
             nodes = node_infos(member, cluster_map, demand) if cluster_map else []
             survivals = self._survivals.of(view, nodes) if bootstrapped else []
+            recovery, backups = recovery_of(view.reader), kept_backups(view.reader)
         levels = [found.level_max for found in registered] or [LEVEL_MAX]
         return meta.StatusReply(
             cluster_id=cluster.cluster_id,
@@ -73,6 +76,8 @@ class AdminService(AdminServicer):
             log_syncs=member.host.log_syncs,
             commands_applied=counters.commands,
             survivals=survivals,
+            recovery=recovery,
+            backups=backups,
             durable_spaces=counters.durable_spaces,
             durable_chunk_bytes_max=demand.chunk_bytes_max,
         )

@@ -97,7 +97,8 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc,unused-i
 
     def check(self, call: _Call, body: bytes | None) -> None:
         """Raises unless the caller may call. `body`: serialised request, None for a stream."""
-        if body is not None and len(body) > REQUEST_BYTES_MAX and call.service != "SiteLink":
+        may_be_large = call.service == "SiteLink" or call.method.endswith("/ReportKnowledge")
+        if body is not None and len(body) > REQUEST_BYTES_MAX and not may_be_large:
             raise InvalidArgument(
                 f"the request to {call.method} has {len(body)} bytes, the limit is "
                 f"{REQUEST_BYTES_MAX}"

@@ -15,11 +15,13 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.updates import NodeUpdates
 from holdfast_metanode.services.admin import whole_weight
 from holdfast_metanode.services.refusals import count_reported
-from holdfast_metanode.state import levels
+from holdfast_metanode.state import levels, recovery
+from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.audit_pb2 import AuditRecord
 from holdfast_proto.meta_pb2_grpc import MembershipServicer
+from holdfast_proto.recovery_pb2 import NodeKnowledge, RecoveryRecord
 
 _PUSH_INTERVAL_S = 0.02
 
@@ -40,6 +42,7 @@ class MembershipService(MembershipServicer):
         member.require_leader()
         with member.machine.view() as view:
             cluster = view.cluster()
+            _check_reported(view)
         cluster_id, level = cluster.cluster_id, cluster.level
         if request.cluster_id and request.cluster_id != cluster_id:
             raise WrongCluster(request.cluster_id.hex(), cluster_id.hex())
@@ -89,6 +92,7 @@ class MembershipService(MembershipServicer):
         member = self._member
         member.require_leader()
         with member.machine.view() as view:
+            _check_reported(view)
             cluster_map = view.map()
             count_reported(member.refusals, view, request.refusals, AuditRecord(node=request.id))
         try:
@@ -165,6 +169,7 @@ class MembershipService(MembershipServicer):
         sent = request.known_version
         while True:
             with self._member.machine.view() as view:
+                recovery.check_resumed(view.reader)
                 reply = self._updates.reply(view, sent, as_delta=request.accepts_deltas)
             if reply.version > sent:
                 sent = reply.version
@@ -186,3 +191,24 @@ class MembershipService(MembershipServicer):
                 "join again"
             )
         return self._member.tickets.for_node(cluster, node.id)
+
+    @not_audited
+    async def ReportKnowledge(self, request: NodeKnowledge, context: Any) -> RecoveryRecord:
+        member = self._member
+        member.require_leader()
+        with member.machine.view() as view:
+            cluster_id, record = view.cluster().cluster_id, recovery.recovery_of(view.reader)
+        if request.cluster_id and request.cluster_id != cluster_id:
+            raise WrongCluster(request.cluster_id.hex(), cluster_id.hex())
+        if record.awaits_nodes:
+            member.reports.add(request, member.clock.monotonic_ms())
+        return record
+
+
+def _check_reported(view: StateView) -> None:
+    if recovery.recovery_of(view.reader).awaits_nodes:
+        raise FailedPrecondition(
+            "the metadata was restored, and the cluster waits for the reports of its data nodes; "
+            "a node of an earlier release must be upgraded to send one",
+            reason="restored",
+        )

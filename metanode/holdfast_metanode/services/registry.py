@@ -19,6 +19,7 @@ from holdfast_metanode.services.audit import (
     MemberAuditService,
     TenantAuditService,
 )
+from holdfast_metanode.services.backups import BackupsService
 from holdfast_metanode.services.gateway import GatewayService
 from holdfast_metanode.services.membership import MembershipService
 from holdfast_metanode.services.namespace import NamespaceService
@@ -36,6 +37,8 @@ from holdfast_proto import (
     gateway_pb2_grpc,
     namespace_pb2,
     namespace_pb2_grpc,
+    recovery_pb2,
+    recovery_pb2_grpc,
     sites_pb2,
     sites_pb2_grpc,
     streams_pb2,
@@ -51,6 +54,7 @@ _SERVICERS: dict[str, tuple[Callable[[MemberContext], object], Callable[[Any, An
     "Admin": (AdminService, stubs.add_AdminServicer_to_server),
     "Membership": (MembershipService, stubs.add_MembershipServicer_to_server),
     "Raft": (RaftService, stubs.add_RaftServicer_to_server),
+    "Backups": (BackupsService, recovery_pb2_grpc.add_BackupsServicer_to_server),
     "Namespace": (NamespaceService, namespace_pb2_grpc.add_NamespaceServicer_to_server),
     "Streams": (StreamsService, streams_pb2_grpc.add_StreamsServicer_to_server),
     "Triggers": (TriggersService, triggers_pb2_grpc.add_TriggersServicer_to_server),
@@ -64,6 +68,7 @@ _SERVICERS: dict[str, tuple[Callable[[MemberContext], object], Callable[[Any, An
 }
 _DESCRIPTORS = {
     **audit_pb2.DESCRIPTOR.services_by_name,
+    **recovery_pb2.DESCRIPTOR.services_by_name,
     **meta.DESCRIPTOR.services_by_name,
     **sites_pb2.DESCRIPTOR.services_by_name,
     **namespace_pb2.DESCRIPTOR.services_by_name,

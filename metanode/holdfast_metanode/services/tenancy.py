@@ -28,6 +28,7 @@ from holdfast_metanode.services.survivals import survival_info
 from holdfast_metanode.services.usage import add_space_usage, add_usage
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.recovery import check_resumed
 from holdfast_metanode.state.view import space_info, tenant_info
 from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import command_pb2 as records
@@ -239,6 +240,7 @@ class TenancyService(TenancyServicer):
         await self._member.proposer.read_point()
         with self._member.machine.view() as view:
             authenticate(self._member, view)
+            check_resumed(view.reader)
             return self._maps.reply(view, request.known_epoch, as_delta=False)
 
     @not_audited
@@ -251,6 +253,7 @@ class TenancyService(TenancyServicer):
         while True:
             with self._member.machine.view() as view:
                 authenticate(self._member, view)
+                check_resumed(view.reader)
                 known = max(request.known_epoch, sent)
                 reply = self._maps.reply(view, known, as_delta=request.accepts_deltas)
             if reply.epoch != sent:

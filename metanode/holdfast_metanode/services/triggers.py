@@ -13,6 +13,7 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.services.callers import authenticate, authenticate_writer
 from holdfast_metanode.state import triggers
+from holdfast_metanode.state.namespace.change_log import count_changes
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.triggers_pb2 import TriggerPage, TriggerRecord, TriggerRequest
@@ -72,8 +73,8 @@ class TriggersService(TriggersServicer):
             return self._described(view.reader, result.trigger)
 
     def _described(self, reader: Reader, trigger: TriggerRecord) -> TriggerRecord:
-        position = triggers.volume_of(reader, trigger).position
-        trigger.backlog = max(0, position - trigger.progress.position)
+        volume = triggers.volume_of(reader, trigger)
+        trigger.backlog = count_changes(volume, trigger.progress.position, volume.position)
         try:
             triggers.target_of(reader, trigger, self._member.clock.unix_ms())
         except HoldfastError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from holdfast_kvstore.map_codec import encode_map
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.view import MapCache
 from holdfast_metanode.store.applied import APPLIED
@@ -23,10 +23,11 @@ SPACES_SKIPPED = 1 << 10
 NODES_SKIPPED = 1 << 10
 
 
-def continue_alone(store: Store, member_id: int, term: int) -> None:
+def continue_alone(store: Store, member_id: int, term: int, now_ms: int) -> None:
     """Makes `member_id` the only member, as if one more entry of a new term had said so.
 
     `term`: the highest that this member has seen. The others are former members from here on.
+    The cluster is then in recovery mode, which needs this release's feature level.
     """
     with store.write() as writer:
         change = Change(writer, MapCache(), 0)
@@ -36,6 +37,8 @@ def continue_alone(store: Store, member_id: int, term: int) -> None:
         others |= {member.id for member in change.members()}
         for other in sorted(others - {member_id}):
             change.retire_member(other)
+        writer.delete(tables.u64_key(tables.FORMER_MEMBERS, member_id))
+        _enter_recovery(change, now_ms)
         counters = change.counters()
         counters.view_version += EPOCHS_SKIPPED
         counters.tenant_last += TENANTS_SKIPPED
@@ -43,7 +46,8 @@ def continue_alone(store: Store, member_id: int, term: int) -> None:
         counters.node_last += NODES_SKIPPED
         change.put_counters(counters)
         epoch = change.epoch() + EPOCHS_SKIPPED
-        writer.put(tables.MAP, encode_map(replace(change.map(), epoch=epoch)))
+        skipped = replace(change.map(), epoch=epoch, level=levels.LEVEL_MAX)
+        writer.put(tables.MAP, encode_map(skipped))
         writer.put(tables.EPOCH, epoch.to_bytes(8, "big"))
         moved = records.AppliedRecord(
             index=position.index + 1,
@@ -51,3 +55,14 @@ def continue_alone(store: Store, member_id: int, term: int) -> None:
             configuration=RaftConfiguration([member_id]).encode(),
         )
         writer.put(APPLIED, moved.SerializeToString())
+
+
+def _enter_recovery(change: Change, now_ms: int) -> None:
+    cluster = change.cluster()
+    cluster.level = levels.LEVEL_MAX
+    change.put_cluster(cluster)
+    record = recovery.recovery_of(change.reader)
+    if not record.awaits_nodes:  # Otherwise no data node has ever seen the present epoch.
+        record.map_epoch, record.state_of_ms = change.epoch(), change.counters().now_ms
+    record.restored_at_ms, record.is_recovering, record.awaits_nodes = now_ms, True, True
+    recovery.put_recovery(change.writer, record)

@@ -10,7 +10,11 @@ from typing import NamedTuple
 
 from holdfast_kvstore.objects.limits import STORED_PATH_BYTES_MAX
 from holdfast_kvstore.triggers import EVENT_TYPE_PREFIX, next_tick_ms
-from holdfast_metanode.state.namespace.change_log import changes_after, dropped_position
+from holdfast_metanode.state.namespace.change_log import (
+    changes_after,
+    count_changes,
+    dropped_position,
+)
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import list_page
 from holdfast_metanode.state.namespace.rows import Rows
@@ -38,7 +42,8 @@ def has_work(reader: Reader, trigger: TriggerRecord, now_ms: int) -> bool:
     progress = trigger.progress
     if not trigger.volume_id:
         return progress.due_at_ms <= now_ms
-    is_behind = progress.position < volume_of(reader, trigger).position
+    volume = volume_of(reader, trigger)
+    is_behind = count_changes(volume, progress.position, volume.position) > 0
     return is_behind or progress.HasField("scan") or trigger.HasField("deleted_volume")
 
 

@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Protocol
+
+EXPORTED = "data.mdb"
+"""The name of the file that `Store.export` writes."""
 
 PIECE_BYTES = 256 << 10
 """Bytes of one piece of a checkpoint on the wire; the last one may be shorter."""
@@ -75,6 +79,12 @@ class Store(Protocol):
 
         It replaces the checkpoint before. Safe beside the writer, one call at a time. Where a later
         one is installed meanwhile, that one stays and is returned.
+        """
+
+    def export(self, folder: Path) -> Checkpoint:
+        """Copies the last commit to the file `EXPORTED` in the empty `folder`; any thread.
+
+        The file's content is what `stage` takes. The store's own checkpoints are not affected.
         """
 
     def newest_checkpoint(self) -> Checkpoint | None:

@@ -208,17 +208,21 @@ class LmdbStore:
         """See `Store.take_checkpoint`."""
         partial = self._folder / f"{_CHECKPOINT}next{_PARTIAL}"
         with _new_copy(partial):
-            live = self._enter()
-            try:
-                # LMDB takes bytes, too; text that the locale cannot encode fails.
-                live.environment.copy(os.fsencode(partial), compact=True)  # type: ignore[arg-type]
-            finally:
-                live.leave()
-            _sync(partial / _DATA)
-            _sync(partial)
-            checkpoint = _describe(partial, self._secret)
+            checkpoint = self.export(partial)
             with self._publishing:
                 return self._publish(partial, checkpoint)
+
+    def export(self, folder: Path) -> Checkpoint:
+        """See `Store.export`."""
+        live = self._enter()
+        try:
+            # LMDB takes bytes, too; text that the locale cannot encode fails.
+            live.environment.copy(os.fsencode(folder), compact=True)  # type: ignore[arg-type]
+        finally:
+            live.leave()
+        _sync(folder / _DATA)
+        _sync(folder)
+        return _describe(folder, self._secret)
 
     def newest_checkpoint(self) -> Checkpoint | None:
         """See `Store.newest_checkpoint`."""

@@ -7,12 +7,13 @@ import threading
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import msgpack
 
 from holdfast_kvstore.errors import Corrupt, NotFound
 from holdfast_metanode.store.applied import read_applied
-from holdfast_metanode.store.interface import PIECE_BYTES, Checkpoint, Reader, Writer
+from holdfast_metanode.store.interface import EXPORTED, PIECE_BYTES, Checkpoint, Reader, Writer
 
 
 class MemoryDisk:
@@ -123,6 +124,14 @@ class MemoryStore:
             checkpoint = _describe(applied.index, applied.term, content)
             self._disk.checkpoint, self._disk.content = checkpoint, content
             return checkpoint
+
+    def export(self, folder: Path) -> Checkpoint:
+        """See `Store.export`."""
+        with self._lock:
+            applied = read_applied(_View(self._table))
+            content: bytes = msgpack.packb(sorted(self._table.values.items()))
+        (folder / EXPORTED).write_bytes(content)
+        return _describe(applied.index, applied.term, content)
 
     def newest_checkpoint(self) -> Checkpoint | None:
         """See `Store.newest_checkpoint`."""

@@ -10,12 +10,23 @@ from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from holdfast_metanode.commands.registry import OPERATIONS
-from holdfast_proto import audit_pb2, meta_pb2, namespace_pb2, sites_pb2, streams_pb2, triggers_pb2
+from holdfast_proto import (
+    audit_pb2,
+    meta_pb2,
+    namespace_pb2,
+    recovery_pb2,
+    sites_pb2,
+    streams_pb2,
+    triggers_pb2,
+)
 from holdfast_proto import command_pb2 as records
 
 GOLDEN = Path(__file__).resolve().parents[2] / "golden" / "commands_v1.json"
 FORMS: dict[str, type[Message]] = {
     "Command": records.Command,
+    "BackupManifest": recovery_pb2.BackupManifest,
+    "BackupTable": recovery_pb2.BackupTable,
+    "RecoveryRecord": recovery_pb2.RecoveryRecord,
     "LocalSite": sites_pb2.LocalSite,
     "PeerRecord": sites_pb2.PeerRecord,
     "SharedVolume": sites_pb2.SharedVolume,

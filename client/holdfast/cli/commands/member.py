@@ -121,9 +121,9 @@ def recover(
     end = look(member)
     say(
         f"member {member.member.id} has the log up to entry {end.index} of term {end.term}. "
-        "Everything created later will be lost: tenants, keys, data nodes, and spaces with all "
-        "their blocks, which data nodes then delete. Never start the other members from their "
-        "data directories again."
+        "Everything created later will be lost: tenants, keys, files, and spaces with all their "
+        "blocks. The cluster deletes nothing until `holdfast backup finish`. Never start the "
+        "other members from their data directories again."
     )
     if not force:
         typer.confirm(f"Make member {member.member.id} the only member?", abort=True)

@@ -14,6 +14,7 @@ from holdfast import AdminClient
 from holdfast.cli.connection import connection_of
 from holdfast.cli.exit_codes import ExitCode
 from holdfast.cli.options import AsJson
+from holdfast.cli.output.backups import backup_values, recovery_lines
 from holdfast.cli.output.console import (
     counted,
     human_bytes,
@@ -108,6 +109,8 @@ def as_values(found: pb.StatusReply) -> dict[str, Any]:
         "term": found.term,
         "commit_index": found.commit_index,
         "applied_index": found.applied_index,
+        "recovery_mode": found.recovery.is_recovering,
+        "backups": [backup_values(backup) for backup in found.backups],
         "level": found.level,
         "level_max": found.level_max,
         "tenants": found.tenants,
@@ -133,7 +136,7 @@ def _summary(found: pb.StatusReply) -> list[str]:
     ]
     if not found.leader_id:
         lines.append("no leader: a majority of the metadata nodes must be running")
-    return [*lines, *fault_tolerance_lines(found)]
+    return [*lines, *recovery_lines(found), *fault_tolerance_lines(found)]
 
 
 def terminal_view(found: pb.StatusReply, width: int) -> RenderableType:

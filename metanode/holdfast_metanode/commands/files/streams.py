@@ -155,7 +155,8 @@ class _Appender:
                 f"most {topic.max_batch_bytes} (max_batch_bytes)",
                 reason="batch_too_large",
             )
-        offset = self._open.segment.end_offset if self._open else partition.end_offset
+        first_free = self._log.next_offset(summary.partition)
+        offset = self._open.segment.end_offset if self._open else first_free
         appended.start_offset = partition.start_offset
         if summary.producer_id >= 0:
             known = producers.admit(self._batch.writer, topic, summary, offset, self._batch.now_ms)

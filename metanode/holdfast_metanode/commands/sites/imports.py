@@ -139,7 +139,7 @@ def _staged(change: Change, command: pb.SiteCommand) -> tuple[ns.VolumeRecord, p
 def _check_slice(
     record: command_pb2.SliceRecord | None, volume: ns.VolumeRecord, size_class: int, now_ms: int
 ) -> None:
-    if record is None or not (record.references or record.expires_at_ms > now_ms):
+    if record is None or not (record.references or record.held_by or record.expires_at_ms > now_ms):
         raise FailedPrecondition(
             "an earlier copy of some data must first be collected, which takes a few minutes"
         )

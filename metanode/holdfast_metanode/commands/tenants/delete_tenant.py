@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
-from holdfast_metanode.state import access, levels, tables, triggers
+from holdfast_metanode.state import access, backups, levels, tables, triggers
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_proto import command_pb2 as records
@@ -33,6 +33,7 @@ def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
             "(`holdfast topic list`)",
             tenant=tenant.name,
         )
+    _check_backups(change, tenant)
     for trigger in list(triggers.scan_triggers(change.reader, tenant.number)):
         triggers.remove_trigger(change.writer, trigger)
     remove_unused_pools(change, tenant.number, with_garbage=True)
@@ -45,3 +46,17 @@ def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
     change.delete_tenant(tenant)
     change.touch_view()
     return records.Result(tenant=tenant)
+
+
+def _check_backups(change: Change, tenant: records.TenantRecord) -> None:
+    """The tenant's pools go with it, and with them the chunks that backups refer to."""
+    pools = change.reader.scan(catalog.pool_key(tenant.number, ""))
+    if not any(records.PoolRecord.FromString(value).slices for _, value in pools):
+        return
+    for backup in backups.kept_backups(change.reader):
+        if backup.created_at_ms >= tenant.created_at_ms:
+            raise FailedPrecondition(
+                f"backup {backup.id} may refer to data of tenant {tenant.name!r}: wait until it "
+                f"expires, or release it (`holdfast backup release {backup.id}`)",
+                tenant=tenant.name,
+            )

@@ -6,6 +6,7 @@ from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels, triggers
 from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace.change_log import count_changes
 from holdfast_metanode.state.streams.log import TopicLog
 from holdfast_proto import command_pb2 as records
 
@@ -35,7 +36,8 @@ def apply(change: Change, command: records.PublishEvents) -> records.Result:
         return records.Result(trigger=trigger)
     trigger.progress.CopyFrom(command.progress)
     trigger.problem = ""
-    is_done = trigger.progress.position == trigger.deleted_volume.position
+    deleted = trigger.deleted_volume
+    is_done = not count_changes(deleted, trigger.progress.position, deleted.position)
     if trigger.HasField("deleted_volume") and is_done:
         triggers.remove_trigger(writer, trigger)
     else:

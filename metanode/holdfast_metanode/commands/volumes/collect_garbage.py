@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import backups, levels, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.editor import Editor
@@ -25,6 +25,7 @@ def has_work(reader: Reader, now_ms: int) -> bool:
     queues = (tables.LAYER_QUEUE, tables.ORPHAN_QUEUE)
     is_queued = any(_first(reader, queue) for queue in queues)
     is_queued = is_queued or has_stream_garbage(reader, now_ms)
+    is_queued = is_queued or backups.first_ended(backups.backup_table(reader), now_ms) is not None
     return is_queued or first_expired_upload(reader, now_ms) is not None
 
 
@@ -50,6 +51,7 @@ def apply(change: Change, command: records.CollectGarbage) -> records.Result:
         _abort_upload(writer, slices, *due)
         touched_max -= 4
     sweep_streams(change, slices)
+    slices.sweep_backup(_BUDGET)
     return records.Result()
 
 

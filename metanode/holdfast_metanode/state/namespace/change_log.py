@@ -44,18 +44,50 @@ class ChangeLog:
     def trim(self, rows_max: int) -> None:
         """Drops up to `rows_max` changes beyond the retention limit."""
         volume = self._volume
-        first = volume.position_dropped
-        last = min(dropped_position(volume), first + rows_max)
-        for position in range(first + 1, last + 1):
-            self._writer.delete(self._prefix + position.to_bytes(8, "big"))
-        volume.position_dropped = max(first, last)
+        last = dropped_position(volume)
+        for _ in range(min(rows_max, count_changes(volume, volume.position_dropped, last))):
+            volume.position_dropped = next_position(volume, volume.position_dropped)
+            self._writer.delete(self._prefix + volume.position_dropped.to_bytes(8, "big"))
+
+
+def skip_positions(volume: ns.VolumeRecord, count: int) -> None:
+    """Leaves a gap after the newest change, so that no position of a lost change is used again."""
+    if not volume.gaps or volume.gaps[-1].until != volume.position:
+        volume.gaps.add(after=volume.position)
+    volume.gaps[-1].until = volume.position = volume.position + count
+
+
+def is_lost_position(volume: ns.VolumeRecord, position: int) -> bool:
+    """Returns whether only a change that a restore has undone can have had this position."""
+    return any(gap.after < position < gap.until for gap in volume.gaps)
+
+
+def next_position(volume: ns.VolumeRecord, position: int) -> int:
+    """Returns the position of the change that follows `position`."""
+    gap_ends = (gap.until for gap in volume.gaps if gap.after <= position < gap.until)
+    return next(gap_ends, position) + 1
+
+
+def count_changes(volume: ns.VolumeRecord, after: int, until: int) -> int:
+    """Returns the number of changes behind the position `after`, up to and with `until`."""
+    skipped = sum(max(0, min(gap.until, until) - max(gap.after, after)) for gap in volume.gaps)
+    return max(0, until - after - skipped)
+
+
+def position_before(volume: ns.VolumeRecord, count: int) -> int:
+    """Returns the position that the newest `count` changes follow."""
+    position = volume.position - count
+    for gap in reversed(volume.gaps):
+        if position <= gap.until:
+            position -= gap.until - gap.after
+    return position
 
 
 def dropped_position(volume: ns.VolumeRecord) -> int:
     """Returns the position behind which changes are kept, for readers or for triggers."""
-    dropped = volume.position - volume.changes_kept
+    dropped = position_before(volume, volume.changes_kept)
     if volume.HasField("position_held"):
-        dropped = min(dropped, max(volume.position_held, volume.position - BACKLOG_MAX))
+        dropped = min(dropped, max(volume.position_held, position_before(volume, BACKLOG_MAX)))
     return max(volume.position_dropped, dropped)
 
 
@@ -76,6 +108,11 @@ def changes_after(
             f"the change log of volume {volume.name!r} keeps {volume.changes_kept} changes and "
             f"now starts after position {dropped}, so it cannot resume from {position}: list the "
             "volume again, and follow it from its present position"
+        )
+    if is_lost_position(volume, position):
+        raise Expired(
+            f"volume {volume.name!r} was restored from a backup, which undid the change at "
+            f"position {position}: list the volume again, and follow it from its present position"
         )
     if position > volume.position:
         raise InvalidArgument(

@@ -11,7 +11,11 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import PAGE_MAX, PARTS_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.state.access import Caller
-from holdfast_metanode.state.namespace.change_log import changes_after, dropped_position
+from holdfast_metanode.state.namespace.change_log import (
+    changes_after,
+    count_changes,
+    dropped_position,
+)
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import describe_object, list_page
 from holdfast_metanode.state.namespace.rows import Rows
@@ -158,7 +162,7 @@ class Reads:
                     time_ms=change.time_ms,
                     inode=change.inode,
                 )
-        result.more = result.position < volume.position
+        result.more = count_changes(volume, result.position, volume.position) > 0
 
     def _uploads(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         prefix = self._caller.require_path(operation.path, Action.LIST)

@@ -5,22 +5,28 @@ committed if it was never used. Once it is due, its chunks may be deleted: nothi
 
 Another site may send the same slice again. So at a site, its record outlasts its chunks until
 every ticket that was issued to delete them has expired.
+
+A slice that a backup refers to is listed under that backup instead of being queued. Its chunks are
+whole, so it does not expire.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import cached_property
+from itertools import islice
 
 from holdfast_kvstore.errors import Expired, InvalidArgument
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, chunks_for
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import backups, tables
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2
+from holdfast_proto.recovery_pb2 import BackupTable
 
 SliceOwner = ns.VolumeRecord | streams_pb2.TopicRecord
 
@@ -73,7 +79,7 @@ class Slices:
             return False
         if record.references:
             return True
-        if record.expires_at_ms <= self._now_ms:
+        if record.expires_at_ms <= self._now_ms and not record.held_by:
             return False
         self._lease(slice_id, record)
         return True
@@ -118,6 +124,10 @@ class Slices:
             for slice_id in added:
                 record = self._known(slice_id)
                 self._dequeue(slice_id, record)
+                if record.held_by:
+                    self._unhold(slice_id, record)
+                if record.allocated_to:
+                    record.born = self._serial
                 record.references += 1
                 record.allocated_to = record.expires_at_ms = 0
                 record.chunks = chunks[slice_id]
@@ -128,7 +138,49 @@ class Slices:
             if record.references:
                 self._put(slice_id, record)
             else:
+                self._hold(slice_id, record)
                 self._lease(slice_id, record)
+
+    def sweep_backup(self, budget: int) -> None:
+        """Hands slices of one backup that has ended on to an older one, or to the garbage queue."""
+        table = backups.backup_table(self._writer)
+        if (ended := backups.first_ended(table, self._now_ms)) is None:
+            return
+        ended.is_released = True
+        held = list(islice(self._writer.scan(tables.u64_key(tables.HELD_SLICES, ended.id)), budget))
+        backup_id = ended.id
+        if not held:
+            table.backups.remove(ended)
+        backups.put_backup_table(self._writer, table)
+        for key, _ in held:
+            slice_id = key[9:]
+            record = self._known(slice_id)
+            self._unhold(slice_id, record)
+            self._hold(slice_id, record, before=backup_id)
+            self._lease(slice_id, record)
+
+    @cached_property
+    def _serial(self) -> int:
+        return backups.backup_table(self._writer).serial
+
+    def _hold(self, slice_id: bytes, record: records.SliceRecord, before: int = 2**64) -> None:
+        if not self._serial:
+            return
+        table = backups.backup_table(self._writer)
+        if (backup := backups.newest_holder(table, record.born, before)) is not None:
+            record.held_by = backup.id
+            self._writer.put(tables.u64_key(tables.HELD_SLICES, backup.id) + slice_id, b"")
+            self._count_held(table, record, 1)
+
+    def _unhold(self, slice_id: bytes, record: records.SliceRecord) -> None:
+        self._writer.delete(tables.u64_key(tables.HELD_SLICES, record.held_by) + slice_id)
+        self._count_held(backups.backup_table(self._writer), record, -1)
+        record.held_by = 0
+
+    def _count_held(self, table: BackupTable, record: records.SliceRecord, sign: int) -> None:
+        (backup,) = (each for each in table.backups if each.id == record.held_by)
+        backup.held_bytes += sign * record.chunks * CHUNK_BYTES[record.size_class]
+        backups.put_backup_table(self._writer, table)
 
     def forget(self, slice_id: bytes) -> records.SliceRecord | None:
         """Removes a due slice whose chunks are gone, and returns its record.
@@ -157,6 +209,9 @@ class Slices:
     def _lease(self, slice_id: bytes, record: records.SliceRecord) -> None:
         # A leader with a shorter grace period must not cut a lease that was already promised.
         record.expires_at_ms = max(record.expires_at_ms, self._now_ms + self.grace_ms)
+        if record.held_by:
+            self._put(slice_id, record)
+            return
         # Puts may still be in flight when a writer's lease ends, and must not follow the delete.
         margin_ms = self.grace_ms if record.allocated_to else 0
         self._enqueue(slice_id, record, record.expires_at_ms + margin_ms)

@@ -70,6 +70,10 @@ class TopicLog:
                 "data nodes: see `holdfast status`"
             )
 
+    def next_offset(self, partition: int) -> int:
+        """Returns the offset of the next record. After a restore it lies beyond the end."""
+        return max(self.partition(partition).end_offset, self.topic.offset_floor)
+
     def append_inline(self, partition: int, batch: bytes) -> int:
         """Appends a batch that has no producer id, and returns its offset.
 
@@ -77,7 +81,7 @@ class TopicLog:
         """
         summary = summarize(partition, batch)
         self.check_room(len(batch), is_inline=True)
-        offset = self.partition(partition).end_offset
+        offset = self.next_offset(partition)
         segment = pb.Segment(
             start_offset=offset,
             end_offset=offset + summary.records,
@@ -91,7 +95,7 @@ class TopicLog:
     def append(self, number: int, segment: pb.Segment) -> None:
         """Adds a segment that starts at the end of a partition."""
         partition, topic, now_ms = self.partition(number), self.topic, self._change.now_ms
-        assert segment.start_offset == partition.end_offset, "offsets have no gaps"
+        assert segment.start_offset == self.next_offset(number), "only a restore leaves a gap"
         partition.end_offset = segment.end_offset
         partition.timestamp_max = max(partition.timestamp_max, segment.timestamp_max)
         segment.timestamp_max_so_far = partition.timestamp_max

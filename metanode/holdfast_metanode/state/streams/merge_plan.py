@@ -68,6 +68,7 @@ class MergePlan:
             is_taken = is_small(segment) and segment.start_offset not in skipped
             if runs[-1] and (
                 not is_taken
+                or segment.start_offset != runs[-1][-1].end_offset
                 or nbytes + segment.bytes > SEGMENT_BYTES
                 or segment.appended_at_ms - runs[-1][0].first_appended_at_ms > span_ms
             ):

@@ -1,0 +1,94 @@
+"""The operators' calls on backups and on recovery mode."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO, Protocol
+
+from google.protobuf.message import Message
+
+from holdfast._meta import metadata_methods as methods
+from holdfast._meta.metadata_methods import Method, Reply
+from holdfast_kvstore import backup_file
+from holdfast_kvstore.errors import AlreadyExists, HoldfastError, InvalidArgument
+from holdfast_proto import recovery_pb2 as pb
+
+KEEP_S = 7 * 86_400
+
+
+class _Call(Protocol):
+    def __call__(self, method: Method[Reply], request: Message) -> Reply: ...
+
+
+class BackupAdmin:
+    """`AdminClient.backups`. `AdminClient.status().backups` lists those that are kept."""
+
+    def __init__(self, call: _Call) -> None:
+        self._call = call
+
+    def create(self, path: str | os.PathLike[str], keep_s: int = KEEP_S) -> pb.BackupManifest:
+        """Writes a backup of the running cluster's metadata to a new file.
+
+            admin.backups.create("monday.hfb")
+
+        Args:
+            path: The file. It appears only when it is complete, and only its owner may read it.
+            keep_s: Seconds for which the cluster keeps all data that the backup refers to.
+        """
+        target = Path(path)
+        if target.exists():
+            raise AlreadyExists(f"{target} exists: choose another name, or remove it")
+        if not 0 < keep_s < 2**63:
+            raise InvalidArgument("a backup can be kept for one second to ten years")
+        backup = self._call(methods.CREATE_BACKUP, pb.CreateBackupRequest(keep_s=keep_s))
+        try:
+            return self._write(backup.id, target)
+        except BaseException as error:
+            with suppress(HoldfastError):
+                self.release(backup.id)
+            if isinstance(error, OSError):
+                raise InvalidArgument(f"cannot write {target}: {error.strerror}") from error
+            raise
+
+    def release(self, backup_id: int) -> pb.BackupRecord:
+        """Lets the cluster delete the data that only this backup refers to."""
+        return self._call(methods.RELEASE_BACKUP, pb.ReleaseBackupRequest(id=backup_id))
+
+    def finish_recovery(self) -> pb.RecoveryRecord:
+        """Ends recovery mode. A cluster that still waits for data nodes only stops waiting."""
+        return self._call(methods.FINISH_RECOVERY, pb.FinishRecoveryRequest())
+
+    def _write(self, backup_id: int, target: Path) -> pb.BackupManifest:
+        descriptor, partial = tempfile.mkstemp(".partial", f"{target.name}.", target.parent)
+        try:
+            with os.fdopen(descriptor, "w+b") as file:
+                self._download(backup_id, file)
+                file.flush()
+                os.fsync(descriptor)
+                file.seek(0)
+                manifest = backup_file.verify(file, target)
+            Path(partial).rename(target)
+        finally:
+            Path(partial).unlink(missing_ok=True)
+        folder = os.open(target.parent, os.O_RDONLY)
+        try:
+            os.fsync(folder)
+        finally:
+            os.close(folder)
+        return manifest
+
+    def _download(self, backup_id: int, file: BinaryIO) -> None:
+        """Each piece has its own deadline and retries. The backup's expiry ends the loop."""
+        request = pb.ReadBackupRequest(id=backup_id)
+        while True:
+            piece = self._call(methods.READ_BACKUP, request)
+            if not piece.HasField("manifest"):
+                continue
+            if not piece.content:
+                return
+            if not request.offset:
+                file.write(backup_file.header_of(piece.manifest))
+            request.offset += file.write(piece.content)

@@ -1,0 +1,46 @@
+"""The header of a backup file. The content, a checkpoint of the metadata, follows it."""
+
+from __future__ import annotations
+
+import hashlib
+from pathlib import Path
+from typing import BinaryIO
+
+from holdfast_kvstore.errors import Corrupt, InvalidArgument, VersionSkew
+from holdfast_proto.recovery_pb2 import BackupManifest
+
+_MAGIC = b"HOLDFAST BACKUP\n"
+_VERSION = 1
+_PIECE_BYTES = 1 << 20
+
+
+def header_of(manifest: BackupManifest) -> bytes:
+    """Returns the bytes with which a backup file starts."""
+    data = manifest.SerializeToString()
+    head = _MAGIC + _VERSION.to_bytes(2, "big") + len(data).to_bytes(2, "big") + data
+    return head + hashlib.sha256(head).digest()
+
+
+def verify(file: BinaryIO, path: Path) -> BackupManifest:
+    """Checks a whole backup, and leaves `file` at the start of its content.
+
+    Raises InvalidArgument, VersionSkew or Corrupt.
+    """
+    if file.read(len(_MAGIC)) != _MAGIC:
+        raise InvalidArgument(f"{path} is not a file that `holdfast backup create` has written")
+    version, length = file.read(2), file.read(2)
+    data = file.read(int.from_bytes(length, "big"))
+    if file.read(32) != hashlib.sha256(_MAGIC + version + length + data).digest():
+        raise Corrupt(f"the header of backup {path} is damaged: use another backup")
+    if (found := int.from_bytes(version, "big")) != _VERSION:
+        raise VersionSkew("backup file", str(_VERSION), str(found))
+    manifest, start, digest = BackupManifest.FromString(data), file.tell(), hashlib.sha256()
+    while piece := file.read(_PIECE_BYTES):
+        digest.update(piece)
+    if digest.digest() != manifest.content_sha256:
+        raise Corrupt(
+            f"backup {path} is damaged or incomplete: its checksum does not match, and it has "
+            f"{file.tell() - start} of {manifest.content_bytes} bytes"
+        )
+    file.seek(start)
+    return manifest

@@ -1,0 +1,102 @@
+"""Implements `holdfast backup restore`: makes a member's data folder from a backup file."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import closing
+from pathlib import Path
+from typing import BinaryIO
+
+from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition, VersionSkew
+from holdfast_kvstore.master_keys import load_master_keys
+from holdfast_metanode import identity
+from holdfast_metanode.clock import SystemClock
+from holdfast_metanode.commands.machine import StateMachine
+from holdfast_metanode.config import MetanodeConfig
+from holdfast_metanode.data_key import open_log, unlock
+from holdfast_metanode.raft.start import recover
+from holdfast_metanode.state.alone import continue_alone
+from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_metanode.store import LmdbStore
+from holdfast_metanode.store.interface import PIECE_BYTES, Checkpoint
+from holdfast_native import RaftLogError, RaftLogInUseError
+from holdfast_proto.recovery_pb2 import BackupManifest
+
+_SCRATCH = "restoring"
+_PARTS = ("state", "raft")
+
+
+def restore(config: MetanodeConfig, manifest: BackupManifest, content: BinaryIO) -> Path | None:
+    """Makes the member the only one of the backup's cluster, in recovery mode.
+
+    Returns the folder to which its former log and state were moved, if it had any. Raises
+    ConfigInvalid, FailedPrecondition, VersionSkew or Corrupt, and then leaves them in place.
+    """
+    if manifest.level > LEVEL_MAX:
+        raise VersionSkew("feature level of the backup", str(LEVEL_MAX), str(manifest.level))
+    checkpoint = Checkpoint(
+        manifest.index,
+        manifest.term,
+        manifest.content_bytes,
+        manifest.checkpoint_sha256,
+        _data_key_of(config, manifest),
+    )
+    data, now_ms = config.member.data, SystemClock().unix_ms()
+    if data.exists() and any(data.iterdir()) and (owner := data.stat().st_uid) != os.geteuid():
+        raise FailedPrecondition(
+            f"{data} belongs to the user with id {owner}: run this command as that user"
+        )
+    identity.make_files_private()
+    identity.claim(data, config.member.id)
+    data_key, scratch = unlock(config), data / _SCRATCH
+    if (data / "raft").exists():
+        try:
+            open_log(data, data_key).close()
+        except RaftLogInUseError as error:
+            raise FailedPrecondition(
+                f"{data} is in use by a running member: stop it first"
+            ) from error
+        except RaftLogError:
+            pass  # A damaged log is a reason to restore.
+    shutil.rmtree(scratch, ignore_errors=True)
+    store = LmdbStore(scratch / "state", config.raft.state_bytes_max, data_key=data_key)
+    with closing(store), closing(open_log(scratch, data_key)) as log:
+        store.stage(checkpoint, iter(lambda: content.read(PIECE_BYTES), b""))
+        store.install(checkpoint.index)
+        continue_alone(store, config.member.id, checkpoint.term, now_ms)
+        store.take_checkpoint()
+        recover(log, StateMachine(store), store, ())
+    return _swap(data, scratch, data / f"replaced-{now_ms}")
+
+
+def _data_key_of(config: MetanodeConfig, manifest: BackupManifest) -> bytes:
+    if not manifest.wrapped_data_key:
+        return b""
+    for master_key in load_master_keys(config.encryption):
+        if (data_key := master_key.unwrap(manifest.wrapped_data_key)) is not None:
+            return data_key.secret
+    raise ConfigInvalid(
+        "the backup is encrypted, and none of the configured encryption keys opens it: add the "
+        "master key that the cluster had when the backup was taken"
+    )
+
+
+def _swap(data: Path, scratch: Path, replaced: Path) -> Path | None:
+    """A member that has only one of the two parts refuses to start, and the restore is repeated."""
+    for part in _PARTS:
+        if (data / part).exists():
+            replaced.mkdir(exist_ok=True)
+            (data / part).rename(replaced / part)
+    for part in reversed(_PARTS):
+        (scratch / part).rename(data / part)
+    scratch.rmdir()
+    folder = os.open(data, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
+    if not replaced.exists():
+        return None
+    shutil.copy(data / identity.IDENTITY_FILE, replaced)
+    return replaced

@@ -1,0 +1,61 @@
+"""Begins, seals and releases backups, and takes a restored cluster through recovery mode."""
+
+from __future__ import annotations
+
+from holdfast_kvstore.errors import FailedPrecondition, NotFound, QuotaExceeded
+from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.recovery.resume import resume
+from holdfast_metanode.state import backups, levels, recovery
+from holdfast_metanode.state.change import Change
+from holdfast_proto import command_pb2 as records
+from holdfast_proto.recovery_pb2 import BackupRecord, RecoveryCommand
+
+_BACKUPS_MAX = 256
+
+
+@declare("recovery", level=levels.RECOVERY)
+def apply(change: Change, command: RecoveryCommand) -> records.Result:
+    """Raises NotFound, QuotaExceeded or FailedPrecondition."""
+    match command.WhichOneof("step"):
+        case "resume":
+            resume(change, command.resume)
+            return records.Result()
+        case "finish":
+            _finish(change)
+            return records.Result()
+        case _:
+            return records.Result(backup=_change_backup(change, command))
+
+
+def _change_backup(change: Change, command: RecoveryCommand) -> BackupRecord:
+    table = backups.backup_table(change.reader)
+    kept = {backup.id: backup for backup in table.backups if not backup.is_released}
+    wanted = command.seal_backup or command.release_backup
+    if command.HasField("begin_backup_keep_ms"):
+        if len(kept) >= _BACKUPS_MAX:
+            raise QuotaExceeded(
+                f"{_BACKUPS_MAX} backups are kept, which is the limit: release one "
+                "(`holdfast backup release`)"
+            )
+        table.serial += 1
+        backup = table.backups.add(id=table.serial, created_at_ms=change.now_ms)
+        backup.expires_at_ms = change.now_ms + command.begin_backup_keep_ms
+    elif wanted not in kept:
+        raise NotFound(f"backup {wanted} is not kept: see `holdfast backup list`")
+    elif command.seal_backup:
+        backup = kept[wanted]
+        backup.sealed = table.serial = table.serial + 1
+    else:
+        backup = kept[wanted]
+        backup.is_released = True
+    backups.put_backup_table(change.writer, table)
+    return backup
+
+
+def _finish(change: Change) -> None:
+    record = recovery.recovery_of(change.reader)
+    if not record.is_recovering:
+        raise FailedPrecondition("the cluster is not in recovery mode")
+    record.is_recovering = False
+    recovery.put_recovery(change.writer, record)
+    change.touch_view()

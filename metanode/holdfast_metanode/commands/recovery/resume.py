@@ -1,0 +1,98 @@
+"""Lets a restored state serve again, with the data nodes' placement and with fresh identifiers."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+
+from holdfast_kvstore.cluster_map import HOLE, ClusterMap
+from holdfast_kvstore.map_codec import decode_map
+from holdfast_metanode.state import alone, backups, recovery, tables
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.change_log import skip_positions
+from holdfast_metanode.state.streams import topics
+from holdfast_metanode.state.topology.moving import settle
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.recovery_pb2 import NodeKnowledge
+from holdfast_proto.streams_pb2 import TopicRecord
+
+# Counters skip one gap for each restore since the state was current. So a second restore of the
+# same backup also stays clear of what was issued after the first.
+_NAMESPACE_IDS_GAP = 10**9
+"""Smaller than the others, because sites keep their tag above bit 40 of an id."""
+_POSITIONS_GAP = 10**12
+"""For inodes, offsets and change positions, from which versions and ETags are derived."""
+_BACKUPS_GAP = 10**6
+_EPOCHS_GAP = 1 << 16
+"""Clients may know maps that no data node has reported."""
+
+
+def resume(change: Change, known: NodeKnowledge) -> None:
+    """Does nothing unless the cluster waits for its data nodes."""
+    record = recovery.recovery_of(change.reader)
+    if not record.awaits_nodes:
+        return
+    restores = max(0, known.generation - record.generation) + 1
+    placed = change.map()
+    if known.map and (reported := decode_map(known.map)).epoch > record.map_epoch:
+        placed = _adopt(change, reported)
+    counters = change.counters()
+    node_last = max((node.id for node in placed.nodes), default=0)
+    counters.view_version = max(counters.view_version, known.view_version + _EPOCHS_GAP)
+    counters.tenant_last = max(counters.tenant_last, known.tenant_last + alone.TENANTS_SKIPPED)
+    counters.space_last = max(counters.space_last, known.space_last + alone.SPACES_SKIPPED)
+    counters.node_last = max(counters.node_last, node_last + alone.NODES_SKIPPED)
+    change.put_counters(counters)
+    epoch = max(change.epoch() + 1, placed.epoch)
+    change.writer.put(tables.EPOCH, (epoch - 1).to_bytes(8, "big"))
+    change.put_map(replace(placed, epoch=epoch))
+    _skip_identifiers(change, restores)
+    record.generation += restores
+    record.awaits_nodes = False
+    recovery.put_recovery(change.writer, record)
+
+
+def _adopt(change: Change, reported: ClusterMap) -> ClusterMap:
+    """Returns the restored map with the reported nodes and placement. Its moves start again."""
+    restored = change.map()
+    adopted = replace(
+        restored,
+        epoch=max(restored.epoch + 1, reported.epoch + _EPOCHS_GAP),
+        nodes=reported.nodes,
+        owners=reported.owners,
+        previous=reported.previous,
+    )
+    change.delete_moves([group for group, _ in change.moves()])
+    for group in np.flatnonzero((adopted.previous != HOLE).any(axis=1)).tolist():
+        owners = [node.id for node in adopted.owners_of(group)]
+        move = records.MoveRecord(since_epoch=adopted.epoch, pending=owners)
+        for node in adopted.previous_of(group):
+            if node.id not in owners:  # Its rank is not known, and the lowest is safe.
+                move.holders.add(node=node.id, rank=0)
+        change.put_move(group, move)
+    return settle(change, adopted)
+
+
+def _skip_identifiers(change: Change, restores: int) -> None:
+    writer, gap = change.writer, restores * _POSITIONS_GAP
+    last = int.from_bytes(writer.get(tables.NAMESPACE_ID_LAST) or b"", "big")
+    writer.put(tables.NAMESPACE_ID_LAST, (last + restores * _NAMESPACE_IDS_GAP).to_bytes(8, "big"))
+    for _, value in list(writer.scan(tables.VOLUMES)):
+        volume = ns.VolumeRecord.FromString(value)
+        if not volume.snapshot and not volume.is_away:
+            volume.inode_last += gap
+            skip_positions(volume, gap)
+            catalog.put_volume(writer, volume)
+    for _, value in list(writer.scan(tables.TOPICS)):
+        topic = TopicRecord.FromString(value)
+        ends = (topics.partition_of(writer, topic, it).end_offset for it in range(topic.partitions))
+        topic.offset_floor = max(topic.offset_floor, *ends) + gap
+        topics.put_topic(writer, topic)
+    table = backups.backup_table(writer)
+    table.serial += restores * _BACKUPS_GAP
+    for backup in table.backups:  # The restored backup was copied before it was sealed.
+        backup.sealed = backup.sealed or table.serial
+    backups.put_backup_table(writer, table)

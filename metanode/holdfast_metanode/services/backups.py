@@ -1,0 +1,139 @@
+"""Takes backups of the running leader's state, and ends recovery mode."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import shutil
+from typing import Any
+
+from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound
+from holdfast_metanode import identity
+from holdfast_metanode.audit.rules import audited, not_audited
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state.backups import kept_backups
+from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.store.interface import EXPORTED
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import recovery_pb2 as pb
+from holdfast_proto.recovery_pb2_grpc import BackupsServicer
+
+_PIECE_BYTES = 1 << 20
+_KEEP_S_MAX = 3660 * 86_400
+_POLL_S = 0.5
+
+
+class BackupsService(BackupsServicer):
+    """Keeps the copy for one backup in `member.data`, until it has been read or another begins."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._folder = member.config.member.data / "backup.partial"
+        self._copy: tuple[int, asyncio.Task[pb.BackupManifest]] | None = None
+        """The id of that backup, and the task that copies the state."""
+        self._beginning = asyncio.Lock()
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+    @audited()
+    async def CreateBackup(self, request: pb.CreateBackupRequest, context: Any) -> pb.BackupRecord:
+        self._member.require_leader()
+        if not 0 < request.keep_s <= _KEEP_S_MAX:
+            raise InvalidArgument("a backup can be kept for one second to ten years")
+        async with self._beginning:
+            if self._copy is not None and not self._copy[1].done():
+                raise FailedPrecondition(f"backup {self._copy[0]} is being taken: try again later")
+            begin = pb.RecoveryCommand(begin_backup_keep_ms=request.keep_s * 1000)
+            backup = (await self._propose(begin, request)).backup
+            if self._copy is None or self._copy[0] != backup.id:
+                self._copy = backup.id, asyncio.create_task(asyncio.to_thread(self._export, backup))
+        return backup
+
+    def _export(self, backup: pb.BackupRecord) -> pb.BackupManifest:
+        member = self._member.config.member
+        try:
+            shutil.rmtree(self._folder, ignore_errors=True)
+            self._folder.mkdir()
+            checkpoint = self._member.store.export(self._folder)
+            with (self._folder / EXPORTED).open("rb") as file:
+                digest = hashlib.file_digest(file, "sha256").digest()
+        except Exception as error:
+            shutil.rmtree(self._folder, ignore_errors=True)
+            raise FailedPrecondition(
+                f"member {member.id} failed to copy its state into {self._folder}: {error}"
+            ) from error
+        return pb.BackupManifest(
+            id=backup.id,
+            created_at_ms=backup.created_at_ms,
+            expires_at_ms=backup.expires_at_ms,
+            index=checkpoint.index,
+            term=checkpoint.term,
+            content_bytes=checkpoint.length_bytes,
+            content_sha256=digest,
+            checkpoint_sha256=checkpoint.sha256,
+            wrapped_data_key=identity.read_wrapped_key(member.data, member.id) or b"",
+        )
+
+    @not_audited
+    async def ReadBackup(self, request: pb.ReadBackupRequest, context: Any) -> pb.BackupPiece:
+        self._member.require_leader()
+        with self._member.machine.view() as view:
+            cluster = view.cluster()
+            backup = next((it for it in kept_backups(view.reader) if it.id == request.id), None)
+        if backup is None or self._copy is None or self._copy[0] != request.id:
+            raise NotFound(
+                f"the leader has no copy for backup {request.id}, because the leader changed, the "
+                "backup ended or another one began: take the backup again"
+            )
+        copying = self._copy[1]
+        await asyncio.wait([copying], timeout=_POLL_S)
+        if not copying.done():
+            return pb.BackupPiece()
+        manifest = copying.result()
+        manifest.cluster_id, manifest.level = cluster.cluster_id, cluster.level
+        if not backup.sealed:
+            seal = records.Command(recovery=pb.RecoveryCommand(seal_backup=backup.id))
+            await self._member.proposer.propose(seal)
+        async with self._beginning:  # The next backup replaces the folder.
+            if self._copy[0] != request.id:
+                return pb.BackupPiece()
+            content = await asyncio.to_thread(self._read, request.offset, manifest.content_bytes)
+        return pb.BackupPiece(manifest=manifest, content=content)
+
+    def _read(self, offset: int, end: int) -> bytes:
+        if offset >= end:
+            shutil.rmtree(self._folder, ignore_errors=True)
+            return b""
+        try:
+            with (self._folder / EXPORTED).open("rb") as file:
+                file.seek(offset)
+                return file.read(_PIECE_BYTES)
+        except FileNotFoundError:
+            raise NotFound("the backup was already read to its end: take it again") from None
+
+    @audited("id")
+    async def ReleaseBackup(
+        self, request: pb.ReleaseBackupRequest, context: Any
+    ) -> pb.BackupRecord:
+        return (await self._propose(pb.RecoveryCommand(release_backup=request.id), request)).backup
+
+    @audited()
+    async def FinishRecovery(
+        self, request: pb.FinishRecoveryRequest, context: Any
+    ) -> pb.RecoveryRecord:
+        member = self._member
+        member.require_leader()
+        # The operator may give up on data nodes that never report. It is a step of its own, so
+        # that nothing is deleted before the files could be checked.
+        if self._recovery().awaits_nodes:
+            await self._propose(pb.RecoveryCommand(resume=member.reports.highest), request)
+        else:
+            await self._propose(pb.RecoveryCommand(finish=True), request)
+        return self._recovery()
+
+    def _recovery(self) -> pb.RecoveryRecord:
+        with self._member.machine.view() as view:
+            return recovery_of(view.reader)
+
+    async def _propose(self, step: pb.RecoveryCommand, request: Any) -> records.Result:
+        command = records.Command(recovery=step)
+        return await self._member.proposer.propose(command, request.client_id, request.sequence)

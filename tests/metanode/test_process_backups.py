@@ -1,0 +1,181 @@
+"""Backups of a running cluster, and what a restore keeps, through the commands of the manual."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+import holdfast
+from holdfast.local_cluster.waiting import wait_for
+from tests.patience import PATIENT
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+FILES = {f"f{number}": random.Random(number).randbytes(60_000) for number in range(24)}
+
+
+def cluster(**settings):
+    layout = holdfast.LocalLayout(arena_mib=32, durable_flash=True, gc_grace_s=3, **settings)
+    return holdfast.LocalCluster(layout)
+
+
+def run(local, *arguments, status=0):
+    access = {"HOLDFAST_ADDRESS": local.address, "HOLDFAST_SECRET": f"file:{local.secret_path}"}
+    done = subprocess.run(
+        [sys.executable, "-m", "holdfast", *map(str, arguments)],
+        env=os.environ | access,
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    assert done.returncode == status, done.stdout + done.stderr
+    return " ".join((done.stdout + done.stderr).split())
+
+
+def restore(local, backup, *, restart_nodes=False):
+    member = local.members[0]
+    member.kill()
+    shutil.rmtree(member.config_path.parent / "state")
+    run(local, "backup", "restore", backup, "--config", member.config_path, "--force")
+    for node in local.data_nodes if restart_nodes else ():
+        node.stop()
+    member.start()
+    for node in local.data_nodes if restart_nodes else ():
+        node.start()
+    local.wait_for_members()
+    wait_for("the reports", lambda: not local.admin.status().recovery.awaits_nodes, 90)
+    local.wait_for_nodes(len(local.data_nodes))
+
+
+def used(local):
+    return [node.load.durable_used_bytes for node in local.admin.list_nodes().nodes]
+
+
+def held(local):
+    return [backup.held_bytes for backup in local.admin.status().backups]
+
+
+def check_files(volume):
+    assert volume.batch.get(list(FILES)) == list(FILES.values())
+
+
+def test_a_restore_finds_data_that_has_moved_and_deletes_nothing_until_it_is_finished(tmp_path):
+    backup = tmp_path / "first.hfb"
+    with cluster(data_nodes=3) as local:
+        with local.connect(timeouts=PATIENT) as client:
+            client.volume("old", create=True, redundancy="mirror:2").batch.put(FILES)
+            run(local, "backup", "create", backup)
+            local.admin.drain_node(3)
+            wait_for("the drain", lambda: not used(local)[2], 120)
+            before = sum(used(local))
+            later = client.space("later", block_bytes=1 << 16, redundancy="mirror:2",
+                                 storage_class="durable", create=True)  # fmt: skip
+            with later.allocate(64 << 16) as region:
+                assert later.put([b"%d" % n for n in range(64)], region.blocks()).all_kept
+        restore(local, backup, restart_nodes=True)
+        assert "recovery mode" in run(local, "status")
+        with local.connect(timeouts=PATIENT) as client:
+            check_files(client.volume("old"))
+            wait_for("the later space", lambda: sum(used(local)) > before + (6 << 20), 60)
+            run(local, "backup", "finish", "--yes")
+            wait_for("its deletion", lambda: sum(used(local)) < before + (2 << 20), 60)
+            check_files(client.volume("old"))
+        assert "not in recovery mode" in run(local, "backup", "finish", "--yes", status=1)
+
+
+def test_a_backup_holds_deleted_files_and_merged_records_until_it_is_released(tmp_path):
+    values = [bytes([number]) * 500 for number in range(20)]
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True)
+        topic = client.topic("orders", create=True, partitions=1)
+        for value in values:
+            topic.produce(value)
+        wait_for("the first merge", lambda: sum(used(local)), 60)
+        volume.batch.put(FILES)
+        first = local.admin.backups.create(tmp_path / "first")
+        second = local.admin.backups.create(tmp_path / "second")
+        topic.produce(b"one more")
+        wait_for("the second merge", lambda: held(local)[1], 60)
+        volume.put("later", random.Random(0).randbytes(8 << 20))
+        wait_for("the later file", lambda: sum(used(local)) > 8 << 20, 60)
+        for path in [*FILES, "later"]:
+            volume.delete(path)
+        local.admin.backups.release(second.id)
+        # No backup refers to the later file, so collection has passed all the others.
+        wait_for("collection", lambda: sum(used(local)) < 4 << 20, 60)
+        (listed,) = json.loads(run(local, "backup", "list", "--json"))
+        assert listed["id"] == first.id
+        assert 24 * 60_000 < listed["held_bytes"] < 2 << 20
+
+        restore(local, tmp_path / "first")
+        check_files(volume)
+        assert [record.value for record in topic.read(0)] == values
+        local.admin.backups.finish_recovery()
+        for path in FILES:
+            volume.delete(path)
+        run(local, "backup", "release", first.id)
+        wait_for("the release", lambda: sum(used(local)) < 1 << 19, 60)
+
+
+def test_no_identifier_is_reused_even_by_a_second_restore_of_one_backup(tmp_path):
+    backup, etags, offsets, lost = tmp_path / "backup", set(), set(), []
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True)
+        topic = client.topic("events", create=True, partitions=1)
+        topic.produce(b"kept")
+        consumer = topic.consumer()
+        assert len(consumer.poll(wait_s=30)) == 1
+        local.admin.backups.create(backup)
+        for life in range(3):
+            if life:
+                restore(local, backup)
+            with local.connect(timeouts=PATIENT) as fresh:
+                created = fresh.volume(f"volume-{life}", create=True)
+                created.put("tmp/file", b"x")
+                for handle in lost:
+                    with pytest.raises(holdfast.NotFound):
+                        handle.delete("tmp", recursive=True)
+                assert created.exists("tmp/file")
+            lost.append(client.volume(f"volume-{life}"))
+            etags.add(volume.put("state", b"%d" % life).etag)
+            topic.produce(b"%d" % life)
+            (record,) = consumer.poll(wait_s=30)
+            assert record.value == b"%d" % life
+            offsets.add(record.offset)
+        assert len(etags) == len(offsets) == 3
+        local.admin.backups.finish_recovery()
+        wait_for("a merge", lambda: sum(used(local)), 60)
+        assert [(it.offset, it.value) for it in topic.read(0)] == [
+            (0, b"kept"),
+            (max(offsets), b"2"),
+        ]
+        assert [it.value for it in topic.read(0, end=5)] == [b"kept"]
+
+
+def test_bad_files_and_a_running_member_are_refused(tmp_path):
+    with cluster() as local:
+        backup, bad = tmp_path / "backup", tmp_path / "bad"
+        local.admin.backups.create(backup)
+        assert backup.stat().st_mode & 0o077 == 0
+        with pytest.raises(holdfast.AlreadyExists):
+            local.admin.backups.create(backup)
+        with pytest.raises(holdfast.InvalidArgument, match="cannot write"):
+            local.admin.backups.create(tmp_path / "absent" / "backup")
+        assert len(held(local)) == 1
+        whole = backup.read_bytes()
+        config = ("--config", local.members[0].config_path, "--force")
+        for content, words in (
+            (whole[:-1], "damaged or incomplete"),
+            (whole[:-9] + bytes([whole[-9] ^ 1]) + whole[-8:], "damaged or incomplete"),
+            (whole[:30], "header"),
+            (whole, "stop it first"),
+        ):
+            bad.write_bytes(content)
+            assert words in run(local, "backup", "restore", bad, *config, status=1)
