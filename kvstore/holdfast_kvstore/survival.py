@@ -1,7 +1,7 @@
 """How many failures the blocks of a space survive where the cluster map places them.
 
-The map knows where blocks are to lie and which nodes are up. Whether a block was evicted, or has
-not been moved yet, it does not know.
+The map knows where blocks are to lie and which nodes are up. It does not know whether a block
+was evicted.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import numpy as np
 import numpy.typing as npt
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, Int32Array, Node
+from holdfast_kvstore.cluster_map import HOLE, ClusterMap, Int32Array, Node, absent
 from holdfast_kvstore.redundancy import Redundancy
 
 _Int64Array = npt.NDArray[np.int64]
@@ -45,6 +45,10 @@ def survival_of(
     up = np.where(is_up[owners], owners, HOLE).astype(np.int32)
     lacks = np.array([node.id in lacking for node in map_.nodes] + [False])
     whole = np.where(lacks[owners], HOLE, up).astype(np.int32)
+    # An owner that replaces an absent node has nothing until its move has ended.
+    replaced = map_.previous[:, : redundancy.owners]
+    is_replacing = (replaced != HOLE) & ~is_up[replaced]
+    whole[is_replacing & absent(owners, replaced)] = HOLE
     hosts, racks = _hosts(map_.nodes), _racks(map_.nodes)
     return Survival(
         placed=placed,

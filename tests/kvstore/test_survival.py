@@ -118,3 +118,12 @@ def test_nodes_that_lack_chunks_count_as_failed_but_lose_no_group(lacking: int, 
         map_of(nodes, 6), Redundancy.parse("ec:4+2"), {node.id for node in nodes[:lacking]}
     )
     assert (found.hosts, found.hosts_now, found.groups_lost) == (2, left, 0)
+
+
+def test_the_replacement_of_a_node_that_is_out_counts_only_after_its_move():
+    states = (NodeState.UP, NodeState.OUT, NodeState.UP)
+    nodes = tuple(Node(n + 1, 1, f"h{n}:1", state=state) for n, state in enumerate(states))
+    owners, mirror = np.array([[0, 2]]), Redundancy.parse("mirror:2")
+    for previous, tolerated in (([[0, 1]], 0), ([[-1, -1]], 1)):
+        value = ClusterMap(bytes(16), 1, nodes, owners, np.array(previous), durable=True)
+        assert survival_of(value, mirror).hosts_now == tolerated

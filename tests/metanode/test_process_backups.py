@@ -179,3 +179,23 @@ def test_bad_files_and_a_running_member_are_refused(tmp_path):
         ):
             bad.write_bytes(content)
             assert words in run(local, "backup", "restore", bad, *config, status=1)
+
+
+def test_one_command_revokes_the_keys_that_a_restore_brought_back(tmp_path):
+    with cluster() as local:
+        with local.connect(timeouts=PATIENT) as client:
+            old = client.keys.create()
+        local.admin.backups.create(tmp_path / "backup")
+        restore(local, tmp_path / "backup")
+        with local.connect(timeouts=PATIENT) as client:
+            new = client.keys.create()
+        tenant, api_key = run(local, "backup", "revoke-keys", "--yes").split()
+
+        def volumes(key):
+            with holdfast.connect(local.address, tenant=tenant, key=key, timeouts=PATIENT) as it:
+                return list(it.volumes())
+
+        assert volumes(new.token) == volumes(api_key) == []
+        for revoked in (old.token, local.key):
+            with pytest.raises(holdfast.Unauthenticated):
+                volumes(revoked)

@@ -61,6 +61,10 @@ class BackupAdmin:
         """Ends recovery mode. A cluster that still waits for data nodes only stops waiting."""
         return self._call(methods.FINISH_RECOVERY, pb.FinishRecoveryRequest())
 
+    def revoke_restored_keys(self) -> pb.RecoveryRecord:
+        """Revokes every access key that the last restore brought back. API keys stay."""
+        return self._call(methods.REVOKE_RESTORED_KEYS, pb.RevokeRestoredKeysRequest())
+
     def _write(self, backup_id: int, target: Path) -> pb.BackupManifest:
         descriptor, partial = tempfile.mkstemp(".partial", f"{target.name}.", target.parent)
         try:

@@ -119,3 +119,4 @@ CREATE_BACKUP = Method(_PREFIX + "Backups/CreateBackup", recovery_pb2.BackupReco
 READ_BACKUP = Method(_PREFIX + "Backups/ReadBackup", recovery_pb2.BackupPiece)
 RELEASE_BACKUP = Method(_PREFIX + "Backups/ReleaseBackup", recovery_pb2.BackupRecord)
 FINISH_RECOVERY = Method(_PREFIX + "Backups/FinishRecovery", recovery_pb2.RecoveryRecord)
+REVOKE_RESTORED_KEYS = Method(_PREFIX + "Backups/RevokeRestoredKeys", recovery_pb2.RecoveryRecord)

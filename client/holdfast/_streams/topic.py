@@ -158,8 +158,10 @@ class Topic:
             elif fetched.topic_id != info.id:  # The topic was deleted and created again.
                 return
             else:
-                found = records_from(fetched, partition, offset)  # A restore leaves a gap.
-                yield from itertools.takewhile(lambda record: record.offset < last, found)
+                for record in records_from(fetched, partition, offset):
+                    if record.offset >= last:
+                        return
+                    yield record
                 offset = fetched.next_offset
 
     def consumer(

@@ -130,6 +130,13 @@ class BackupsService(BackupsServicer):
             await self._propose(pb.RecoveryCommand(finish=True), request)
         return self._recovery()
 
+    @audited()
+    async def RevokeRestoredKeys(
+        self, request: pb.RevokeRestoredKeysRequest, context: Any
+    ) -> pb.RecoveryRecord:
+        await self._propose(pb.RecoveryCommand(revoke_keys=True), request)
+        return self._recovery()
+
     def _recovery(self) -> pb.RecoveryRecord:
         with self._member.machine.view() as view:
             return recovery_of(view.reader)

@@ -12,7 +12,7 @@ def test_positions_are_counted_as_in_a_list_of_the_changes(is_restore):
     volume, positions = ns.VolumeRecord(), [0]
     for restores in is_restore:
         if restores:
-            change_log.skip_positions(volume, 1000)
+            change_log.skip_positions(volume, 1000, 0)
         else:
             volume.position += 1
             positions.append(volume.position)

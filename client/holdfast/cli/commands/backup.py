@@ -152,3 +152,24 @@ def finish(
             say("the cluster serves in recovery mode: check the volumes, then run this again")
         else:
             say("recovery mode has ended")
+
+
+@app.command("revoke-keys")
+def revoke_keys(
+    context: typer.Context,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Revoke every key that a restore brought back, and print each tenant's new API key.
+
+    A restored cluster cannot know which keys were revoked after the backup.
+
+    Example: [bold]holdfast backup revoke-keys[/]
+    """
+    if not yes:
+        typer.confirm("Revoke the backup's access keys, and replace its API keys?", abort=True)
+    with connection_of(context).admin() as admin:
+        restored = admin.backups.revoke_restored_keys()
+        for tenant in admin.list_tenants():
+            if tenant.created_at_ms <= restored.state_of_ms:
+                say(f"{tenant.name} {admin.rotate_key(tenant.name).api_key}")
+                admin.revoke_old_keys(tenant.name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, QuotaExceeded
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.recovery.resume import resume
-from holdfast_metanode.state import backups, levels, recovery
+from holdfast_metanode.state import access, backups, levels, recovery
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import BackupRecord, RecoveryCommand
@@ -22,6 +22,9 @@ def apply(change: Change, command: RecoveryCommand) -> records.Result:
             return records.Result()
         case "finish":
             _finish(change)
+            return records.Result()
+        case "revoke_keys":
+            _revoke_keys(change)
             return records.Result()
         case _:
             return records.Result(backup=_change_backup(change, command))
@@ -59,3 +62,17 @@ def _finish(change: Change) -> None:
     record.is_recovering = False
     recovery.put_recovery(change.writer, record)
     change.touch_view()
+
+
+def _revoke_keys(change: Change) -> None:
+    """A derived key is valid only while its parent exists, so it needs no revocation."""
+    record = recovery.recovery_of(change.reader)
+    if not record.generation:
+        raise FailedPrecondition("this cluster was never restored")
+    for tenant in list(change.tenants()):
+        for key_id in list(access.access_key_ids(change.reader, tenant.number)):
+            key = access.find_access_key(change.reader, key_id)
+            if key and not key.info.parent and key.info.created_at_ms <= record.state_of_ms:
+                access.delete_access_key(change.writer, tenant.number, key_id)
+                tenant.access_keys -= 1
+        change.put_tenant(tenant)

@@ -49,7 +49,7 @@ def resume(change: Change, known: NodeKnowledge) -> None:
     epoch = max(change.epoch() + 1, placed.epoch)
     change.writer.put(tables.EPOCH, (epoch - 1).to_bytes(8, "big"))
     change.put_map(replace(placed, epoch=epoch))
-    _skip_identifiers(change, restores)
+    _skip_identifiers(change, restores, record.state_of_ms)
     record.generation += restores
     record.awaits_nodes = False
     recovery.put_recovery(change.writer, record)
@@ -76,7 +76,7 @@ def _adopt(change: Change, reported: ClusterMap) -> ClusterMap:
     return settle(change, adopted)
 
 
-def _skip_identifiers(change: Change, restores: int) -> None:
+def _skip_identifiers(change: Change, restores: int, state_of_ms: int) -> None:
     writer, gap = change.writer, restores * _POSITIONS_GAP
     last = int.from_bytes(writer.get(tables.NAMESPACE_ID_LAST) or b"", "big")
     writer.put(tables.NAMESPACE_ID_LAST, (last + restores * _NAMESPACE_IDS_GAP).to_bytes(8, "big"))
@@ -84,7 +84,7 @@ def _skip_identifiers(change: Change, restores: int) -> None:
         volume = ns.VolumeRecord.FromString(value)
         if not volume.snapshot and not volume.is_away:
             volume.inode_last += gap
-            skip_positions(volume, gap)
+            skip_positions(volume, gap, state_of_ms)
             catalog.put_volume(writer, volume)
     for _, value in list(writer.scan(tables.TOPICS)):
         topic = TopicRecord.FromString(value)

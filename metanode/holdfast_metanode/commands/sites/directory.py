@@ -6,6 +6,7 @@ from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidAr
 from holdfast_metanode.commands.sites import copies, homes, returns
 from holdfast_metanode.commands.sites.policies import bind_diverged
 from holdfast_metanode.commands.sites.sharing import save, set_diverged
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import diverged, records
@@ -45,14 +46,35 @@ def merge_directory(change: Change, command: pb.SiteCommand) -> None:
             # What was wrong with an earlier sharing may have been put right since.
             problem = refusal.reason if refusal.version == shared.sharing.version else ""
             _note_peer(change, shared, command.site, problem, is_listed=volume.id in listed)
-        elif volume.home == command.site and not (volume.id in listed or shared.is_handing_over):
-            copies.drop_volume(change, volume, shared)
+        elif volume.home == command.site:
+            _follow_home(change, volume, shared, directory, is_listed=volume.id in listed)
     if problems != dict(peer.problems):
         records.put_local_site(writer, records.local_site(writer))
     peer.directory_version = directory.version
     peer.problems.clear()
     peer.MergeFrom(pb.PeerRecord(problems=problems))
     records.put_peer(writer, peer)
+
+
+def _follow_home(
+    change: Change,
+    volume: ns.VolumeRecord,
+    shared: pb.SharedVolume,
+    directory: pb.Directory,
+    *,
+    is_listed: bool,
+) -> None:
+    """Drops a volume that its home no longer lists, unless the home was restored meanwhile and the
+    replica here may be all that is left of it."""
+    has_level = change.cluster().level >= levels.RECOVERY
+    was_restored = has_level and directory.generation > shared.home_generation
+    if is_listed and was_restored:
+        shared.home_generation = directory.generation
+        records.put_shared(change.writer, shared)
+    if is_listed or shared.is_handing_over:
+        return
+    if not (was_restored and records.replica_of(change.reader, volume.id).point):
+        copies.drop_volume(change, volume, shared)
 
 
 def _merge(

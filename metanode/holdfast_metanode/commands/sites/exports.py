@@ -8,7 +8,7 @@ from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.commands.sites.copies import release
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
-from holdfast_metanode.state.namespace.change_log import dropped_position
+from holdfast_metanode.state.namespace.change_log import dropped_position, position_before
 from holdfast_metanode.state.namespace.settings import settings_of
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import recall_leases, why_not_served
@@ -57,6 +57,7 @@ def begin_export(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
         source = min(missing, key=lambda each: each.position) if missing else volume
         _start_round(change, export, source, command.point)
         export.round.snapshots.extend(records.wire_id(local, each.id) for each in snapshots)
+        export.round.gaps.extend(volume.gaps)
         export.round.home_position, export.round.is_final = (
             volume.position,
             is_final and not missing,
@@ -99,7 +100,7 @@ def _start_round(change: Change, export: pb.Export, source: ns.VolumeRecord, poi
     started.record.layer = layer
     if not source.snapshot:
         started.record.settings.CopyFrom(settings_of(writer, source))
-        oldest = max(dropped_position(source), source.position - _MOVED_CHANGES_MAX)
+        oldest = max(dropped_position(source), position_before(source, _MOVED_CHANGES_MAX))
         started.record.position_dropped = oldest
 
 

@@ -8,6 +8,7 @@ from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, SLICE_ID_BYTES
 from holdfast_kvstore.sites import IMPORT_GRACE_MS
 from holdfast_metanode.commands.sites.copies import add_pool, release
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.rows import INODE, WritableRows
@@ -36,6 +37,8 @@ def begin_import(change: Change, command: pb.SiteCommand) -> None:
         raise _overtaken()
     if started.record.snapshot:
         check_volume_name("snapshot", started.record.snapshot)
+    if change.cluster().level >= levels.RECOVERY:
+        _check_not_newer(replica, started)
     add_pool(change, volume, shared, command.chunk_bytes_max)
     release(writer, replica.staged.record.layer, replica.staged.record.private_rows)
     replica.staged.CopyFrom(started)
@@ -44,6 +47,21 @@ def begin_import(change: Change, command: pb.SiteCommand) -> None:
     record.layer = layers.create_layer(writer, replica.layer if started.base_point else 0)
     record.private_rows = layers.create_layer(writer) if started.is_final else 0
     records.put_replica(writer, volume.id, replica)
+
+
+def _check_not_newer(replica: pb.Replica, started: pb.Round) -> None:
+    """A restored home must not overwrite the only copy of what its backup lacked."""
+    dropped = [each for each in replica.snapshots if each.id not in started.snapshots]
+    for gap in started.gaps:
+        has_changes = gap.after < replica.head.record.position < gap.until
+        if has_changes or any(
+            each.created_at_ms > gap.state_of_ms and each.position < gap.until for each in dropped
+        ):
+            raise FailedPrecondition(
+                "the home was restored from a backup, and this replica is newer, so replication "
+                "has stopped. To take the newer data, stop the home's site gateway and promote the "
+                "replica. To discard it, unshare the volume and share it again"
+            )
 
 
 def lease_slices(change: Change, command: pb.SiteCommand) -> pb.SiteReply:

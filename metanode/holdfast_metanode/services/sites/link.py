@@ -16,6 +16,7 @@ from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.sites.admin import check_site
 from holdfast_metanode.services.sites.status import directory_entries
 from holdfast_metanode.services.sites.volume_calls import VolumeCalls, propose
+from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.sites import diverged, records
 from holdfast_metanode.state.sites.gate import why_not_served
 from holdfast_metanode.store.interface import Reader
@@ -124,6 +125,7 @@ class SiteLinkService(SiteLinkServicer):
             reply = pb.PollReply(lease_changes=local.lease_changes)
             if local.version != poll.directory_version:
                 reply.directory.version = local.version
+                reply.directory.generation = recovery_of(view.reader).generation
                 reply.directory.entries.extend(directory_entries(view, peer))
                 reply.directory.problems.MergeFrom(peer.problems)
                 for number in peer.tenants:

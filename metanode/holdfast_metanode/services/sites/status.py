@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_metanode.state.namespace.change_log import changed_at_ms
+from holdfast_metanode.state.namespace.change_log import changed_at_ms, count_changes, next_position
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import why_not_served
 from holdfast_metanode.state.view import StateView
@@ -22,7 +22,8 @@ def sharing_status(reader: Reader, volume: ns.VolumeRecord, now_ms: int) -> pb.S
         replica = records.replica_of(reader, volume.id)
         own = status.copies.add(site=name, is_current=not shared.is_handing_over)
         own.has_replica, own.position = replica.HasField("head"), replica.head.record.position
-        own.lag_changes = max(0, replica.home_position - own.position)
+        known = ns.VolumeRecord(gaps=replica.staged.gaps or replica.head.gaps)
+        own.lag_changes = count_changes(known, own.position, replica.home_position)
         own.as_of_ms = replica.head.as_of_ms
         return status
     status.problem = why_not_served(reader, shared, now_ms)
@@ -33,9 +34,10 @@ def sharing_status(reader: Reader, volume: ns.VolumeRecord, now_ms: int) -> pb.S
         copy.is_current = shared.seen.get(site) == shared.sharing.version
         if export.HasField("position"):
             copy.has_replica, copy.position, copy.as_of_ms = True, export.position, export.as_of_ms
-            copy.lag_changes = volume.position - export.position
+            copy.lag_changes = count_changes(volume, export.position, volume.position)
         if copy.lag_changes:
-            since_ms = changed_at_ms(reader, volume, export.position + 1) or export.as_of_ms
+            first = next_position(volume, export.position)
+            since_ms = changed_at_ms(reader, volume, first) or export.as_of_ms
             copy.lag_ms = max(0, now_ms - since_ms)
     return status
 

@@ -50,10 +50,10 @@ class ChangeLog:
             self._writer.delete(self._prefix + volume.position_dropped.to_bytes(8, "big"))
 
 
-def skip_positions(volume: ns.VolumeRecord, count: int) -> None:
+def skip_positions(volume: ns.VolumeRecord, count: int, state_of_ms: int) -> None:
     """Leaves a gap after the newest change, so that no position of a lost change is used again."""
     if not volume.gaps or volume.gaps[-1].until != volume.position:
-        volume.gaps.add(after=volume.position)
+        volume.gaps.add(after=volume.position, state_of_ms=state_of_ms)
     volume.gaps[-1].until = volume.position = volume.position + count
 
 
