@@ -159,7 +159,7 @@ class Topic:
                 return
             else:
                 for record in records_from(fetched, partition, offset):
-                    if record.offset >= last:
+                    if (record.offset or 0) >= last:  # A restore leaves a gap in the offsets.
                         return
                     yield record
                 offset = fetched.next_offset
