@@ -178,6 +178,35 @@ class VolumesSection(ConfigSection):
     """Seconds for which unreferenced file data is kept. Open files and uploads renew it."""
 
 
+class BackupSection(ConfigSection):
+    """Scheduled backups, which the leader takes."""
+
+    directory: Path | None = None
+    """Directory for the backup files. Without it, none are taken. Put it on another disk than
+    `member.data`, or copy its files elsewhere."""
+    interval_s: int = Field(default=6 * 3600, ge=1, le=366 * 86_400)
+    """Time between backups."""
+    keep_s: int = Field(default=86_400, ge=2, le=3660 * 86_400)
+    """Time for which a backup, and all data that it refers to, are kept. Data that is deleted
+    meanwhile still takes space."""
+
+    @model_validator(mode="after")
+    def _check(self) -> BackupSection:
+        if not 2 <= self.keep_s / self.interval_s <= 200:
+            raise ValueError("backup.keep_s must be 2 to 200 times backup.interval_s")
+        return self
+
+
+class ScanSection(ConfigSection):
+    """The scan that compares metadata and chunks. The leader's values apply."""
+
+    interval_s: int = Field(default=6 * 3600, ge=1, le=366 * 86_400)
+    """Time between scans. A data node that starts, or a change of the placement, also starts
+    one."""
+    busy_percent: int = Field(default=10, ge=1, le=100)
+    """Share of the time in which a background scan works."""
+
+
 class TlsSection(ConfigSection):
     """PEM files, which are read again when they change. With them, every connection uses TLS."""
 
@@ -220,6 +249,8 @@ class MetanodeConfig(ConfigSection):
     raft: RaftSection = RaftSection()
     nodes: NodesSection = NodesSection()
     volumes: VolumesSection = VolumesSection()
+    backup: BackupSection = BackupSection()
+    scan: ScanSection = ScanSection()
     qos: QosSection = QosSection()
     ticket_life_s: int = Field(default=TIMES.ticket_life_s, ge=5, le=86_400)
     """Lifetime of a ticket."""
@@ -291,6 +322,8 @@ def load_config(path: Path) -> MetanodeConfig:
         values["member"]["ready_file"] = resolve_path(path, text)
     if (text := _text_of(values, "nodes", "ca_file")) is not None:
         values["nodes"]["ca_file"] = resolve_path(path, text)
+    if (text := _text_of(values, "backup", "directory")) is not None:
+        values["backup"]["directory"] = resolve_path(path, text)
     resolve_key_paths(path, values)
     # Earlier releases started these paths at the working directory.
     for section, field, marker in (

@@ -16,6 +16,7 @@ from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.gateway_registry import GatewayRegistry
 from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.cluster.node_reports import NodeReports
+from holdfast_metanode.cluster.problems import Problems
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
@@ -48,6 +49,7 @@ class MemberContext:
     gateways: GatewayRegistry = field(default_factory=GatewayRegistry, kw_only=True)
     leadership: Leadership
     reports: NodeReports = field(default_factory=NodeReports, kw_only=True)
+    problems: Problems = field(default_factory=Problems, kw_only=True)
     tickets: TicketIssuer
     node_ca: Callable[[], bytes]
     """Returns the PEM certificates that verify data nodes, or nothing if none are configured."""

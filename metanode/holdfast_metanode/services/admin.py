@@ -78,6 +78,7 @@ class AdminService(AdminServicer):
             survivals=survivals,
             recovery=recovery,
             backups=backups,
+            problems=member.problems.current(),
             durable_spaces=counters.durable_spaces,
             durable_chunk_bytes_max=demand.chunk_bytes_max,
         )

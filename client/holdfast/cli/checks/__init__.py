@@ -7,6 +7,7 @@ from holdfast.cli.checks.finding import Finding, Level
 from holdfast.cli.checks.fuse import check_fuse
 from holdfast.cli.checks.memory import check_huge_pages, check_limits, check_memory
 from holdfast.cli.checks.network import check_ports, check_reachable
+from holdfast.cli.checks.problems import check_problems
 from holdfast.cli.checks.rdma import check_rdma
 from holdfast.cli.checks.redundancy import check_redundancy
 
@@ -22,6 +23,7 @@ __all__ = [
     "check_limits",
     "check_memory",
     "check_ports",
+    "check_problems",
     "check_rdma",
     "check_reachable",
     "check_redundancy",

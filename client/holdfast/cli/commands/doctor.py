@@ -64,7 +64,11 @@ def _ask(connection: ConnectionOptions) -> list[Finding]:
         return []
     try:
         with connection.admin() as admin:
-            return [*checks.check_redundancy(admin), *checks.check_durable_capacity(admin)]
+            return [
+                *checks.check_problems(admin),
+                *checks.check_redundancy(admin),
+                *checks.check_durable_capacity(admin),
+            ]
     except HoldfastError as error:
         return [
             note(

@@ -93,8 +93,12 @@ def are_members_reachable(found: pb.StatusReply) -> bool:
 
 
 def is_healthy(found: pb.StatusReply) -> bool:
-    """Whether there is a leader, and every metadata node and data node responds."""
-    return are_members_reachable(found) and all(is_responsive(node) for node in found.nodes)
+    """Whether there is a leader, every node responds, and no problem is urgent."""
+    return (
+        are_members_reachable(found)
+        and all(is_responsive(node) for node in found.nodes)
+        and not any(problem.is_urgent for problem in found.problems)
+    )
 
 
 def as_values(found: pb.StatusReply) -> dict[str, Any]:
@@ -117,6 +121,10 @@ def as_values(found: pb.StatusReply) -> dict[str, Any]:
         "spaces": found.spaces,
         "hit_rate": hits / lookups if lookups else None,
         "healthy": is_healthy(found),
+        "problems": [
+            {"check": it.check, "found": it.found, "advice": it.advice, "urgent": it.is_urgent}
+            for it in found.problems
+        ],
         "survivals": fault_tolerance_values(found.survivals),
         "durable": durable_values(found),
         "members": [member_values(member) for member in found.members],
@@ -136,6 +144,7 @@ def _summary(found: pb.StatusReply) -> list[str]:
     ]
     if not found.leader_id:
         lines.append("no leader: a majority of the metadata nodes must be running")
+    lines += [f"{problem.found}: {problem.advice}" for problem in found.problems]
     return [*lines, *recovery_lines(found), *fault_tolerance_lines(found)]
 
 
