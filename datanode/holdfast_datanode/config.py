@@ -188,6 +188,9 @@ class FlashConfig(_Section):
     durable_only: bool = False
     """Reserves the flash for durable blocks: cache blocks stay in memory, and the node's weight
     and reported cache size are those of its memory."""
+    accept_old_image: bool = False
+    """Serves an old image of the flash without waiting for other nodes to confirm its blocks.
+    Blocks of durable spaces that were deleted since may come back."""
 
     @model_validator(mode="after")
     def _check(self) -> FlashConfig:

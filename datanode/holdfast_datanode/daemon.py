@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import structlog
 
@@ -19,6 +20,7 @@ from holdfast_datanode.cluster.knowledge import store_knowledge
 from holdfast_datanode.cluster.load import load_of
 from holdfast_datanode.cluster.membership import Description, Membership
 from holdfast_datanode.cluster.metadata_client import MetadataClient
+from holdfast_datanode.cluster.old_image import OldImage
 from holdfast_datanode.cluster.peer_tickets import PeerTickets
 from holdfast_datanode.cluster.trust import SyncState, Trust
 from holdfast_datanode.cluster.view import View
@@ -45,6 +47,7 @@ from holdfast_datanode.workers import (
     WorkerStatus,
     WorkerThread,
 )
+from holdfast_datanode.workers.flash_mark import FlashMarkWorker
 from holdfast_datanode.workers.rebuild import rebuild_budget
 from holdfast_kvstore.addresses import TLS_SCHEME, split_address
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
@@ -136,32 +139,13 @@ class DataNode:
         known = membership.identity
         node, identity = self._start_node(parts, membership, directory, incarnation)
         node.set_first_epoch(membership.joined_epoch)
-        restored = config.flash.path is not None
         view = View(
             identity.node,
             node,
-            restored=restored,
+            restored=config.flash.path is not None,
             held_spaces=lambda: node.stats().get("spaces", ()),
         )
-        recovered_file = directory.recovered_file if restored else None
-        trust = Trust(node, recovered_file, is_new=identity != known)
-        self._start_workers(
-            parts, view, self._make_workers(node, view, membership, directory, trust)
-        )
-        # At the end, from here upwards: heartbeats end, nobody is sent here any more, background
-        # work ends, requests in flight end.
-        parts.callback(membership.leave, _LEAVE_MS)
-        parts.callback(trust.end_lease)
-        parts.callback(membership.stop, _THREAD_STOP_S)
-        catch_up = CatchUp(node, view, membership.peer_ticket)
-        membership.start(
-            view,
-            lambda: load_of(node.stats(), durable_only=config.flash.durable_only),
-            catch_up,
-            restored=restored,
-            on_heard=trust.renew,
-            take_denials=lambda: node.take_denials(),  # noqa: PLW0108
-        )
+        self._take_part(parts, node, view, membership, directory, is_new=identity != known)
         self._await_view(view)
         metrics = self._start_metrics(parts, node, view, membership)
         host, _ = split_address(self._config.listen)
@@ -179,6 +163,52 @@ class DataNode:
         }
         announce(directory.ready_file, facts)
         _log.info("ready", **facts)
+
+    def _take_part(
+        self,
+        parts: ExitStack,
+        node: Node,
+        view: View,
+        membership: Membership,
+        directory: DataDirectory,
+        *,
+        is_new: bool,
+    ) -> None:
+        """Starts the background work and the heartbeats."""
+        flash, known_mark = self._config.flash, membership.known_flash_mark
+        restored, own_mark = flash.path is not None, node.flash_mark()
+        is_old_image = own_mark is not None and own_mark < known_mark
+        recovered_file = directory.recovered_file if restored else None
+        trust = Trust(node, recovered_file, is_new=is_new, is_old_image=is_old_image)
+        marks = FlashMarkWorker(node, known_mark, accepts_old_image=flash.accept_old_image)
+        workers = self._make_workers(node, view, membership, directory, trust)
+        self._start_workers(parts, view, [*workers, marks] if restored else workers)
+        # At the end, from here upwards: heartbeats end, nobody is sent here any more, background
+        # work ends, requests in flight end.
+        parts.callback(membership.leave, _LEAVE_MS)
+        parts.callback(trust.end_lease)
+        parts.callback(membership.stop, _THREAD_STOP_S)
+        catch_up, old_image = CatchUp(node, view, membership.peer_ticket), None
+        if is_old_image and not flash.accept_old_image:
+            old_image = OldImage(node, view, membership.peer_ticket, known_mark)
+
+        def before_return() -> None:
+            if old_image is not None:
+                old_image.settle()
+            catch_up()
+
+        def load() -> dict[str, Any]:
+            found = load_of(node.stats(), durable_only=flash.durable_only)
+            return found | {"flash_mark": marks.mark}
+
+        membership.start(
+            view,
+            load,
+            before_return,
+            restored=restored,
+            on_heard=trust.renew,
+            take_denials=lambda: node.take_denials(),  # noqa: PLW0108
+        )
 
     def _start_node(
         self,

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import hashlib
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
@@ -19,6 +23,30 @@ def header_of(manifest: BackupManifest) -> bytes:
     data = manifest.SerializeToString()
     head = _MAGIC + _VERSION.to_bytes(2, "big") + len(data).to_bytes(2, "big") + data
     return head + hashlib.sha256(head).digest()
+
+
+@contextmanager
+def created(path: Path, scratch: Path) -> Iterator[BinaryIO]:
+    """Yields a file to write a backup to, which lies in the folder `scratch` until it is complete.
+
+    It then appears at `path`, verified, durable, and readable by its owner alone. Raises OSError.
+    """
+    descriptor, partial = tempfile.mkstemp(".partial", f"{path.name}.", scratch)
+    try:
+        with os.fdopen(descriptor, "w+b") as file:
+            yield file
+            file.flush()
+            os.fsync(descriptor)
+            file.seek(0)
+            verify(file, path)
+        Path(partial).rename(path)
+    finally:
+        Path(partial).unlink(missing_ok=True)
+    folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
 
 
 def verify(file: BinaryIO, path: Path) -> BackupManifest:

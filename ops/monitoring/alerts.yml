@@ -115,6 +115,29 @@ groups:
 
   - name: holdfast-cluster
     rules:
+      - alert: HoldfastDataLost
+        expr: holdfast_metanode_problem{check="lost_data"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Files are lost: `holdfast scan --last` names them"
+      - alert: HoldfastDataDegraded
+        expr: holdfast_metanode_problem{check="degraded_data"} > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Chunks lack copies or shards: see `holdfast status`"
+      - alert: HoldfastBackupMissing
+        expr: holdfast_metanode_problem{check="backup"} > 0 and on (job, instance) holdfast_metanode_is_leader == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The metadata has no recent backup: see `holdfast doctor`"
+      - alert: HoldfastCheckFails
+        expr: holdfast_metanode_problem{check!~"lost_data|degraded_data|backup"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The check {{ $labels.check }} of {{ $labels.instance }} has found a problem: see `holdfast doctor`"
       - alert: HoldfastBlocksUnreadable
         expr: holdfast_metanode_groups_unreadable{redundancy!="single"} > 0
         for: 1m

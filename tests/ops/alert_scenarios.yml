@@ -58,3 +58,25 @@ tests:
       - expr: count by (gateway) (ALERTS{alertname="HoldfastGatewayFails",alertstate="firing"})
         eval_time: 15m
         exp_samples: [{labels: '{gateway="grpc"}', value: 1}]
+
+  - name: lost files are critical at once, and other problems are warnings
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_metanode_leader_known', values: 1+0x40}
+      - {series: 'holdfast_metanode_is_leader{job="h",instance="a"}', values: 1+0x40}
+      - {series: 'holdfast_metanode_is_leader{job="h",instance="b"}', values: 0+0x40}
+      - {series: 'holdfast_metanode_problem{job="h",instance="a",check="lost_data"}', values: 1+0x40}
+      - {series: 'holdfast_metanode_problem{job="h",instance="a",check="degraded_data"}', values: 1+0x40}
+      - {series: 'holdfast_metanode_problem{job="h",instance="a",check="backup"}', values: 1+0x40}
+      - {series: 'holdfast_metanode_problem{job="h",instance="b",check="backup"}', values: 1+0x40}
+      - {series: 'holdfast_metanode_problem{job="h",instance="b",check="clock"}', values: 1+0x40}
+    promql_expr_test:
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="HoldfastDataLost",severity="critical"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing",severity="warning"})
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="HoldfastDataDegraded"}', value: 1}
+          - {labels: '{alertname="HoldfastBackupMissing"}', value: 1}
+          - {labels: '{alertname="HoldfastCheckFails"}', value: 1}

@@ -14,6 +14,7 @@ from holdfast._meta.members import check_address
 from holdfast._meta.metadata import MetadataClient
 from holdfast._meta.metadata_methods import Method, Reply
 from holdfast._meta.policy_admin import PolicyAdmin
+from holdfast._meta.scan_report import ScanReport, scan
 from holdfast._meta.site_admin import SiteAdmin
 from holdfast._meta.tls import Tls
 from holdfast.errors import FailedPrecondition, InvalidArgument, Unauthenticated
@@ -279,6 +280,18 @@ class AdminClient:
     def backups(self) -> BackupAdmin:
         """Backups and recovery mode. These calls need the cluster secret."""
         return BackupAdmin(self._call)
+
+    def scan(self, timeout_s: float = 86_400, *, accepts_last: bool = False) -> ScanReport:
+        """Compares the metadata with the stored chunks, and names the files that are lost.
+
+            for file in admin.scan().lost:
+                print(file.tenant, file.volume, file.path)
+
+        Args:
+            timeout_s: Seconds to wait for the result.
+            accepts_last: Return the result of the last scan, if there is one, and begin none.
+        """
+        return scan(self._call, timeout_s, accepts_last=accepts_last)
 
     def rotate_signing_key(self) -> pb.RotateSigningKeyReply:
         """Generates a new ticket signing key. The previous one is trusted until the next rotation.

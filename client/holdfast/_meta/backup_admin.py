@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Protocol
@@ -19,14 +18,16 @@ from holdfast_proto import recovery_pb2 as pb
 KEEP_S = 7 * 86_400
 
 
-class _Call(Protocol):
+class Call(Protocol):
+    """Calls the metadata leader as an operator."""
+
     def __call__(self, method: Method[Reply], request: Message) -> Reply: ...
 
 
 class BackupAdmin:
     """`AdminClient.backups`. `AdminClient.status().backups` lists those that are kept."""
 
-    def __init__(self, call: _Call) -> None:
+    def __init__(self, call: Call) -> None:
         self._call = call
 
     def create(self, path: str | os.PathLike[str], keep_s: int = KEEP_S) -> pb.BackupManifest:
@@ -45,7 +46,8 @@ class BackupAdmin:
             raise InvalidArgument("a backup can be kept for one second to ten years")
         backup = self._call(methods.CREATE_BACKUP, pb.CreateBackupRequest(keep_s=keep_s))
         try:
-            return self._write(backup.id, target)
+            with backup_file.created(target, target.parent) as file:
+                return self._download(backup.id, file)
         except BaseException as error:
             with suppress(HoldfastError):
                 self.release(backup.id)
@@ -65,26 +67,7 @@ class BackupAdmin:
         """Revokes every access key that the last restore brought back. API keys stay."""
         return self._call(methods.REVOKE_RESTORED_KEYS, pb.RevokeRestoredKeysRequest())
 
-    def _write(self, backup_id: int, target: Path) -> pb.BackupManifest:
-        descriptor, partial = tempfile.mkstemp(".partial", f"{target.name}.", target.parent)
-        try:
-            with os.fdopen(descriptor, "w+b") as file:
-                self._download(backup_id, file)
-                file.flush()
-                os.fsync(descriptor)
-                file.seek(0)
-                manifest = backup_file.verify(file, target)
-            Path(partial).rename(target)
-        finally:
-            Path(partial).unlink(missing_ok=True)
-        folder = os.open(target.parent, os.O_RDONLY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
-        return manifest
-
-    def _download(self, backup_id: int, file: BinaryIO) -> None:
+    def _download(self, backup_id: int, file: BinaryIO) -> pb.BackupManifest:
         """Each piece has its own deadline and retries. The backup's expiry ends the loop."""
         request = pb.ReadBackupRequest(id=backup_id)
         while True:
@@ -92,7 +75,7 @@ class BackupAdmin:
             if not piece.HasField("manifest"):
                 continue
             if not piece.content:
-                return
+                return piece.manifest
             if not request.offset:
                 file.write(backup_file.header_of(piece.manifest))
             request.offset += file.write(piece.content)

@@ -118,5 +118,6 @@ ROTATE_SIGNING_KEY = Method(_PREFIX + "Admin/RotateSigningKey", pb.RotateSigning
 CREATE_BACKUP = Method(_PREFIX + "Backups/CreateBackup", recovery_pb2.BackupRecord)
 READ_BACKUP = Method(_PREFIX + "Backups/ReadBackup", recovery_pb2.BackupPiece)
 RELEASE_BACKUP = Method(_PREFIX + "Backups/ReleaseBackup", recovery_pb2.BackupRecord)
+SCAN = Method(_PREFIX + "Backups/Scan", recovery_pb2.ScanReply)
 FINISH_RECOVERY = Method(_PREFIX + "Backups/FinishRecovery", recovery_pb2.RecoveryRecord)
 REVOKE_RESTORED_KEYS = Method(_PREFIX + "Backups/RevokeRestoredKeys", recovery_pb2.RecoveryRecord)

@@ -27,6 +27,7 @@ from holdfast.cli.commands import (
     mount,
     node,
     policy,
+    scan,
     site,
     space,
     sql,
@@ -113,6 +114,7 @@ app.command("datanode")(daemons.datanode)
 app.command("status")(status.status)
 app.command("top")(top.top)
 app.command("doctor")(doctor.doctor)
+app.command("scan")(scan.scan)
 app.command("validate")(validate.validate)
 app.command("admin-token")(admin_token.admin_token)
 app.command("completion")(completion.completion)

@@ -12,13 +12,13 @@ from time import monotonic
 import structlog
 
 from holdfast._volumes.leases import now_s
-from holdfast.errors import Expired, HoldfastError
+from holdfast.errors import Corrupt, Expired, HoldfastError
 from holdfast.site_link._local import LocalSite
 from holdfast.site_link._peer import Peer
 from holdfast.site_link._transfers import call_like, pieces_of
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key
-from holdfast_kvstore.sites import IMPORT_GRACE_MS, ROUTE, WAIT
+from holdfast_kvstore.sites import IMPORT_GRACE_MS, REPLICA_DAMAGED, ROUTE, WAIT
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
@@ -55,6 +55,20 @@ class SliceCopy:
                 self._store(pb.SiteCommand(complete_slices=pb.SliceList(slices=needed.slices)))
         return copied
 
+    def fetch_again(self, lost: Sequence[pb.SliceInfo], spaces: Sequence[int]) -> None:
+        """Copies slices whose chunks this site has lost. One that the home lacks is skipped."""
+        groups, end_s = list(_groups(lost)), now_s() + IMPORT_GRACE_MS / 2000
+        while groups and now_s() < end_s:
+            self._peer.check_reachable()
+            group = groups.pop()
+            try:
+                self._copy(pb.SiteReply(slices=group.slices, spaces=spaces), end_s)
+            except Corrupt:
+                if half := len(group.slices) // 2:
+                    groups += [*_groups(group.slices[:half]), *_groups(group.slices[half:])]
+            else:
+                self._store(pb.SiteCommand(complete_slices=group))
+
     def _copy(self, needed: pb.SiteReply, end_s: float) -> int:
         by_class: dict[int, list[bytes]] = defaultdict(list)
         for info in needed.slices:
@@ -78,7 +92,7 @@ class SliceCopy:
         request = call_like(self._call)
         request.fetch.CopyFrom(chunks)
         data = self._peer.bulk_call(request).data
-        if now_s() > end_s:  # A chunk that is put after its slice was collected stays for ever.
+        if now_s() > end_s:  # A chunk that is put after its slice was collected is an orphan.
             raise Expired(f"copying data from site {self._peer.info.name!r} took too long")
         self._local.put(request.tenant, spaces, chunks.size_class, chunks.keys, data)
         return len(data)
@@ -162,9 +176,14 @@ class Replication:
         base = pb.SiteCall(volume=entry.id, tenant=entry.tenant)
         request = call_like(base)
         has = request.begin_export
-        has.CopyFrom(self._local.store(pb.SiteCommand(volume=entry.id, resume_import=True)).replica)
-        has.problem, has.may_be_final = state.problem, state.long_rounds % _LONG_ROUNDS_MAX == 0
+        own = self._local.store(pb.SiteCommand(volume=entry.id, resume_import=True))
+        has.CopyFrom(own.replica)
+        has.problem = state.problem or (REPLICA_DAMAGED if own.slices else "")
+        # A replica that lacks chunks must not become the home.
+        has.may_be_final = state.long_rounds % _LONG_ROUNDS_MAX == 0 and not own.slices
         started = peer.call(request, _CALL_S).round
+        if own.slices:
+            SliceCopy(self._local, peer, base).fetch_again(own.slices, own.spaces)
         if not started.point:
             return started
 

@@ -30,6 +30,7 @@ def load_of(stats: Mapping[str, Any], *, durable_only: bool = False) -> dict[str
             load[name] = max(stats.get(name, 0), stats.get(f"flash_{name}", 0))
     from_flash = stats.get("flash_hits", 0)
     load["hits"] = stats.get("hits", 0) + from_flash
+    load["corrupt"] = stats.get("corrupt", 0) + stats.get("flash_corrupt", 0)
     load["misses"] = max(0, stats.get("misses", 0) - from_flash)
     counters = node_counters(stats)
     load["bytes_in"], load["bytes_out"] = counters["written_bytes"], counters["read_bytes"]

@@ -53,10 +53,12 @@ class Trust:
         recovered_file: Path | None,
         *,
         is_new: bool,
+        is_old_image: bool = False,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         """recovered_file: names the last flash store that was whole; None without flash.
         is_new: the node has joined for the first time, so there is nothing that it can have missed.
+        is_old_image: the flash lacks writes that this node has acknowledged.
         """
         self._node = node
         self._recovered_file = recovered_file
@@ -67,8 +69,11 @@ class Trust:
         self._lapses = 0
         self._needed_epoch = math.inf
         """Repair must have covered every group under a map of at least this epoch."""
+        if is_old_image and recovered_file is not None:
+            write_durably(recovered_file, b"0\n")  # No flash store has this incarnation.
         if not is_new and self._has_new_flash():
-            _log.warning("the flash is new; rebuilding durable blocks from other nodes")
+            kind = "an old image" if is_old_image else "new"
+            _log.warning(f"the flash is {kind}; rebuilding durable blocks from other nodes")
             self._state = SyncState.RECOVERING
         else:
             self._state = SyncState.CURRENT if is_new else SyncState.BEHIND

@@ -64,6 +64,18 @@ class View:
         """By number. The mapping is replaced, never changed."""
         self.shares = TenantShares(serving)
         self._listeners: list[Callable[[], None]] = []
+        self._ticket_keys: list[tuple[int, bytes]] = []
+        self._accepts_tickets = True
+
+    def withhold_ticket_keys(self) -> None:
+        """Keeps the node from serving anybody. It must be called before the first view."""
+        self._accepts_tickets = False
+
+    def accept_tickets(self) -> None:
+        """Ends `withhold_ticket_keys`."""
+        with self._lock:
+            self._accepts_tickets = True
+            self._serving.set_ticket_keys(self._ticket_keys)
 
     def on_change(self, listener: Callable[[], None]) -> None:
         """Has `listener` called after each view, in the thread that applied it."""
@@ -136,7 +148,9 @@ class View:
             if not self._version:
                 spared = self._held_spaces() if view.is_recovering else ()
                 self._serving.set_spaces_alive(sorted({*spaces.redundancies, *spared}))
-            self._serving.set_ticket_keys([(k.key_id, k.public_key) for k in view.ticket_keys])
+            self._ticket_keys = [(key.key_id, key.public_key) for key in view.ticket_keys]
+            if self._accepts_tickets:
+                self._serving.set_ticket_keys(self._ticket_keys)
             if assignment is not None and assignment is not self._assignment:
                 self._left_behind.drop_returning(
                     assignment, self._space_number_max, is_recovering=view.is_recovering

@@ -17,6 +17,7 @@ from holdfast_metanode.cluster.gateway_registry import GatewayRegistry
 from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.cluster.node_reports import NodeReports
 from holdfast_metanode.cluster.problems import Problems
+from holdfast_metanode.cluster.scan_results import ScanResults
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
@@ -50,6 +51,7 @@ class MemberContext:
     leadership: Leadership
     reports: NodeReports = field(default_factory=NodeReports, kw_only=True)
     problems: Problems = field(default_factory=Problems, kw_only=True)
+    scans: ScanResults = field(default_factory=ScanResults, kw_only=True)
     tickets: TicketIssuer
     node_ca: Callable[[], bytes]
     """Returns the PEM certificates that verify data nodes, or nothing if none are configured."""

@@ -10,16 +10,21 @@ from array import array
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+import numpy as np
+import numpy.typing as npt
+
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_kvstore.errors import Unavailable
 from holdfast_kvstore.native_map import install_map, install_node_ca
-from holdfast_kvstore.objects.slices import chunk_key
+from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
 from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.view import StateView
-from holdfast_native import Client, KeyStatus, OperationKind, Region, Segments
+from holdfast_native import Client, KeyStatus, OperationKind, Region, Segments, block_ids
 
 _DEADLINE_MS = 10_000
+_DELETE_MS = 2_000
+"""Short, because a call keeps its map, and so waits for a node that is marked down meanwhile."""
 _GONE = bytes([KeyStatus.HIT, KeyStatus.MISS])
 _ANSWERED = bytes([KeyStatus.HIT, KeyStatus.MISS, KeyStatus.CORRUPT])
 _STORED = bytes([KeyStatus.STORED, KeyStatus.PRESENT])
@@ -51,6 +56,14 @@ def space_access(
     return SpaceAccess(spec, tenant_ticket, space_ticket)
 
 
+def chunk_keys(slice_ids: Sequence[bytes], counts: Sequence[int]) -> npt.NDArray[np.uint8]:
+    """Returns `chunk_key` of the first `counts` chunks of each slice, one key in each row."""
+    ids = np.frombuffer(b"".join(slice_ids), np.uint8).reshape(-1, SLICE_ID_BYTES)
+    indices = np.arange(sum(counts)) - np.repeat(np.cumsum(counts) - counts, counts)
+    suffixes = indices.astype(">u2").view(np.uint8).reshape(-1, 2)
+    return np.hstack([np.repeat(ids, counts, axis=0), suffixes])
+
+
 class Chunks:
     """Blocking calls that may raise NativeError. Leaving its context closes the connections."""
 
@@ -61,15 +74,28 @@ class Chunks:
         self._bound: set[int] = set()
 
     def delete(self, space: SpaceAccess, slices: Sequence[tuple[bytes, int]]) -> list[bytes]:
-        """Takes slices with their numbers of chunks, and returns those that are now gone."""
-        keys = [chunk_key(slice_id, i) for slice_id, chunks in slices for i in range(chunks)]
-        statuses = self._run(OperationKind.DELETE, space, keys)
+        """Takes garbage slices with their numbers of chunks, and returns those that are now gone.
+
+        Nodes that are down are not waited for. They find the others' tombstones when they return,
+        and the scan deletes what they still keep.
+        """
+        spec, keys = space.spec, chunk_keys(*zip(*slices, strict=True))
+        ids = block_ids(self._map.cluster_id, spec.tenant_number, spec.number, keys)
+        statuses = self._client(space).delete_blocks(spec.number, ids, None, _DELETE_MS)[0]
         done, first = [], 0
         for slice_id, chunks in slices:
             if not statuses[first : first + chunks].strip(_GONE):
                 done.append(slice_id)
             first += chunks
         return done
+
+    def delete_seen(self, space: SpaceAccess, ids: bytes, stamps: bytes) -> bytes:
+        """Deletes blocks of a census unless they were put again since. Returns their statuses."""
+        return self._client(space).delete_blocks(space.spec.number, ids, stamps, _DEADLINE_MS)[0]
+
+    def exists(self, space: SpaceAccess, keys: Sequence[bytes]) -> bytes:
+        """Returns the status of each chunk."""
+        return self._run(OperationKind.EXISTS, space, keys)
 
     def get(self, space: SpaceAccess, keys: Collection[bytes]) -> dict[bytes, memoryview]:
         """Returns the chunks that exist. Raises Unavailable if that is not known of some."""

@@ -130,12 +130,12 @@ class Collector:
         with self._member.machine.view() as view:
             if next(due_slices(view.reader, self._member.clock.unix_ms()), None) is None:
                 return False
-            cluster_map = view.map()
             garbage, without_chunks = self._due_garbage(view)
         deleted: list[bytes] = []
         postponed: list[bytes] = []
-        chunks = Chunks(cluster_map, self._member.node_ca())
         for each in garbage:
+            with self._member.machine.view() as view:
+                chunks = Chunks(view.map(), self._member.node_ca())
             try:
                 done = set(await asyncio.to_thread(_delete, chunks, each))
             except NativeError as error:
@@ -151,7 +151,7 @@ class Collector:
         )
         await self._propose(step)
         self.counts["gc_slices_deleted"] += len(deleted)
-        return not postponed
+        return bool(deleted) or not postponed
 
     def _due_garbage(self, view: StateView) -> tuple[list[_Garbage], list[bytes]]:
         """Returns due slices by space, and those whose chunks or whose space are gone already.

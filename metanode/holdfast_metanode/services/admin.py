@@ -58,6 +58,7 @@ class AdminService(AdminServicer):
             nodes = node_infos(member, cluster_map, demand) if cluster_map else []
             survivals = self._survivals.of(view, nodes) if bootstrapped else []
             recovery, backups = recovery_of(view.reader), kept_backups(view.reader)
+            scan = member.scans.summary(view.reader)
         levels = [found.level_max for found in registered] or [LEVEL_MAX]
         return meta.StatusReply(
             cluster_id=cluster.cluster_id,
@@ -79,6 +80,7 @@ class AdminService(AdminServicer):
             recovery=recovery,
             backups=backups,
             problems=member.problems.current(),
+            scan=scan,
             durable_spaces=counters.durable_spaces,
             durable_chunk_bytes_max=demand.chunk_bytes_max,
         )

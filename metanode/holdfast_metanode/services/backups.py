@@ -1,15 +1,15 @@
-"""Takes backups of the running leader's state, and ends recovery mode."""
+"""Takes backups of the running leader's state, ends recovery mode, and reports on scans."""
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import shutil
+from contextlib import suppress
 from typing import Any
 
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound
-from holdfast_metanode import identity
 from holdfast_metanode.audit.rules import audited, not_audited
+from holdfast_metanode.cluster.backup_export import export_state
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.recovery import recovery_of
@@ -21,6 +21,7 @@ from holdfast_proto.recovery_pb2_grpc import BackupsServicer
 _PIECE_BYTES = 1 << 20
 _KEEP_S_MAX = 3660 * 86_400
 _POLL_S = 0.5
+_LOST_PER_REPLY = 500
 
 
 class BackupsService(BackupsServicer):
@@ -45,39 +46,14 @@ class BackupsService(BackupsServicer):
             begin = pb.RecoveryCommand(begin_backup_keep_ms=request.keep_s * 1000)
             backup = (await self._propose(begin, request)).backup
             if self._copy is None or self._copy[0] != backup.id:
-                self._copy = backup.id, asyncio.create_task(asyncio.to_thread(self._export, backup))
+                copying = asyncio.to_thread(export_state, self._member, backup, self._folder)
+                self._copy = backup.id, asyncio.create_task(copying)
         return backup
-
-    def _export(self, backup: pb.BackupRecord) -> pb.BackupManifest:
-        member = self._member.config.member
-        try:
-            shutil.rmtree(self._folder, ignore_errors=True)
-            self._folder.mkdir()
-            checkpoint = self._member.store.export(self._folder)
-            with (self._folder / EXPORTED).open("rb") as file:
-                digest = hashlib.file_digest(file, "sha256").digest()
-        except Exception as error:
-            shutil.rmtree(self._folder, ignore_errors=True)
-            raise FailedPrecondition(
-                f"member {member.id} failed to copy its state into {self._folder}: {error}"
-            ) from error
-        return pb.BackupManifest(
-            id=backup.id,
-            created_at_ms=backup.created_at_ms,
-            expires_at_ms=backup.expires_at_ms,
-            index=checkpoint.index,
-            term=checkpoint.term,
-            content_bytes=checkpoint.length_bytes,
-            content_sha256=digest,
-            checkpoint_sha256=checkpoint.sha256,
-            wrapped_data_key=identity.read_wrapped_key(member.data, member.id) or b"",
-        )
 
     @not_audited
     async def ReadBackup(self, request: pb.ReadBackupRequest, context: Any) -> pb.BackupPiece:
         self._member.require_leader()
         with self._member.machine.view() as view:
-            cluster = view.cluster()
             backup = next((it for it in kept_backups(view.reader) if it.id == request.id), None)
         if backup is None or self._copy is None or self._copy[0] != request.id:
             raise NotFound(
@@ -89,8 +65,7 @@ class BackupsService(BackupsServicer):
         if not copying.done():
             return pb.BackupPiece()
         manifest = copying.result()
-        manifest.cluster_id, manifest.level = cluster.cluster_id, cluster.level
-        if not backup.sealed:
+        if not backup.sealed and request.offset >= manifest.content_bytes:
             seal = records.Command(recovery=pb.RecoveryCommand(seal_backup=backup.id))
             await self._member.proposer.propose(seal)
         async with self._beginning:  # The next backup replaces the folder.
@@ -136,6 +111,30 @@ class BackupsService(BackupsServicer):
     ) -> pb.RecoveryRecord:
         await self._propose(pb.RecoveryCommand(revoke_keys=True), request)
         return self._recovery()
+
+    @not_audited
+    async def Scan(self, request: pb.ScanRequest, context: Any) -> pb.ScanReply:
+        member, scans = self._member, self._member.scans
+        member.require_leader()
+        if self._recovery().awaits_nodes:
+            raise FailedPrecondition("the restored cluster still waits for its data nodes")
+        reply = pb.ScanReply(term=member.host.role_status.term, number=request.number)
+        if reply.term != request.term:
+            reply.number = (
+                scans.last.number if request.accepts_last and scans.last else scans.request()
+            )
+        if scans.last is None or scans.last.number < reply.number:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(scans.ended.wait(), _POLL_S)
+        if (last := scans.last) is None or last.number < reply.number:
+            if scans.failure[0] >= reply.number:
+                raise FailedPrecondition(f"the scan failed: {scans.failure[1]}")
+            return reply
+        first = request.offset if (reply.term, last.number) == (request.term, request.number) else 0
+        reply.number, reply.has_more = last.number, first + _LOST_PER_REPLY < len(last.lost)
+        reply.summary.CopyFrom(last.summary)
+        reply.lost.extend(last.lost[first : first + _LOST_PER_REPLY])
+        return reply
 
     def _recovery(self) -> pb.RecoveryRecord:
         with self._member.machine.view() as view:

@@ -11,6 +11,7 @@ use holdfast_client::{
 };
 use holdfast_erasure::Scheme;
 use holdfast_wire::KeyStatus;
+use holdfast_wire::Stamp;
 use pyo3::IntoPyObjectExt;
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyValueError;
@@ -233,6 +234,28 @@ impl Client {
             .map(Operation::of)
             .map_err(raised)?;
         operation.finish(py, deadline_ms)
+    }
+
+    /// Deletes blocks of a durable space by their ids: as `Keys::Seen` with stamps, and otherwise as
+    /// `Keys::Garbage`.
+    fn delete_blocks<'py>(
+        &self,
+        py: Python<'py>,
+        space: u32,
+        ids: &[u8],
+        stamps: Option<&[u8]>,
+        deadline_ms: u64,
+    ) -> PyResult<Bound<'py, PyTuple>> {
+        let call = Call::new(OperationKind::Delete as u8, space, None, 0, deadline_ms)?;
+        let (ids, _) = ids.as_chunks();
+        let decode = |stamps: &[u8]| -> Vec<Stamp> {
+            let stamps = stamps.as_chunks().0.iter().copied();
+            stamps.map(Stamp::from_bytes).collect()
+        };
+        let stamps = stamps.map(decode);
+        let keys = (stamps.as_ref()).map_or(Keys::Garbage(ids), |stamps| Keys::Seen(ids, stamps));
+        let operation = py.detach(|| self.native.start(call.request(keys, false)));
+        Operation::of(operation.map_err(raised)?).finish(py, deadline_ms)
     }
 
     /// A get with arguments of the plainest form, waited for. None, and nothing was done, for any

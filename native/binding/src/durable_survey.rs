@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use holdfast_node::{Peer, SurveyRequest};
+use holdfast_node::{Peer, SurveyRequest, SurveyedSpace};
 use holdfast_wire::TICKET_BYTES;
 use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
@@ -38,10 +38,7 @@ impl DurableSurvey {
         torn_after_ms: u64,
         deadline_ms: u32,
     ) -> PyResult<Self> {
-        let mut spaces = surveyed_spaces(spaces, &data_chunks, true)?;
-        for (number, space) in &mut spaces {
-            space.write_quorum = write_quorums.get(number).copied().unwrap_or(space.owners);
-        }
+        let spaces = durable_spaces(spaces, &data_chunks, &write_quorums)?;
         let peer = |(node, address, _)| Peer {
             node,
             address,
@@ -78,6 +75,14 @@ impl DurableSurvey {
         ))
     }
 
+    fn purge_old_image(&mut self, py: Python<'_>, ticket: &[u8]) -> PyResult<(u64, u64, u64)> {
+        self.use_ticket(ticket)?;
+        let (node, request) = (&self.node.get().0, &self.request);
+        let purged = py.detach(|| node.purge_old_image(request));
+        let purged = purged.map_err(node_error)?;
+        Ok((purged.dropped, purged.unconfirmed, purged.undecided))
+    }
+
     fn catch_up(&mut self, py: Python<'_>, ticket: &[u8], within_ms: u32) -> PyResult<u64> {
         self.use_ticket(ticket)?;
         let (node, request) = (&self.node.get().0, &self.request);
@@ -94,4 +99,17 @@ impl DurableSurvey {
         }
         Ok(())
     }
+}
+
+/// The durable ones among the spaces that Python describes.
+pub(crate) fn durable_spaces(
+    spaces: &Bound<'_, PyMapping>,
+    data_chunks: &HashMap<u32, u8>,
+    write_quorums: &HashMap<u32, u8>,
+) -> PyResult<HashMap<u32, SurveyedSpace>> {
+    let mut spaces = surveyed_spaces(spaces, data_chunks, true)?;
+    for (number, space) in &mut spaces {
+        space.write_quorum = write_quorums.get(number).copied().unwrap_or(space.owners);
+    }
+    Ok(spaces)
 }

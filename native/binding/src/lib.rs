@@ -2,6 +2,7 @@
 use pyo3::prelude::*;
 
 mod baseline;
+mod census;
 mod cipher;
 mod client;
 mod client_errors;
@@ -30,6 +31,8 @@ mod _native {
 
     #[pymodule_export]
     use crate::baseline::{RawPeer, RawProbe, raw_copy, raw_fill};
+    #[pymodule_export]
+    use crate::census::Census;
     #[pymodule_export]
     use crate::cipher::EncryptionKey;
     #[pymodule_export]

@@ -387,6 +387,14 @@ impl Node {
         Ok(())
     }
 
+    fn flash_mark(&self) -> Option<u64> {
+        self.0.flash_mark()
+    }
+
+    fn raise_flash_mark(&self, py: Python<'_>, mark: u64, deadline_ms: u32) -> bool {
+        py.detach(|| self.0.raise_flash_mark(mark, deadline_ms))
+    }
+
     fn set_first_epoch(&self, epoch: u64) {
         self.0.set_first_epoch(epoch);
     }

@@ -1,6 +1,7 @@
 """What touches every byte of Holdfast: chunk engine, block protocol, Raft core."""
 
 from holdfast_native._native import (
+    Census,
     Client,
     ClientError,
     ClosedError,
@@ -68,6 +69,7 @@ from holdfast_native._native import (
 )
 
 __all__ = [
+    "Census",
     "Client",
     "ClientError",
     "ClosedError",

@@ -912,6 +912,12 @@ class Client:
         deadline_ms: int,
     ) -> _Outcome:
         """Starts a call, waits for its end and answers what became of it."""
+    def delete_blocks(
+        self, space: int, ids: bytes, stamps: bytes | None, deadline_ms: int
+    ) -> _Outcome:
+        """Deletes durable blocks by their ids. With the stamps of a `Census`, a block that was put
+        again since is refused. Without, the blocks are garbage, and their delete needs no quorum:
+        it succeeds once the owners that are up, and at least one, have it."""
     def get_plain(
         self, space: int, keys: object, segments: Segments, deadline_ms: int
     ) -> _Outcome | int | None:
@@ -1220,6 +1226,10 @@ class Node:
     def set_trust(self, sync: int, lease_ms: int) -> None:
         """Says how far the node's records can be relied on (0 recovering, 1 behind, 2 current), and
         for how long the cluster cannot have marked it down."""
+    def flash_mark(self) -> int | None:
+        """Returns the counter that tells the flash from an older image; None without flash."""
+    def raise_flash_mark(self, mark: int, deadline_ms: int) -> bool:
+        """Raises that counter, and returns whether it is on stable storage."""
     def set_first_epoch(self, epoch: int) -> None:
         """Refuses durable writes under maps older than the one that this process joined with."""
     def catch_up(self, peer_address: str, peer_node: int, ticket: bytes, deadline_ms: int) -> int:
@@ -1238,6 +1248,34 @@ class Node:
         """
     def stop(self, deadline_ms: int) -> None:
         """Refuses new requests, lets those in flight end until the deadline, closes everything."""
+
+@final
+class Census:
+    """One pass over the durable records of some groups, on all data nodes. It changes nothing."""
+
+    def __new__(
+        cls,
+        *,
+        cluster: bytes,
+        epoch: int,
+        node_ca: bytes,
+        nodes: Sequence[tuple[int, str, bool]],
+        width: int,
+        owners: Buffer,
+        previous: Buffer,
+        groups: bytes,
+        spaces: Mapping[int, tuple[int, int, int, int, int, bool]],
+        data_chunks: Mapping[int, int],
+        write_quorums: Mapping[int, int],
+        deadline_ms: int,
+    ) -> Self:
+        """The arguments from `nodes` on are those of `DurableSurvey`."""
+    def step(self, ticket: bytes) -> bytes | None:
+        """Reads one page of each node with a node ticket, and returns None at the end. Each block
+        takes 31 bytes: its id, its space, its stamp, and its number of copies or shards."""
+    @property
+    def absent(self) -> list[int]:
+        """The ids of the nodes that are down or did not answer."""
 
 @final
 class DurableSurvey:
@@ -1266,6 +1304,9 @@ class DurableSurvey:
         has ended; chunks missing so far; blocks dropped; nodes that are up and did not answer)."""
     def catch_up(self, ticket: bytes, within_ms: int) -> int:
         """Only applies missed deletes, for `within_ms` at most. Returns the blocks dropped."""
+    def purge_old_image(self, ticket: bytes) -> tuple[int, int, int]:
+        """Drops the blocks of which the other holders prove that they do not exist. Returns (blocks
+        dropped; blocks that no other node can judge; blocks that wait for an absent node)."""
 
 @final
 class FuseRequest:

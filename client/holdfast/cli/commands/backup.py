@@ -14,6 +14,7 @@ from holdfast.cli.options import AsJson, whole_duration
 from holdfast.cli.output.backups import backup_values, recovery_lines
 from holdfast.cli.output.console import human_bytes, human_time, print_json, say, table
 from holdfast.cli.output.node_health import is_responsive
+from holdfast.cli.output.scans import show_scan
 from holdfast.errors import FailedPrecondition, InvalidArgument
 from holdfast_kvstore import backup_file
 
@@ -65,10 +66,13 @@ def list_backups(context: typer.Context, as_json: AsJson = False) -> None:
             human_time(it.created_at_ms),
             human_time(it.expires_at_ms),
             human_bytes(it.held_bytes),
+            (f"on member {it.member}" if it.member else "downloaded")
+            if it.sealed
+            else "incomplete",
         )
         for it in backups
     ]
-    table(("id", "taken", "kept until", "holds"), rows)
+    table(("id", "taken", "kept until", "holds", "file"), rows)
 
 
 @app.command("release")
@@ -129,7 +133,7 @@ def finish(
     context: typer.Context,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """End the recovery mode that follows a restore, and let the cluster delete data again.
+    """Report what a restored cluster lacks and what is orphaned, and end its recovery mode.
 
     Example: [bold]holdfast backup finish[/]
     """
@@ -144,12 +148,15 @@ def finish(
         if found.recovery.awaits_nodes:
             question = "Serve without the reports of the missing data nodes?"
         else:
-            say("Run `holdfast volume check` on each volume first: it names unreadable files.")
-            question = "Resume garbage collection, and delete the spaces that the backup lacks?"
+            report = admin.scan()
+            show_scan(report.summary, report.lost)
+            question = (
+                "Resume garbage collection, and delete the chunks and spaces that are orphaned?"
+            )
         if not yes:
             typer.confirm(question, abort=True)
         if admin.backups.finish_recovery().is_recovering:
-            say("the cluster serves in recovery mode: check the volumes, then run this again")
+            say("the cluster serves in recovery mode: run this again to end it")
         else:
             say("recovery mode has ended")
 

@@ -38,7 +38,9 @@ from holdfast.cli.output.nodes import (
     node_table,
     node_values,
 )
+from holdfast.cli.output.scans import data_lines, message_values
 from holdfast.errors import HoldfastError
+from holdfast_kvstore.data_health import data_health
 from holdfast_proto import meta_pb2 as pb
 
 _ATTEMPTS = 3
@@ -54,10 +56,10 @@ def status(
 ) -> None:
     """Show the cluster's nodes, capacity, hit rate and fault tolerance.
 
-    The exit status is 6 if there is no leader, a metadata node is unreachable, or a data node is
-    down, out or unresponsive. A draining node that responds is healthy. With durable spaces, it
-    warns about every node that uses 80 % or more of its durable capacity. A narrow terminal shows
-    fewer columns; `holdfast node list` always shows all of them.
+    The exit status is 6 if there is no leader, a metadata node is unreachable, a data node is
+    down, out or unresponsive, or files are lost. A draining node that responds is healthy. With
+    durable spaces, it warns about every node that uses 80 % or more of its durable capacity. A
+    narrow terminal shows fewer columns; `holdfast node list` always shows all of them.
 
     Examples: [bold]holdfast status --watch[/], [bold]holdfast status --json | jq .nodes[/]
     """
@@ -121,6 +123,8 @@ def as_values(found: pb.StatusReply) -> dict[str, Any]:
         "spaces": found.spaces,
         "hit_rate": hits / lookups if lookups else None,
         "healthy": is_healthy(found),
+        "data": data_health(found.survivals, found.scan),
+        "scan": message_values(found.scan) if found.HasField("scan") else None,
         "problems": [
             {"check": it.check, "found": it.found, "advice": it.advice, "urgent": it.is_urgent}
             for it in found.problems
@@ -145,7 +149,7 @@ def _summary(found: pb.StatusReply) -> list[str]:
     if not found.leader_id:
         lines.append("no leader: a majority of the metadata nodes must be running")
     lines += [f"{problem.found}: {problem.advice}" for problem in found.problems]
-    return [*lines, *recovery_lines(found), *fault_tolerance_lines(found)]
+    return [*lines, *recovery_lines(found), *data_lines(found), *fault_tolerance_lines(found)]
 
 
 def terminal_view(found: pb.StatusReply, width: int) -> RenderableType:

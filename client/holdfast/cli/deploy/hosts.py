@@ -133,7 +133,8 @@ def folder_name(host: str) -> str:
 
 def _extra_folders(settings: Settings) -> list[str]:
     state = str(setting(settings, "member.data") or settings["data_directory"])
-    folders = [] if PurePosixPath(state).is_relative_to(STATE_FOLDER) else [state]
+    written = (state, str(setting(settings, "backup.directory") or STATE_FOLDER))
+    folders = [path for path in written if not PurePosixPath(path).is_relative_to(STATE_FOLDER)]
     flash = setting(settings, "flash.path")
     if flash is not None and not node_configs.has_flash_device(settings):
         parent = PurePosixPath(str(flash)).parent

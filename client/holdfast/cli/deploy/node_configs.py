@@ -26,7 +26,14 @@ _RESERVED = {
     **dict.fromkeys(("secret", "cluster.secret"), "the secret is the file private/secret"),
     **dict.fromkeys(("tls", "members_ca_file", "members_authority"), "it issues the certificates"),
 }
-_PATHS = ("data_directory", "unix_path", "flash.path", "member.data", "member.ready_file")
+_PATHS = (
+    "data_directory",
+    "unix_path",
+    "flash.path",
+    "member.data",
+    "member.ready_file",
+    "backup.directory",
+)
 _PLAIN_PATH = re.compile(r"/[\w@+=:,./-]+", re.ASCII)
 """A path that needs no quoting in a systemd unit or a shell."""
 
@@ -41,6 +48,7 @@ def metanode_settings(node: Service, membership: Settings, planned_nodes: int) -
         },
         "cluster": {"secret": "file:secret", "planned_nodes": planned_nodes},
         "nodes": {"require_tls": True},
+        "backup": {"directory": f"{STATE_FOLDER}/backups"},
         "tls": {"certificate": "metanode.pem", "key": "metanode.key", "ca_file": "ca.pem"},
     }
     settings = merged(merged(generated, membership), _own_settings(node))

@@ -9,8 +9,8 @@ from holdfast_proto.recovery_pb2 import BackupRecord
 
 def backup_values(backup: BackupRecord) -> dict[str, int]:
     """Returns a backup as JSON values."""
-    names = ("id", "created_at_ms", "expires_at_ms", "held_bytes")
-    return {name: getattr(backup, name) for name in names}
+    names = ("id", "created_at_ms", "expires_at_ms", "held_bytes", "member")
+    return {name: getattr(backup, name) for name in names} | {"complete": bool(backup.sealed)}
 
 
 def recovery_lines(found: pb.StatusReply) -> list[str]:

@@ -1,11 +1,11 @@
-"""Begins, seals and releases backups, and takes a restored cluster through recovery mode."""
+"""The commands on backups, on recovery mode, and on what reveals lost or rolled-back data."""
 
 from __future__ import annotations
 
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, QuotaExceeded
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.recovery.resume import resume
-from holdfast_metanode.state import access, backups, levels, recovery
+from holdfast_metanode.state import access, backups, flash_marks, levels, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import BackupRecord, RecoveryCommand
@@ -19,15 +19,19 @@ def apply(change: Change, command: RecoveryCommand) -> records.Result:
     match command.WhichOneof("step"):
         case "resume":
             resume(change, command.resume)
-            return records.Result()
         case "finish":
             _finish(change)
-            return records.Result()
         case "revoke_keys":
             _revoke_keys(change)
-            return records.Result()
+        case "note_scan" if command.note_scan.lost_files:
+            change.writer.put(tables.SCAN, command.note_scan.SerializeToString())
+        case "note_scan":
+            change.writer.delete(tables.SCAN)
+        case "note_marks":
+            flash_marks.put_marks(change.writer, change.map(), command.note_marks.marks)
         case _:
             return records.Result(backup=_change_backup(change, command))
+    return records.Result()
 
 
 def _change_backup(change: Change, command: RecoveryCommand) -> BackupRecord:
@@ -43,6 +47,7 @@ def _change_backup(change: Change, command: RecoveryCommand) -> BackupRecord:
         table.serial += 1
         backup = table.backups.add(id=table.serial, created_at_ms=change.now_ms)
         backup.expires_at_ms = change.now_ms + command.begin_backup_keep_ms
+        backup.member = command.member
     elif wanted not in kept:
         raise NotFound(f"backup {wanted} is not kept: see `holdfast backup list`")
     elif command.seal_backup:

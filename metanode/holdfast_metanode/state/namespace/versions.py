@@ -23,7 +23,7 @@ from holdfast_metanode.state.namespace.objects import as_file, find_object, set_
 from holdfast_metanode.state.namespace.tree import FILE, Node, Tree, inode_key
 from holdfast_proto import namespace_pb2 as ns
 
-_ARCHIVE = 0
+ARCHIVE = 0
 _NULL_RANKS = 2**64 - 1
 _RANK_MAX = 2**64 - 1
 
@@ -42,7 +42,7 @@ def archive_name(key: bytes, rank: int) -> bytes:
 
 def scan_archive(tree: Tree, start: bytes) -> Iterator[tuple[bytes, int]]:
     """Yields (name, inode number) from the name `start` on. The number of a deleted name is 0."""
-    return scan_entries(tree.rows, _ARCHIVE, start)
+    return scan_entries(tree.rows, ARCHIVE, start)
 
 
 def rank_of(tree: Tree, key: bytes, version: int) -> int:
@@ -54,7 +54,7 @@ def find_archived(tree: Tree, key: bytes, version: int) -> Archived | None:
     """Returns an archived version, or None."""
     tree.lookups += 2
     rank = rank_of(tree, key, version)
-    number = find_entry(tree.rows, _ARCHIVE, archive_name(key, rank))
+    number = find_entry(tree.rows, ARCHIVE, archive_name(key, rank))
     if number is None or (inode := tree.inode(number)).version != version:
         return None
     return Archived(rank, Node(key, number, inode))
@@ -134,7 +134,7 @@ def add_delete_marker(editor: Editor, key: bytes, replaced: Node | None) -> Node
 def drop_archived(editor: Editor, archived: Archived) -> None:
     """Removes an archived version and its usage."""
     key, number, inode = archived.node
-    delete_entry(editor.rows, _ARCHIVE, archive_name(key, archived.rank))
+    delete_entry(editor.rows, ARCHIVE, archive_name(key, archived.rank))
     if not inode.version:
         delete_entry(editor.rows, _NULL_RANKS, key)
     editor.count(-inode.size, -1)
@@ -163,7 +163,7 @@ def _archive(editor: Editor, key: bytes, file: ns.Inode) -> Node:
     rank = file.version or number
     file.archived_at_ms = max(editor.now_ms, 1)
     editor.rows.put_inode(inode_key(number), file, is_new=True)
-    put_entry(editor.rows, _ARCHIVE, archive_name(key, rank), number, True)
+    put_entry(editor.rows, ARCHIVE, archive_name(key, rank), number, True)
     if not file.version:
         put_entry(editor.rows, _NULL_RANKS, key, rank, True)
     editor.count(file.size, 1)

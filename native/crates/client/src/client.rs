@@ -162,7 +162,7 @@ impl Client {
             (Some(_), OperationKind::Put, Some(segments)) => digests(segments)?,
             _ => Vec::new(),
         };
-        let durable = rules.map(|rules| DurableCall::new(rules, keys, digests));
+        let durable = rules.map(|rules| DurableCall::new(rules, request.keys, digests));
         let mut state = self.lock()?;
         let shared = state.start(Call {
             kind: request.kind,

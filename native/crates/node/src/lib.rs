@@ -23,7 +23,7 @@ pub use admission::denials::Denial;
 pub use admission::qos::QosSettings;
 pub use admission::tenant_qos::Demand;
 pub use config::{Identity, NodeConfig};
-pub use durable::{RepairNeeds, Repaired};
+pub use durable::{Census, CountedBlock, Purged, RepairNeeds, Repaired};
 pub use error::NodeError;
 pub use holdfast_tiers::{FlashSettings, TierStats};
 pub use metrics::stats::{LATENCY_BUCKETS, NodeStats};

@@ -104,6 +104,15 @@ impl Poll<'_> {
         contents.filter(move |(_, content)| self.rules.is_same_block(block, *content))
     }
 
+    /// The copies, or the distinct shards, of this block on the holders that answered.
+    #[must_use]
+    pub fn parts(&self, block: Content) -> usize {
+        match self.rules.data {
+            0 => self.having(block).count(),
+            _ => distinct(self.having(block).map(|(_, it)| it.crc)),
+        }
+    }
+
     /// Holders that may store a part of this block although nobody has seen it.
     pub(crate) fn may_have(&self, block: Content) -> usize {
         let is_unknown = |holder: &&Holder| match holder.reply {

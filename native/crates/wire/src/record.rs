@@ -156,6 +156,14 @@ impl RecordKey {
     /// Size of an encoded key.
     pub const BYTES: usize = 20;
 
+    /// The key of the tombstone whose counter tells a flash from an older image of it. No space has
+    /// this number.
+    pub const MARK: Self = Self {
+        head: 0,
+        tail: [0; 8],
+        space: u32::MAX,
+    };
+
     /// The key of a block.
     #[must_use]
     pub fn new(space: u32, id: &BlockId) -> Self {

@@ -9,6 +9,7 @@
 {{- $shared := include "holdfast.nodeSettings" . | fromYaml }}
 {{- $_ := set $shared "nodes" (dict "require_tls" true) }}
 {{- $_ := set $shared "member" (dict "data" "/var/lib/holdfast/metanode" "listen" "0.0.0.0:7300") }}
+{{- $_ := set $shared "backup" (dict "directory" "/var/lib/holdfast/backups") }}
 {{- $_ := set $shared "cluster" (dict "secret" "file:/etc/holdfast/secrets/secret") }}
 {{- $_ := set $shared.cluster "planned_nodes" (max 4 .Values.datanode.replicas) }}
 {{- $shared = mergeOverwrite $shared $values.settings }}

@@ -35,8 +35,19 @@ def findings(status: pb.StatusReply) -> list[Finding]:
     if not status.leader_id:
         advice = "Start a majority of them. Until then, clients work only from their cached map."
         return [Finding("critical", "The metadata nodes have no leader.", advice)]
-    found = [*_of_members(status), *_of_nodes(status), *_of_redundancies(status)]
+    found = [
+        *_of_checks(status),
+        *_of_members(status),
+        *_of_nodes(status),
+        *_of_redundancies(status),
+    ]
     return sorted(found, key=lambda finding: finding.severity)
+
+
+def _of_checks(status: pb.StatusReply) -> Iterator[Finding]:
+    for each in status.problems:
+        problem, advice = (f"{text[:1].upper()}{text[1:]}." for text in (each.found, each.advice))
+        yield Finding("critical" if each.is_urgent else "warning", problem, advice.replace("`", ""))
 
 
 def _of_members(status: pb.StatusReply) -> Iterator[Finding]:

@@ -1,6 +1,6 @@
 //! The keys of a call, and their conversion to block ids.
 
-use holdfast_wire::{BlockId, SpaceKey, WriteKey};
+use holdfast_wire::{BlockId, SpaceKey, Stamp, WriteKey};
 
 use crate::ClientError;
 
@@ -16,6 +16,12 @@ pub enum Keys<'a> {
     },
     /// Keys of any length.
     List(&'a [&'a [u8]]),
+    /// For a delete in a durable space: blocks that nobody reads or puts any more. The delete needs
+    /// no quorum. It succeeds once the holders that are up, and at least one, have it.
+    Garbage(&'a [BlockId]),
+    /// For a delete in a durable space: blocks with the stamps that they were seen with. The delete
+    /// of a block that has been put again since is refused.
+    Seen(&'a [BlockId], &'a [Stamp]),
 }
 
 impl Keys<'_> {
@@ -25,6 +31,7 @@ impl Keys<'_> {
         match self {
             Self::Packed { bytes, key_bytes } => bytes.len() / key_bytes.max(&1),
             Self::List(keys) => keys.len(),
+            Self::Garbage(ids) | Self::Seen(ids, _) => ids.len(),
         }
     }
 
@@ -40,6 +47,7 @@ impl Keys<'_> {
         match self {
             Self::Packed { bytes, key_bytes } => space.block_ids(bytes, (*key_bytes).max(1)),
             Self::List(keys) => keys.iter().map(|key| space.block_id(key)).collect(),
+            Self::Garbage(ids) | Self::Seen(ids, _) => ids.to_vec(),
         }
     }
 
@@ -53,6 +61,7 @@ impl Keys<'_> {
                 bytes.chunks_exact((*key_bytes).max(1)).map(parse).collect()
             }
             Self::List(keys) => keys.iter().copied().map(parse).collect(),
+            Self::Garbage(_) | Self::Seen(..) => Err(ClientError::WriteKey { found: 0 }),
         }
     }
 }

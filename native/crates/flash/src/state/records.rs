@@ -66,7 +66,7 @@ impl Records {
     }
 
     pub(crate) fn tombstone_count(&self) -> u64 {
-        self.tombstones.len() as u64
+        self.tombstones.len() as u64 - u64::from(self.tombstones.contains_key(&RecordKey::MARK))
     }
 
     /// Notes that the block of a log entry can be read.
@@ -158,7 +158,7 @@ impl Records {
     }
 
     pub(crate) fn retain_tombstones(&mut self, keep: impl Fn(&RecordKey) -> bool) {
-        self.tombstones.retain(|key, _| keep(key));
+        (self.tombstones).retain(|key, _| *key == RecordKey::MARK || keep(key));
     }
 
     /// The records from a key on, in the order of their keys.

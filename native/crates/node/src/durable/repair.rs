@@ -129,7 +129,7 @@ impl State {
 
 /// Changes records and waits for the disk. Returns how many blocks were dropped, and the keys whose
 /// records may still be older than they should be.
-fn apply(
+pub(super) fn apply(
     shared: &Shared,
     changes: &[(RecordKey, Record, Record)],
     deadline_ms: u32,

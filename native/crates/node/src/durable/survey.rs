@@ -11,7 +11,7 @@ use holdfast_wire::{
     ListedRecord, NodeTrust, Record, RecordKey, RecordsAnswer, RecordsRequest, Stamp, bitmap_get,
 };
 
-use crate::repair::peer_connection::PeerConnection;
+use crate::repair::peer_connection::{Origin, PeerConnection};
 use crate::repair::rebuild::{Lost, Source};
 use crate::server::shared::Shared;
 use crate::{SurveyRequest, SurveyedSpace};
@@ -95,7 +95,7 @@ impl Pass {
             self.next = None;
             return findings;
         };
-        let listed = self.read_pages(shared, request, from, own);
+        let listed = self.read_pages(shared, request, from, Some((own, shared)));
         for row in listed.chunk_by(|one, other| one.1.key == other.1.key) {
             let key = row[0].1.key;
             let space = request.spaces.get(&key.space);
@@ -106,14 +106,34 @@ impl Pass {
         findings
     }
 
+    /// Reads one page of every node like [`Pass::step`], for a caller that makes its own judgement.
+    /// `local` is the node that calls, if it is one, with its index.
+    pub(super) fn next_records(
+        &mut self,
+        origin: &dyn Origin,
+        request: &SurveyRequest,
+        local: Option<(usize, &Shared)>,
+    ) -> Vec<(usize, ListedRecord)> {
+        match self.next {
+            Some(from) => self.read_pages(origin, request, from, local),
+            None => Vec::new(),
+        }
+    }
+
+    /// The indices of the nodes that did not answer every page so far.
+    pub(super) fn absent(&self) -> impl Iterator<Item = usize> {
+        (0..self.peers.len()).filter(|node| self.peers[*node] == PeerState::Unheard)
+    }
+
     /// The records from `from` up to the new `next`, each with the index of its node.
     fn read_pages(
         &mut self,
-        shared: &Shared,
+        origin: &dyn Origin,
         request: &SurveyRequest,
         from: RecordKey,
-        own: usize,
+        local: Option<(usize, &Shared)>,
     ) -> Vec<(usize, ListedRecord)> {
+        let own = local.map(|(own, _)| own);
         let limit = (STEP_RECORDS / self.peers.len()).clamp(PAGE_RECORDS.0, PAGE_RECORDS.1);
         let wanted = RecordsRequest {
             from,
@@ -123,18 +143,21 @@ impl Pass {
         };
         let mut pages = Vec::new();
         // This node comes last: what was written meanwhile is here by then.
-        for node in (0..self.peers.len()).filter(|it| *it != own).chain([own]) {
+        for node in (0..self.peers.len())
+            .filter(|it| Some(*it) != own)
+            .chain(own)
+        {
             let before = match self.peers[node] {
                 PeerState::Heard(_, true) => continue,
                 // This node counts also while the map says that it is down.
-                PeerState::Unheard if node != own => continue,
+                PeerState::Unheard if Some(node) != own => continue,
                 PeerState::Heard(trust, false) => Some(trust),
                 PeerState::Unasked | PeerState::Unheard => None,
             };
-            let page = match node == own {
-                true => shared.list_records(&wanted).ok(),
-                false if shared.clock.monotonic_ms() >= self.until_ms => None,
-                false => ask(shared, request, node, &wanted),
+            let page = match local {
+                Some((own, shared)) if node == own => shared.list_records(&wanted).ok(),
+                _ if origin.clock().monotonic_ms() >= self.until_ms => None,
+                _ => ask(origin, request, node, &wanted),
             };
             self.peers[node] = PeerState::Unheard;
             pages.extend(page.map(|page| (node, before, page)));
@@ -148,7 +171,7 @@ impl Pass {
             let covered = page.records.into_iter().filter(is_covered);
             listed.extend(covered.map(|record| (node, record)));
         }
-        if self.peers[own] == PeerState::Unheard {
+        if own.is_some_and(|own| self.peers[own] == PeerState::Unheard) {
             // This node's own disk does not answer: nothing can be compared or repaired.
             self.next = None;
             listed.clear();
@@ -158,7 +181,7 @@ impl Pass {
     }
 
     /// The holders of a group with what they listed of one key.
-    fn poll(
+    pub(super) fn poll(
         &self,
         request: &SurveyRequest,
         (group, rules): (u32, Rules),
@@ -239,14 +262,14 @@ impl Pass {
 }
 
 fn ask(
-    shared: &Shared,
+    origin: &dyn Origin,
     request: &SurveyRequest,
     node: usize,
     wanted: &RecordsRequest,
 ) -> Option<RecordsAnswer> {
     // Each node has its own time: one that hangs must not make the others count as unheard.
-    let deadline_us = shared.clock.monotonic_us() + u64::from(request.deadline_ms) * 1000;
-    let connection = PeerConnection::open(shared, &request.nodes[node], deadline_us);
+    let deadline_us = origin.clock().monotonic_us() + u64::from(request.deadline_ms) * 1000;
+    let connection = PeerConnection::open(origin, &request.nodes[node], deadline_us);
     connection
         .and_then(|mut connection| connection.list_records(wanted))
         .ok()

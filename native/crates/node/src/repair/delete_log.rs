@@ -266,7 +266,7 @@ impl Node {
     pub fn catch_up(&self, peer: &Peer, deadline_ms: u32) -> Result<u64, NodeError> {
         let shared = &self.shared;
         let deadline_us = shared.clock.monotonic_us() + u64::from(deadline_ms) * 1000;
-        PeerConnection::open(shared, peer, deadline_us)
+        PeerConnection::open(&**shared, peer, deadline_us)
             .and_then(|mut connection| {
                 shared
                     .delete_log

@@ -14,6 +14,7 @@ use holdfast_wire::{
     WireError,
 };
 
+use crate::Clock;
 use crate::server::shared::Shared;
 
 /// Payload read by one call, bytes; see `grant`.
@@ -53,10 +54,43 @@ pub(crate) enum PeerError {
     NoStamps,
 }
 
+/// Whoever connects to data nodes: another data node, or a metadata node that takes a census.
+pub(crate) trait Origin: Sync {
+    fn clock(&self) -> &Clock;
+    /// Starts TLS on a stream to the peer at `address`, if that address asks for it.
+    fn secure(&self, stream: Stream, address: &str) -> io::Result<Stream>;
+    /// The ids of the cluster and of the caller.
+    fn ids(&self) -> ([u8; 16], [u8; 16]);
+    /// The epoch of the caller's cluster map.
+    fn map_epoch(&self) -> u64;
+}
+
+impl Origin for Shared {
+    fn clock(&self) -> &Clock {
+        &self.clock
+    }
+
+    fn secure(&self, stream: Stream, address: &str) -> io::Result<Stream> {
+        self.tls.connect(stream, address)
+    }
+
+    fn ids(&self) -> ([u8; 16], [u8; 16]) {
+        let identity = &self.config.identity;
+        let mut client = [0; 16];
+        client[..8].copy_from_slice(&identity.node.to_le_bytes());
+        client[8..].copy_from_slice(&identity.incarnation.to_le_bytes());
+        (identity.cluster, client)
+    }
+
+    fn map_epoch(&self) -> u64 {
+        self.route().epoch()
+    }
+}
+
 /// One connection to a peer, one request at a time, every wait bounded by one deadline.
 pub(crate) struct PeerConnection<'a> {
     stream: Stream,
-    shared: &'a Shared,
+    origin: &'a dyn Origin,
     deadline_us: u64,
     next_request: u32,
     /// The feature bits that both sides use.
@@ -67,7 +101,7 @@ impl<'a> PeerConnection<'a> {
     /// Connects to the first of the peer's addresses that accepts, and says hello with a node
     /// ticket.
     pub(crate) fn open(
-        shared: &'a Shared,
+        origin: &'a dyn Origin,
         peer: &Peer,
         deadline_us: u64,
     ) -> Result<Self, PeerError> {
@@ -76,29 +110,29 @@ impl<'a> PeerConnection<'a> {
         let mut result = Err(PeerError::Address);
         for (tried, address) in addresses.iter().enumerate() {
             // An address that drops packets must leave time for the others.
-            let now_us = shared.clock.monotonic_us();
+            let now_us = origin.clock().monotonic_us();
             let share_us = deadline_us.saturating_sub(now_us) / (addresses.len() - tried) as u64;
-            result = Self::connect(shared, *address, now_us + share_us);
+            result = Self::connect(origin, *address, now_us + share_us);
             if result.is_ok() {
                 break;
             }
         }
         let mut connection = result?;
-        connection.stream = shared.tls.connect(connection.stream, &peer.address)?;
+        connection.stream = origin.secure(connection.stream, &peer.address)?;
         connection.deadline_us = deadline_us;
         connection.hello(peer)?;
         Ok(connection)
     }
 
     fn connect(
-        shared: &'a Shared,
+        origin: &'a dyn Origin,
         address: SocketAddr,
         deadline_us: u64,
     ) -> Result<Self, PeerError> {
         let stream = Stream::connect_tcp(address, &SocketOptions::default())?;
         let connection = Self {
             stream,
-            shared,
+            origin,
             deadline_us,
             next_request: 1,
             features: 0,
@@ -109,15 +143,12 @@ impl<'a> PeerConnection<'a> {
     }
 
     fn hello(&mut self, peer: &Peer) -> Result<(), PeerError> {
-        let identity = &self.shared.config.identity;
-        let mut client = [0; 16];
-        client[..8].copy_from_slice(&identity.node.to_le_bytes());
-        client[8..].copy_from_slice(&identity.incarnation.to_le_bytes());
+        let (cluster, client) = self.origin.ids();
         let hello = Hello {
             version_min: VERSION_MIN,
             version_max: VERSION_MAX,
             features: FEATURE_STAMPS,
-            cluster: identity.cluster,
+            cluster,
             node: peer.node,
             client,
             transport: TransportKind::Tcp,
@@ -246,7 +277,7 @@ impl<'a> PeerConnection<'a> {
     }
 
     fn left_ms(&self) -> Result<u64, PeerError> {
-        let now_us = self.shared.clock.monotonic_us();
+        let now_us = self.origin.clock().monotonic_us();
         match self.deadline_us.saturating_sub(now_us) / 1000 {
             0 => Err(PeerError::Deadline),
             left_ms => Ok(left_ms),
@@ -269,7 +300,7 @@ impl<'a> PeerConnection<'a> {
         let mut header = Header::new(kind, self.next_request);
         self.next_request += 1;
         header.deadline_ms = self.left_ms()?.min(u64::from(DEADLINE_MS_MAX)) as u32;
-        header.epoch = self.shared.route().epoch();
+        header.epoch = self.origin.map_epoch();
         let mut frame = Vec::with_capacity(HEADER_BYTES + body.len());
         header.encode(body, &mut frame);
         let mut sent = 0;

@@ -69,6 +69,10 @@ pub(super) struct DurableKey {
     pub(super) was_found: bool,
     /// Whether this call may have stored payload.
     pub(super) has_stored: bool,
+    /// As [`crate::Keys::Garbage`].
+    pub(super) is_garbage: bool,
+    /// As [`crate::Keys::Seen`].
+    pub(super) seen_stamp: Option<Stamp>,
 }
 
 impl DurableKey {
@@ -175,6 +179,10 @@ impl DurableKey {
     }
 
     pub(super) fn is_acknowledged(&self, kind: OperationKind, rules: Rules) -> bool {
+        if self.is_garbage {
+            let is_missed = |(holder, asked): (&Holder, &Asked)| holder.is_up && !asked.is_written;
+            return self.written() > 0 && !self.owners().any(is_missed);
+        }
         self.is_enough((kind, rules), |_, asked| asked.is_written)
     }
 

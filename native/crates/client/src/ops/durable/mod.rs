@@ -21,12 +21,12 @@ pub(crate) use digest::digests;
 use key::{DurableKey, Phase};
 use send::Outbox;
 
-use crate::Numbered;
 use crate::cluster::view::ClusterView;
 use crate::connection::pool::ConnectionPool;
 use crate::ops::operation::{OperationKind, Running};
 use crate::ops::request::{Request, RequestKind, status_of_refusal};
 use crate::ops::routing::Target;
+use crate::{Keys, Numbered};
 
 /// How often an operation checks whether to continue without nodes that have not responded.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -49,8 +49,14 @@ pub(crate) struct DurableCall {
 }
 
 impl DurableCall {
-    pub(crate) fn new(rules: Rules, keys: usize, digests: Vec<u32>) -> Box<Self> {
-        let keys = (0..keys).map(|_| DurableKey::default()).collect();
+    pub(crate) fn new(rules: Rules, named: Keys<'_>, digests: Vec<u32>) -> Box<Self> {
+        let mut keys: Vec<_> = (0..named.len()).map(|_| DurableKey::default()).collect();
+        for (at, key) in keys.iter_mut().enumerate() {
+            key.is_garbage = matches!(named, Keys::Garbage(_));
+            if let Keys::Seen(_, stamps) = named {
+                key.seen_stamp = Some(stamps.get(at).copied().unwrap_or_default());
+            }
+        }
         Box::new(Self {
             rules,
             keys,

@@ -19,6 +19,13 @@ impl Running {
     pub(super) fn begin_write(&mut self, key: u32, outbox: &mut Outbox, now: Instant) {
         let (kind, rules) = (self.kind, self.durable_call().rules);
         let state = self.durable_key(key);
+        if state.is_garbage {
+            let is_heard = state.holders.iter().any(|holder| holder.reply.is_some());
+            return match state.is_open() && !(is_heard && state.has_waited_to_write(now)) {
+                true => (),
+                false => self.begin_delete(key, outbox, now),
+            };
+        }
         let holders = &state.holders;
         let poll = Poll { rules, holders };
         let may_write = poll.may_write();
@@ -41,7 +48,12 @@ impl Running {
         let rules = self.durable_call().rules;
         let state = self.durable_key(key);
         let holders = &state.holders;
-        state.was_found |= (Poll { rules, holders }).newest().content.is_some();
+        let newest = (Poll { rules, holders }).newest();
+        let is_newer = state.seen_stamp.is_some_and(|seen| newest.stamp > seen);
+        if is_newer && newest.content.is_some() {
+            return self.decide(key, KeyStatus::Refused);
+        }
+        state.was_found |= newest.content.is_some();
         state.begin_phase(Phase::Writing, now);
         for (holder, asked) in state.holders.iter().zip(&mut state.asked) {
             if holder.reply.is_some() {

@@ -1,0 +1,57 @@
+"""Keeps a node that starts from an old image of its flash from bringing deleted blocks back."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+import numpy as np
+import structlog
+
+from holdfast_datanode.cluster.durable_survey import durable_survey
+from holdfast_datanode.cluster.view import View
+from holdfast_kvstore.errors import Unavailable
+from holdfast_native import Node
+from holdfast_proto import meta_pb2
+
+_log = structlog.get_logger(__name__)
+
+_DEADLINE_MS = 5_000
+_RETRY_S = 2.0
+
+
+class OldImage:
+    """Until `settle` has succeeded, the node sends no heartbeat and accepts no ticket."""
+
+    def __init__(
+        self, node: Node, view: View, fetch_ticket: Callable[[], meta_pb2.Ticket], mark: int
+    ) -> None:
+        """mark: what the cluster knows of this flash, which is above the flash's own mark."""
+        self._node, self._view, self._fetch_ticket, self._mark = node, view, fetch_ticket, mark
+        self._is_settled = False
+        self._retry_at_s = 0.0
+        self._why = "the cluster map has not been received yet"
+        view.withhold_ticket_keys()
+
+    def settle(self) -> None:
+        """Drops the blocks that the cluster has deleted. Raises Unavailable to be called again."""
+        if self._is_settled:
+            return
+        if (map_ := self._view.map) is None or time.monotonic() < self._retry_at_s:
+            raise Unavailable(self._why)
+        groups = np.ones(map_.group_count, np.bool_)
+        survey = durable_survey(self._node, self._view, map_, groups, 0, _DEADLINE_MS)
+        dropped, unconfirmed, undecided = survey.purge_old_image(self._fetch_ticket().bytes)
+        if dropped:
+            _log.info("dropped blocks that were deleted after the image was taken", blocks=dropped)
+        if undecided or not self._node.raise_flash_mark(self._mark + 1, _DEADLINE_MS):
+            self._retry_at_s = time.monotonic() + _RETRY_S
+            self._why = (
+                f"the flash is an old image, and {undecided} of its blocks need the confirmation "
+                "of data nodes that do not respond: start them, or set flash.accept_old_image"
+            )
+            raise Unavailable(self._why)
+        if unconfirmed:
+            _log.warning("keeping blocks that no other node can confirm", blocks=unconfirmed)
+        self._is_settled = True
+        self._view.accept_tickets()

@@ -1,0 +1,72 @@
+"""What the leader's last scan found, shared by the scanner and the services."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+
+from holdfast_metanode.state import tables
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto.recovery_pb2 import LostFile, ScanSummary
+from holdfast_proto.sites_pb2 import SliceInfo
+
+_SLICES_PER_CALL = 1000
+
+
+@dataclass(slots=True)
+class ScanResult:
+    """The findings of one scan."""
+
+    number: int
+    summary: ScanSummary
+    lost: list[LostFile] = field(default_factory=list)
+    lost_of_replicas: dict[int, dict[bytes, SliceInfo]] = field(default_factory=dict)
+    """By volume, the slices that the site gateway must fetch from the home again."""
+
+
+class ScanResults:
+    """Scans are numbered in the order in which they begin. Only the event loop uses this."""
+
+    def __init__(self) -> None:
+        self.begun = 0
+        self.last: ScanResult | None = None
+        """None until this member has finished a scan as the leader."""
+        self.failure = (0, "")
+        """The number of the last scan that failed, and why."""
+        self.awaited = 0
+        """The highest number that an operator waits for. No scan up to it pauses."""
+        self.is_outdated = False
+        """Whether something was repaired that the last scan reports."""
+        self.ended = asyncio.Event()
+        """Set and replaced whenever a scan ends."""
+
+    def request(self) -> int:
+        """Asks for a scan that begins from now on, and returns its number."""
+        self.awaited = self.begun + 1
+        return self.awaited
+
+    def take_lost(self, volume_id: int) -> list[SliceInfo]:
+        """Returns some slices that a replica has lost, and others at the next call."""
+        lost = self.last.lost_of_replicas.get(volume_id, {}) if self.last else {}
+        taken = list(islice(lost.values(), _SLICES_PER_CALL))
+        for info in taken:
+            lost[info.id] = lost.pop(info.id)
+        return taken
+
+    def note_fetched(self, volume_id: int, slices: Iterable[SliceInfo]) -> None:
+        """Notes that the chunks of slices have been copied from a replica's home."""
+        lost = self.last.lost_of_replicas.get(volume_id, {}) if self.last else {}
+        for info in slices:
+            self.is_outdated |= lost.pop(info.id, None) is not None
+
+    def summary(self, reader: Reader) -> ScanSummary | None:
+        """Returns the newest summary. The stored one tells a new leader of a loss at once."""
+        return self.last.summary if self.last is not None else stored_summary(reader)
+
+
+def stored_summary(reader: Reader) -> ScanSummary | None:
+    """Returns the summary of the last scan that found lost data, unless a later one found none."""
+    stored = reader.get(tables.SCAN)
+    return None if stored is None else ScanSummary.FromString(stored)

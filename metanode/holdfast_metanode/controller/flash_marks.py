@@ -1,0 +1,37 @@
+"""Logs the marks that data nodes report of their flash, for all nodes in one command."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from holdfast_kvstore.errors import HoldfastError
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.flash_marks import mark_of
+from holdfast_proto import command_pb2 as records
+from holdfast_proto.recovery_pb2 import FlashMark, FlashMarks, RecoveryCommand
+
+_INTERVAL_S = 2.0
+"""Far below the 30 s after which data nodes may forget a tombstone."""
+
+
+async def log_flash_marks(member: MemberContext) -> None:
+    """Runs until it is cancelled."""
+    while True:
+        await asyncio.sleep(_INTERVAL_S)
+        is_active = member.host.role_status.leads and member.has_level(levels.RECOVERY)
+        if is_active and (marks := _changed_marks(member)):
+            step = RecoveryCommand(note_marks=FlashMarks(marks=marks))
+            with suppress(HoldfastError):  # The next round has them again.
+                await member.proposer.propose(records.Command(recovery=step))
+
+
+def _changed_marks(member: MemberContext) -> list[FlashMark]:
+    with member.machine.view() as view:
+        return [
+            FlashMark(node=node.id, incarnation=heard.incarnation, mark=heard.load.flash_mark)
+            for node in view.map().nodes
+            if (heard := member.detector.heard_from(node.id)) and not heard.is_join
+            if heard.load.flash_mark != mark_of(view.reader, node.id, heard.incarnation)
+        ]

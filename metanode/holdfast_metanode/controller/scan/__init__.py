@@ -1,0 +1,1 @@
+"""The leader's scan, which compares the metadata with the chunks on the data nodes."""

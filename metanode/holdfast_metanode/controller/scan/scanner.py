@@ -1,0 +1,248 @@
+"""Schedules the leader's scans, confirms what they find, and deletes orphaned chunks.
+
+A chunk is *lost* once a read quorum has said that it does not exist. It is an *orphan* if no slice
+record accounts for it. An orphan is deleted only if two scans, a grace period apart, found it with
+the same stamp, the store is intact, and the cluster is not in recovery mode.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from typing import TypeVar
+
+import numpy as np
+import structlog
+
+from holdfast_kvstore.errors import HoldfastError, Unavailable
+from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, SLICE_ID_BYTES, chunk_key
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.scan_results import ScanResult, stored_summary
+from holdfast_metanode.controller.chunks import Chunks, SpaceAccess, space_access
+from holdfast_metanode.controller.scan.comparison import (
+    COUNTED,
+    Comparison,
+    Counted,
+    Differences,
+    stored_bytes,
+)
+from holdfast_metanode.controller.scan.lost_files import LostFiles
+from holdfast_metanode.controller.scan.pages import Pages
+from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.namespace.slices import find_slice
+from holdfast_metanode.state.recovery import recovery_of
+from holdfast_native import KeyStatus, NativeError
+from holdfast_proto import command_pb2 as records
+from holdfast_proto.recovery_pb2 import RecoveryCommand, ScanSummary
+
+_LOG = structlog.get_logger("controller")
+_LOOK_S = 0.1
+_SETTLE_S = 3.0
+"""From a change of the cluster to its scan, so that returning nodes have caught up."""
+_AGAIN_S = 5.0
+"""From a scan that found damage, or failed, to the next. It doubles up to `scan.interval_s`."""
+_SLICE_S = 0.02
+"""A background scan works for so long between two pauses."""
+_KEYS_PER_CALL = 2048
+_Result = TypeVar("_Result")
+
+
+class Scanner:
+    """Scans while this member leads: at an interval, after changes, and when an operator asks."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member, self._scans = member, member.scans
+        self._pages = Pages(member.machine, self._pause)
+        self._stopping = threading.Event()
+        self._working_since_s = 0.0
+        self._orphans: Counted = np.zeros(0, COUNTED)
+        """Those that may be deleted from `_orphans_due_s` on."""
+        self._orphans_due_s = 0.0
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        seen, due_s, again_s = None, 0.0, _AGAIN_S
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            state, now_s = self._cluster_state(), time.monotonic()
+            if state is None:
+                seen = self._scans.last = None
+            elif state != seen or self._scans.is_outdated:
+                due_s = now_s + _SETTLE_S if seen is None else min(due_s, now_s + _SETTLE_S)
+                seen, again_s, self._scans.is_outdated = state, _AGAIN_S, False
+            self._report()
+            if state is None or (now_s < due_s and self._scans.awaited <= self._scans.begun):
+                continue
+            rest_s: float = self._member.config.scan.interval_s
+            if await self._scan():
+                again_s = _AGAIN_S
+            else:
+                rest_s, again_s = min(rest_s, again_s), min(rest_s, 2 * again_s)
+            due_s = time.monotonic() + rest_s
+            if len(self._orphans):
+                due_s = min(due_s, max(self._orphans_due_s, time.monotonic() + 1))
+
+    def _cluster_state(self) -> tuple[int, ...] | None:
+        """Returns numbers that change when data may have been lost; None if no scan may run."""
+        member = self._member
+        with member.machine.view() as view:
+            recovery = recovery_of(view.reader)
+            if not (member.host.role_status.leads and view.bootstrapped()) or recovery.awaits_nodes:
+                return None
+            has_pools, map_ = next(view.reader.scan(tables.POOLS), None) is not None, view.map()
+        heard = (member.detector.heard_from(node.id) for node in map_.nodes if has_pools)
+        corrupt = sum(each.load.corrupt for each in heard if each is not None)
+        return member.host.role_status.term, map_.epoch, corrupt, recovery.is_recovering
+
+    async def _scan(self) -> bool:
+        """Returns whether the scan ended, and found every chunk with its full redundancy."""
+        scans, problems = self._scans, self._member.problems
+        scans.begun += 1
+        try:
+            result = await self._find(scans.begun)
+        except (HoldfastError, NativeError, OSError) as error:
+            scans.failure = scans.begun, getattr(error, "message", str(error))
+            problems.report("scan", f"the scan failed: {scans.failure[1]}", "it will be retried")
+            return False
+        else:
+            scans.last, found = result, result.summary
+            problems.clear("scan")
+            self._report()
+            return not (found.degraded_chunks or found.unavailable_chunks or found.lost_chunks)
+        finally:
+            scans.ended.set()
+            scans.ended = asyncio.Event()
+
+    async def _find(self, number: int) -> ScanResult:
+        member, started_at_ms = self._member, self._member.clock.unix_ms()
+        may_delete = time.monotonic() >= self._orphans_due_s
+        await member.proposer.read_point()
+        found = await self._in_thread(lambda: Comparison(member, self._pages).run())
+        result = ScanResult(number, found.summary)
+        if lost := await self._in_thread(lambda: self._confirm(found)):
+            await self._in_thread(LostFiles(self._pages, lost, result).run)
+        await self._in_thread(lambda: self._settle_orphans(found, may_delete=may_delete))
+        found.summary.started_at_ms, found.summary.ended_at_ms = (
+            started_at_ms,
+            member.clock.unix_ms(),
+        )
+        with member.machine.view() as view:
+            stored = stored_summary(view.reader) or ScanSummary()
+        if stored.lost_files != found.summary.lost_files and member.has_level(levels.RECOVERY):
+            step = RecoveryCommand(note_scan=found.summary)
+            await member.proposer.propose(records.Command(recovery=step))
+        return result
+
+    async def _in_thread(self, work: Callable[[], _Result]) -> _Result:
+        self._working_since_s = time.monotonic()
+        try:
+            return await asyncio.to_thread(work)
+        except asyncio.CancelledError:
+            self._stopping.set()
+            raise
+
+    def _pause(self) -> None:
+        """Keeps a background scan to its share of the time, and ends one that is not wanted."""
+        worked_s = min(time.monotonic() - self._working_since_s, 1.0)
+        if worked_s >= _SLICE_S:
+            if self._scans.awaited < self._scans.begun:
+                self._stopping.wait(worked_s * (100 / self._member.config.scan.busy_percent - 1))
+            self._working_since_s = time.monotonic()
+        if self._stopping.is_set() or not self._member.host.role_status.leads:
+            raise Unavailable("this member is no longer the leader")
+
+    def _open(self, found: Differences, number: int) -> tuple[Chunks, SpaceAccess]:
+        with self._member.machine.view() as view:
+            space = space_access(self._member, view, found.spaces[number].tenant_number, number)
+            return Chunks(view.map(), self._member.node_ca()), space
+
+    def _confirm(self, found: Differences) -> dict[bytes, int]:
+        """Asks for the suspects as a reader would. Returns the bits of each slice's lost chunks."""
+        lost: dict[bytes, int] = defaultdict(int)
+        batches: dict[int, list[bytes]] = defaultdict(list)
+        for (number, slice_id), bits in found.suspects.items():
+            indices = (index for index in range(SLICE_CHUNKS_MAX) if bits >> index & 1)
+            batches[number] += [chunk_key(slice_id, index) for index in indices]
+            if len(batches[number]) >= _KEYS_PER_CALL:
+                self._confirm_batch(found, number, batches.pop(number), lost)
+        for number, keys in batches.items():
+            self._confirm_batch(found, number, keys, lost)
+        return dict(lost)
+
+    def _confirm_batch(
+        self, found: Differences, number: int, keys: list[bytes], lost: dict[bytes, int]
+    ) -> None:
+        self._pause()
+        chunks, space = self._open(found, number)
+        with chunks:
+            statuses = chunks.exists(space, keys)
+        with self._member.machine.view() as view:
+            for key, status in zip(keys, statuses, strict=True):
+                record = find_slice(view.reader, key[:SLICE_ID_BYTES])
+                if record is None or not record.references:
+                    continue
+                if status == KeyStatus.MISS:
+                    found.summary.lost_chunks += 1
+                    lost[key[:SLICE_ID_BYTES]] |= 1 << int.from_bytes(key[SLICE_ID_BYTES:])
+                elif status == KeyStatus.HIT:
+                    found.summary.degraded_chunks += 1
+                else:
+                    found.summary.unavailable_chunks += 1
+
+    def _settle_orphans(self, found: Differences, *, may_delete: bool) -> None:
+        with self._member.machine.view() as view:
+            is_recovering = recovery_of(view.reader).is_recovering
+        # A stamp of a later epoch than any that this state knows means that the state is too old.
+        epochs = np.ascontiguousarray(found.orphans["stamp"]).view("<u4, V6")["f0"]
+        orphans = found.orphans[(epochs <= found.summary.epoch) & (not is_recovering)]
+        is_old = np.isin(_versions(orphans), _versions(self._orphans))
+        if is_old.any() and not may_delete:
+            self._orphans = orphans[is_old]
+            return
+        self._orphans = orphans[~is_old]
+        self._orphans_due_s = time.monotonic() + self._member.config.volumes.gc_grace_s
+        for number in np.unique(orphans["space"][is_old]).tolist():
+            blocks = orphans[is_old & (orphans["space"] == number)]
+            for first in range(0, len(blocks), _KEYS_PER_CALL):
+                self._delete(found, number, blocks[first : first + _KEYS_PER_CALL])
+        if found.summary.deleted_bytes:
+            _LOG.info("deleted orphaned chunks", bytes=found.summary.deleted_bytes)
+
+    def _delete(self, found: Differences, number: int, blocks: Counted) -> None:
+        self._pause()
+        chunks, space = self._open(found, number)
+        ids = np.stack([blocks["head"], blocks["tail"]], axis=1).tobytes()
+        with chunks:
+            statuses = chunks.delete_seen(space, ids, blocks["stamp"].tobytes())
+        is_gone = np.frombuffer(statuses, np.uint8) == KeyStatus.HIT
+        found.summary.deleted_bytes += stored_bytes(found.spaces, blocks[is_gone])
+
+    def _report(self) -> None:
+        problems = self._member.problems
+        with self._member.machine.view() as view:
+            found = self._scans.summary(view.reader) or ScanSummary()
+        if found.lost_files:
+            files = "1 file is" if found.lost_files == 1 else f"{found.lost_files} files are"
+            advice = (
+                "run `holdfast scan --last` for their names, and write them again or delete them"
+            )
+            problems.report("lost_data", f"{files} lost", advice, is_urgent=True)
+        else:
+            problems.clear("lost_data")
+        if short := found.degraded_chunks + found.unavailable_chunks:
+            text = f"{short} of {found.chunks} chunks lack copies or shards"
+            if found.unavailable_chunks:
+                text += f", and {found.unavailable_chunks} of them cannot be read now"
+            advice = "restart the data nodes that are down, wait for rebuilds, or add nodes"
+            problems.report("degraded_data", text, advice)
+        else:
+            problems.clear("degraded_data")
+
+
+def _versions(blocks: Counted) -> Counted:
+    """Returns the id, space and stamp of each block as one value."""
+    size = COUNTED.itemsize
+    return blocks.view(np.uint8).reshape(-1, size)[:, :-1].copy().view(f"S{size - 1}")[:, 0]

@@ -1,0 +1,69 @@
+"""A data node that starts from an old image of its disk."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+
+import pytest
+
+from holdfast.local_cluster.waiting import wait_for
+from tests.metanode.test_process_backups import cluster
+from tests.patience import PATIENT
+from tests.support.monitored_cluster import scrape
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+KEPT, DELETED, LATER = ([b"%s-%d" % (kind, n) for n in range(10)] for kind in (b"k", b"d", b"l"))
+
+
+def copy(source, target):
+    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
+
+
+def tombstones(node):
+    ready = json.loads(next(node.config_path.parent.rglob("ready.json")).read_text())
+    return scrape(ready["metrics_address"])("holdfast_datanode_flash_tombstones")
+
+
+def test_deleted_blocks_stay_deleted_although_their_tombstones_are_gone(tmp_path):
+    with cluster(data_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
+        for each in local.data_nodes:
+            with each.config_path.open("a") as config:
+                config.write('\n[metrics]\nlisten = "127.0.0.1:0"\n')
+                config.write("[workers]\nrebuild_interval_s = 5\n")
+            each.restart()
+        local.wait_for_nodes(3)
+        options = {"block_bytes": 4096, "storage_class": "durable", "create": True}
+        mirror = client.space("mirror", redundancy="mirror:3", **options)
+        single = client.space("single", redundancy="single", force=True, **options)
+        region = mirror.allocate(4096 * 10)
+        for space, keys in ((mirror, KEPT), (mirror, DELETED), (single, KEPT)):
+            assert space.put(keys, region.blocks()).all_kept
+        node, peers = local.data_nodes[0], local.data_nodes[1:]
+        flash = node.config_path.parent / "flash"
+        node.pause()
+        copy(flash, tmp_path / "image")
+        node.resume()
+        wait_for("a later put", lambda: mirror.put(LATER, region.blocks()).all_kept, 60)
+        mirror.delete(DELETED)
+        assert all(map(tombstones, local.data_nodes))
+        wait_for("forgotten tombstones", lambda: not any(map(tombstones, local.data_nodes)), 120)
+        for each in local.data_nodes:
+            each.stop()
+        flash.unlink()
+        shutil.move(tmp_path / "image", flash)
+
+        node.start()
+        wait_for("the refusal", lambda: "need the confirmation" in node.log_path.read_text(), 60)
+        assert not any(mirror.exists(DELETED, deadline=5))
+        for each in peers:
+            each.start()
+        local.wait_for_nodes(3)
+        wait_for("the rebuild", lambda: "finished rebuilding" in node.log_path.read_text(), 60)
+        wait_for("the only copies", lambda: all(single.exists(KEPT)), 60)
+        for each in peers:
+            each.stop()
+        wait_for("the blocks", lambda: all(mirror.exists(KEPT + LATER)), 60)
+        assert not any(mirror.exists(DELETED))

@@ -1,0 +1,167 @@
+"""The scan that compares metadata and chunks, and garbage collection while nodes are away."""
+
+from __future__ import annotations
+
+import json
+import random
+
+import pytest
+
+import holdfast
+from holdfast.local_cluster.waiting import wait_for
+from tests.metanode.test_process_backups import FILES, check_files, cluster, restore, run, used
+from tests.patience import PATIENT
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+RECORD = random.Random(1).randbytes(300_000)
+
+
+def lose_disks(local, nodes):
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        flash = node.config_path.parent / "flash"
+        size = flash.stat().st_size
+        flash.unlink()
+        with flash.open("wb") as empty:
+            empty.truncate(size)
+        node.start()
+    local.wait_for_nodes(len(local.data_nodes))
+
+
+def problems(local):
+    return {problem.check for problem in local.admin.status().problems}
+
+
+def unreadable(volume, files):
+    found = volume.batch.get(list(files), return_exceptions=True)
+    return {path for path, got in zip(files, found, strict=True) if got != files[path]}
+
+
+def test_exactly_the_unreadable_files_are_named_until_they_are_deleted():
+    files = {f"a/{'long' * 120}/{name}": data for name, data in FILES.items()} | {"tiny": b"x"}
+    with cluster(data_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True, redundancy="mirror:2")
+        volume.batch.put(files)
+        volume.snapshot("monday")
+        assert "0 degraded, 0 unavailable, 0 lost" in run(local, "scan")
+        lose_disks(local, local.data_nodes[:2])
+        wait_for("the background scan", lambda: "lost_data" in problems(local), 90)
+        lost = unreadable(volume, files)
+        assert 0 < len(lost) < len(FILES)
+        report = json.loads(run(local, "scan", "--json", status=6))
+        named = {(file["tenant"], file["volume"], file["path"]) for file in report["lost"]}
+        assert named == {("local", name, path) for name in ("data", "data@monday") for path in lost}
+        assert "data: lost" in run(local, "status", status=6)
+        assert f"{2 * len(lost)} files are lost" in run(local, "doctor", status=6)
+
+        # The loss is in the replicated state, so a new leader reports it before its first scan.
+        local.members[0].restart()
+        local.wait_for_members()
+        assert local.admin.status().scan.lost_files == 2 * len(lost)
+
+        volume.batch.delete(sorted(lost))
+        volume.delete_snapshot("monday")
+        wait_for("the rebuild", lambda: not local.admin.scan().summary.degraded_chunks, 90)
+        assert not local.admin.scan().lost
+        wait_for(
+            "all nodes",
+            lambda: not any(n.load.chunks_to_rebuild for n in local.admin.status().nodes),
+            60,
+        )
+        assert "data: healthy" in run(local, "status")
+
+
+def test_versions_uploads_and_records_are_named_too():
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True)
+        volume.objects.configure(versioning="enabled")
+        old = volume.objects.put("report", FILES["f0"])
+        upload = volume.create_upload("big")
+        upload.put_part(1, FILES["f1"])
+        topic = client.topic("events", create=True)
+        topic.produce(RECORD)
+        volume.objects.put("report", b"tiny")
+        lose_disks(local, local.data_nodes)
+        volume.put("new", FILES["f2"])
+        lost = local.admin.scan().lost
+        assert {(it.path, it.version, it.upload, it.topic, it.end_offset) for it in lost} == {
+            ("report", old.version, "", "", 0),
+            ("big", "", upload.id, "", 0),
+            ("", "", "", "events", 1),
+        }
+
+
+def test_a_node_that_is_down_degrades_data_and_loses_none():
+    with cluster(data_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
+        client.volume("data", create=True, redundancy="mirror:2").batch.put(FILES)
+        for node in local.data_nodes[:2]:
+            node.stop()
+        assert "data: degraded" in run(local, "status", status=6)
+        found = local.admin.scan().summary
+        assert found.degraded_chunks + found.unavailable_chunks == found.chunks == len(FILES)
+        assert found.unavailable_chunks and not found.lost_chunks
+        assert list(found.absent_nodes) == [1, 2]
+
+
+def test_the_chunks_of_later_writes_are_freed_after_a_restore_has_been_finished(tmp_path):
+    with cluster() as local:
+        with local.connect(timeouts=PATIENT) as client:
+            volume = client.volume("data", create=True)
+            volume.batch.put(FILES)
+            local.admin.backups.create(tmp_path / "backup")
+            volume.put("later", random.Random(0).randbytes(16 << 20))
+        restore(local, tmp_path / "backup")
+        first = local.admin.scan().summary
+
+        def scan_after_grace():
+            found = local.admin.scan().summary
+            assert (found.orphaned_bytes, found.deleted_bytes) == (16 << 20, 0)
+            return found.started_at_ms > first.ended_at_ms + 7_000
+
+        wait_for("two grace periods", scan_after_grace, 60)
+        assert "16.0 MiB of orphaned chunks" in run(local, "backup", "finish", "--yes")
+        wait_for("the freed flash", lambda: sum(used(local)) < 4 << 20, 90)
+        with local.connect(timeouts=PATIENT) as client:
+            check_files(client.volume("data"))
+
+
+def test_garbage_does_not_wait_for_absent_nodes():
+    with cluster(data_nodes=4) as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True, redundancy="ec:2+2")
+        volume.batch.put(FILES)
+        wait_for("the usage", lambda: min(used(local)) > 500_000, 30)
+        for node in local.data_nodes[:3]:
+            node.kill()
+        volume.batch.delete(list(FILES))
+        wait_for("the last node's freed flash", lambda: used(local)[3] < 50_000, 90)
+        for node in local.data_nodes[:3]:
+            node.start()
+        local.wait_for_nodes(4)
+        wait_for("everyone's freed flash", lambda: max(used(local)) < 50_000, 90)
+
+
+def test_backups_are_taken_on_schedule_pruned_and_missed(tmp_path):
+    with cluster() as local:
+        with local.connect(timeouts=PATIENT) as client:
+            client.volume("data", create=True).batch.put(FILES)
+        wait_for("the missing backup", lambda: "backup" in problems(local), 30)
+        folder, member = tmp_path / "backups", local.members[0]
+        folder.write_text("in the way")
+        with member.config_path.open("a") as config:
+            config.write(f'\n[backup]\ndirectory = "{folder}"\ninterval_s = 2\nkeep_s = 6\n')
+        member.restart()
+        local.wait_for_members()
+        wait_for("the failure", lambda: "backup_failed" in problems(local), 30)
+        folder.unlink()
+        folder.mkdir(exist_ok=True)
+        (folder / "monday.hfb").write_text("the operator's own")
+        first = min(wait_for("a backup", lambda: list(folder.glob("holdfast-*.hfb")), 30))
+        wait_for("its removal", lambda: not first.exists(), 60)
+        wait_for("no problems", lambda: not {"backup", "backup_failed"} & problems(local), 30)
+        assert (folder / "monday.hfb").exists()
+        member.stop()
+        restore(local, max(folder.glob("holdfast-*.hfb")))
+        with local.connect(timeouts=holdfast.Timeouts(metadata_s=60, get_s=30)) as client:
+            check_files(client.volume("data"))
