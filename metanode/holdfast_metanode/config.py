@@ -130,8 +130,9 @@ class RaftSection(ConfigSection):
     inbox_items_max: int = Field(default=10_000, ge=16, le=1_000_000)
     """Maximum queued requests. Further requests return busy."""
     snapshot_transfer_ms: int = Field(default=60_000, ge=100, le=3_600_000)
-    """Time for a lagging member to fetch and install a checkpoint before the transfer is
-    retried."""
+    """Time without progress after which the transfer of a checkpoint is interrupted and resumed."""
+    verify_interval_s: int = Field(default=6 * 3600, ge=1, le=366 * 86_400)
+    """Longest time between two checkpoints, each of which verifies every row of the state."""
     command_deadline_ms: int = Field(default=TIMES.metadata_deadline_ms, ge=100, le=60_000)
     """Timeout from a request's arrival to its response."""
     state_bytes_max: int = Field(default=64 << 30, ge=16 << 20, le=1 << 40)

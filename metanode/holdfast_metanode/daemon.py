@@ -17,7 +17,7 @@ import grpc.aio
 import structlog
 import uvloop
 
-from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition, HoldfastError
+from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition, HoldfastError, Unavailable
 from holdfast_kvstore.metrics_server import MetricsServer
 from holdfast_kvstore.reloading import Reloading, reloading_credentials
 from holdfast_kvstore.request_metrics import RequestMetrics
@@ -29,11 +29,13 @@ from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.cluster.append_notifier import AppendNotifier
+from holdfast_metanode.cluster.comparison import Comparison, report_damage
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.demand_exchange import DemandExchange
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.cluster.leadership import Leadership
+from holdfast_metanode.cluster.repair import RepairNeededError, note_peers, open_state
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
@@ -61,7 +63,6 @@ from holdfast_metanode.services.activity import record_history
 from holdfast_metanode.services.interceptor import AuthInterceptor
 from holdfast_metanode.services.registry import Health, add_services
 from holdfast_metanode.services.timing import TimingInterceptor
-from holdfast_metanode.store import LmdbStore
 from holdfast_native import NativeError, RaftConfig, RaftLogInUseError
 
 _LOG = structlog.get_logger("daemon")
@@ -69,14 +70,19 @@ _SWITCH_INTERVAL_S = 0.0005
 _BACKGROUND_JOBS_MAX = 2
 _HAND_OVER_S = 1.0
 _AUDIT_DRAIN_S = 0.5
+_REPAIRS_MAX = 8
+"""After this many repairs, the process leaves the next start to its supervisor."""
 _ADDRESS_IS_OURS = ("grpc.so_reuseport", 0)
 """Otherwise two members at one address would both start, and each get some of the callers."""
 
 
 class Metanode:
-    """One metadata member in this process. Made and used on one event loop."""
+    """One metadata member in this process. Made and used on one event loop.
 
-    def __init__(self, config: MetanodeConfig) -> None:
+    `repaired` says what was repaired just before. Raises RepairNeededError.
+    """
+
+    def __init__(self, config: MetanodeConfig, repaired: str = "") -> None:
         self._config = config
         self._clock = SystemClock()
         self._secret = load_secret(config.cluster.secret)
@@ -90,6 +96,7 @@ class Metanode:
         self._peer_addresses = PeerAddresses(
             {m.id: m.address for m in config.cluster.initial_members}
         )
+        self._noted_peers: list[str] | None = None
         self._channels = Channels(self._secret, self._clock, self._tls)
         self._executor = ThreadPoolExecutor(_BACKGROUND_JOBS_MAX, "raft-job")
         try:
@@ -99,9 +106,14 @@ class Metanode:
                 f"member.data {config.member.data} is in use by another member: give each member a "
                 "folder of its own"
             ) from error
-        self._store = LmdbStore(
-            config.member.data / "state", config.raft.state_bytes_max, data_key=data_key
-        )
+        try:
+            self._store = open_state(config, data_key, self._log.recovered(), self._channels)
+        except RepairNeededError:
+            self._log.close()
+            raise
+        self._repaired = repaired or self._store.repaired
+        if not self._store.damage:
+            self._store.on_damage = self._on_damage
         self._machine = StateMachine(self._store)
         self._notifier = WatchNotifier(self._machine)
         self._appends = AppendNotifier()
@@ -139,13 +151,14 @@ class Metanode:
                 raft.compact_bytes,
                 raft.keep_entries,
                 raft.snapshot_transfer_ms,
+                raft.verify_interval_s * 1000,
             ),
         )
         initial_voters = [member.id for member in config.cluster.initial_members]
         recovered = recover(self._log, self._machine, self._store, initial_voters)
         self._network = PeerNetwork(
             config.member.id, self._peer_addresses, self._channels, self._cluster_id, self._report,
-            self._loop,
+            self._loop, raft.snapshot_transfer_ms / 1000,
         )  # fmt: skip
         return RaftHost(
             host_config,
@@ -186,6 +199,14 @@ class Metanode:
     def _learn_members(self) -> None:
         with self._machine.view() as view:
             self._peer_addresses.learn((member.id, member.address) for member in view.members())
+        addresses = self._peer_addresses.addresses_of_others(self._config.member.id)
+        if addresses != self._noted_peers and (cluster_id := self._cluster_id()):
+            note_peers(self._config.member.data, cluster_id, addresses)
+            self._noted_peers = addresses
+
+    def _on_damage(self) -> None:
+        self._fatal(RepairNeededError(f"its live state was damaged: {self._store.damage}"))
+        raise Unavailable("this member's metadata store is damaged and being repaired: try again")
 
     def _fatal(self, error: BaseException) -> None:
         with suppress(RuntimeError):
@@ -220,6 +241,9 @@ class Metanode:
         self._spawn(record_history(member))
         self._spawn(Registrar(join_client, member, self.address).run())
         self._spawn(DemandExchange(member, self._channels).run())
+        self._spawn(Comparison(member, self._channels, self._repaired).run())
+        if self._store.damage:
+            report_damage(member, self._store.damage)
         self._spawn(Health(self._health, member).run())
         metrics = "" if self._metrics is None else self._metrics.address
         _LOG.info(
@@ -306,8 +330,8 @@ class Metanode:
                 await self._proposer.transfer_leader(new_leader.member_id)
                 await self._proposer.wait_for_step_down(_HAND_OVER_S)
 
-    async def stop(self) -> None:
-        """Hands leadership over, ends calls and threads, closes files."""
+    async def stop(self) -> bool:
+        """Hands leadership over, ends calls and threads, closes files. False if the log hangs."""
         ready_file = self._config.member.ready_file
         if ready_file is not None:
             ready_file.unlink(missing_ok=True)
@@ -331,6 +355,7 @@ class Metanode:
         if not self._failure.done():
             self._failure.cancel()
         _LOG.info("stopped", clean=stopped)
+        return stopped
 
 
 def _follow_node_ca(config: MetanodeConfig) -> Callable[[], bytes]:
@@ -353,19 +378,43 @@ async def serve(config: MetanodeConfig) -> None:
     wanted = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, wanted.set)
-    node = Metanode(config)
-    ends = [asyncio.ensure_future(wanted.wait()), asyncio.ensure_future(node.failed())]
+    asked_to_stop, repaired = asyncio.ensure_future(wanted.wait()), ""
+    try:
+        for _ in range(_REPAIRS_MAX):
+            try:
+                await _serve_once(Metanode(config, repaired), config, asked_to_stop)
+            except RepairNeededError as needed:
+                repaired = str(needed)
+                _LOG.error("repairing the metadata store", reason=repaired)
+                if (replacement := needed.replacement) is not None:
+                    asked_to_stop.add_done_callback(replacement.cancel)
+                    try:
+                        await asyncio.to_thread(replacement.run)
+                    except HoldfastError:
+                        if not wanted.is_set():
+                            raise
+            if wanted.is_set():
+                return
+        raise Unavailable(f"the metadata store keeps being damaged ({repaired}): check the disk")
+    finally:
+        asked_to_stop.cancel()
+
+
+async def _serve_once(
+    node: Metanode, config: MetanodeConfig, asked_to_stop: asyncio.Future[Any]
+) -> None:
+    failed = asyncio.ensure_future(node.failed())
     try:
         await node.start()
-        done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()
+        await asyncio.wait([asked_to_stop, failed], return_when=asyncio.FIRST_COMPLETED)
+        if failed.done():
+            failed.result()
     finally:
-        for task in ends:
-            task.cancel()
-        await asyncio.gather(*ends, return_exceptions=True)
+        failed.cancel()
+        await asyncio.gather(failed, return_exceptions=True)
         deadline_s = config.member.stop_deadline_ms / 1000
-        await asyncio.wait_for(node.stop(), deadline_s)
+        if not await asyncio.wait_for(node.stop(), deadline_s) and not asked_to_stop.done():
+            raise Unavailable("the Raft thread of the failed member did not stop: check the disk")
 
 
 def run(config: MetanodeConfig) -> int:

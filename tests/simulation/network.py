@@ -106,5 +106,6 @@ class MemberNetwork:
         for message in messages:
             self._wires.send(self._member_id, message.to, message.data)
 
-    def fetch(self, descriptor: records.CheckpointDescriptor) -> Iterable[bytes]:
-        return self._wires.store_of(self._member_id, descriptor.member).pieces(descriptor.index)
+    def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
+        store = self._wires.store_of(self._member_id, descriptor.member)
+        return store.pieces(descriptor.index, offset)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from holdfast_kvstore.errors import Corrupt, FailedPrecondition, NotFound
 from holdfast_metanode import identity
 from holdfast_metanode.clock import SystemClock
+from holdfast_metanode.cluster.repair import forget_peers
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.data_key import open_log, unlock
@@ -79,6 +80,7 @@ def make_only_member(config: MetanodeConfig) -> None:
                             "member"
                         )
                 continue_alone(beside, config.member.id, recovered.term, SystemClock().unix_ms())
+                forget_peers(data)
                 _copy(beside, store)
             finally:
                 beside.close()
@@ -118,6 +120,7 @@ def _copy(source: LmdbStore, target: LmdbStore) -> None:
     checkpoint = source.take_checkpoint()
     target.stage(checkpoint, source.pieces(checkpoint.index))
     target.install(checkpoint.index)
+    target.empty_trash()
 
 
 def _apply_whole_log(machine: StateMachine, recovered: RaftRecovered, member_id: int) -> None:

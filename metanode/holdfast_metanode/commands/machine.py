@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from holdfast_proto import command_pb2 as records
 
 _LOCAL = ("write_files", "append_audit", "merge_segments", "publish_events")
 """Operations that change nothing which clients or data nodes watch."""
+_FINGERPRINTS_KEPT = 16_384
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,15 +51,18 @@ class StateMachine:
         """Counts the entries applied by this object, except those on files and audit records."""
         self.appended_to: set[tuple[int, int]] = set()
         """The partitions that have got records. The caller of `apply` takes them out."""
-        self._check_format()
+        self.fingerprints: deque[tuple[int, int]] = deque(maxlen=_FINGERPRINTS_KEPT)
+        """The index of each recent entry, and the store's fingerprint after it. Never empty."""
+        self._open()
 
-    def _check_format(self) -> None:
+    def _open(self) -> None:
         with self._store.write() as writer:
             found = int.from_bytes(writer.get(tables.FORMAT) or b"", "big")
             if found > tables.FORMAT_VERSION:
                 raise VersionSkew("metadata store", str(tables.FORMAT_VERSION), str(found))
             if found == 0:
                 writer.put(tables.FORMAT, tables.FORMAT_VERSION.to_bytes(2, "big"))
+            self.fingerprints.append((read_applied(writer).index, writer.fingerprint))
 
     # ------------------------------------------------------------------------ reads
 
@@ -81,7 +86,7 @@ class StateMachine:
         try:
             with self._store.write() as writer:
                 position = read_applied(writer)
-                results = []
+                results, fingerprints = [], []
                 for entry in entries:
                     assert entry.index == position.index + 1, "entries apply without a gap"
                     command = records.Command.FromString(entry.data)
@@ -90,7 +95,9 @@ class StateMachine:
                     position.index, position.term = entry.index, entry.term
                     if entry.configuration:
                         position.configuration = entry.configuration
+                    fingerprints.append((entry.index, writer.fingerprint))
                 writer.put(APPLIED, position.SerializeToString())
+            self.fingerprints.extend(fingerprints)
             return results
         except BaseException:
             self._writing.clear()
@@ -107,6 +114,7 @@ class StateMachine:
         self._store.install(checkpoint.index)
         self._writing.clear()
         self._reading.clear()
+        self._open()
 
     def _apply_one(self, writer: Writer, command: records.Command) -> bytes:
         counters = records.CountersRecord.FromString(writer.get(tables.COUNTERS) or b"")

@@ -26,7 +26,9 @@ from holdfast_metanode.raft.inbox import Inbox
 from holdfast_metanode.raft.interfaces import Jobs, Log, Network, RoleStatus, TurnReport
 from holdfast_metanode.raft.outbox import Outbox
 from holdfast_metanode.raft.requests import (
+    CheckpointRead,
     CheckpointTaken,
+    CheckpointWanted,
     Done,
     Item,
     LeaderTransfer,
@@ -37,7 +39,8 @@ from holdfast_metanode.raft.requests import (
     SnapshotStaged,
     Unreachable,
 )
-from holdfast_metanode.raft.snapshots import SnapshotLimits, Snapshots, checkpoint_of
+from holdfast_metanode.raft.snapshots import SnapshotLimits, Snapshots
+from holdfast_metanode.raft.transfer import checkpoint_of
 from holdfast_metanode.raft.waiters import EntryWaiters, ReadWaiters
 from holdfast_metanode.store.interface import Store
 from holdfast_native import (
@@ -56,6 +59,7 @@ from holdfast_native import (
     RaftRecovered,
     RaftStatus,
 )
+from holdfast_proto import command_pb2 as records
 
 _LOG = structlog.get_logger("raft")
 _TICKS_PER_TURN_MAX = 2
@@ -221,6 +225,11 @@ class RaftHost:
                 self._snapshots.unreachable(item.member_id)
             case CheckpointTaken():
                 self._snapshots.taken(item.checkpoint, self._clock.monotonic_ms())
+            case CheckpointWanted():
+                if item.index_min <= self._applied:
+                    self._snapshots.take(self._clock.monotonic_ms())
+            case CheckpointRead():
+                self._snapshots.progressed(self._clock.monotonic_ms())
             case SnapshotStaged():
                 self._snapshots.staged()
                 if item.staged:
@@ -322,7 +331,7 @@ class RaftHost:
         snapshot = effects.snapshot
         if snapshot is not None:
             # The state first: a crash in between finds it ahead of the log and moves the log up.
-            checkpoint = checkpoint_of(snapshot.data)
+            checkpoint = checkpoint_of(records.CheckpointDescriptor.FromString(snapshot.data))
             self._machine.install(checkpoint)
             self._snapshots.installed(checkpoint)
             self._applied, self._unapplied = snapshot.index, []

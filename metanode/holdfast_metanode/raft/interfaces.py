@@ -50,8 +50,8 @@ class Network(Protocol):
     def send(self, messages: Sequence[RaftMessage]) -> None:
         """Never waits; what does not fit its bounds is dropped."""
 
-    def fetch(self, descriptor: records.CheckpointDescriptor) -> Iterable[bytes]:
-        """Pieces of another member's checkpoint. Called in a job; raises HoldfastError."""
+    def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
+        """Pieces of another member's checkpoint from `offset` on, in a job. Raises HoldfastError."""
 
 
 class Jobs(Protocol):

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import grpc.aio
 import structlog
 
 from holdfast_kvstore.errors import Unavailable
-from holdfast_metanode.raft.channels import Channels, checked_pieces
+from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.raft.peer_addresses import PeerAddresses
 from holdfast_metanode.raft.requests import Item, Unreachable
+from holdfast_metanode.raft.transfer import Downloads
 from holdfast_native import RaftMessage
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -20,7 +22,6 @@ from holdfast_proto.meta_pb2_grpc import RaftStub
 
 _LOG = structlog.get_logger("raft")
 _EXCHANGE = "/holdfast.v1.Raft/Exchange"
-_FETCH = "/holdfast.v1.Raft/FetchSnapshot"
 _QUEUED_MAX = 4_096
 _BATCH_MESSAGES_MAX = 512
 _BATCH_BYTES_MAX = 8 << 20
@@ -30,7 +31,6 @@ _STEADY_S = 2.0
 _SECOND_PLACE_S = 10.0
 """Longest stream to where a member is configured but not registered: another one may listen there
 by now. The member itself registers within that time."""
-_FETCH_DEADLINE_S = 600.0
 
 
 class PeerNetwork:
@@ -44,6 +44,7 @@ class PeerNetwork:
         cluster_id: Callable[[], bytes],
         report: Callable[[Item], None],
         loop: asyncio.AbstractEventLoop,
+        stall_s: float = 60.0,
     ) -> None:
         self._member_id = member_id
         self._peer_addresses = peer_addresses
@@ -53,8 +54,8 @@ class PeerNetwork:
         self._report = report
         self._loop = loop
         self._peers: dict[int, _Peer] = {}
-        self._fetching: grpc.Call | None = None
-        self._closed = False
+        self._closed = threading.Event()
+        self._downloads = Downloads(channels, stall_s, self._closed)
 
     def send(self, messages: Sequence[RaftMessage]) -> None:
         """See `Network.send`; from the host's thread."""
@@ -65,7 +66,7 @@ class PeerNetwork:
             return
 
     def _enqueue(self, batch: list[tuple[int, bytes]]) -> None:
-        if self._closed:
+        if self._closed.is_set():
             return
         for member_id, data in batch:
             peer = self._peers.get(member_id)
@@ -73,31 +74,19 @@ class PeerNetwork:
                 peer = self._peers[member_id] = _Peer(self, member_id)
             peer.put(data)
 
-    def fetch(self, descriptor: records.CheckpointDescriptor) -> Iterable[bytes]:
+    def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
         """See `Network.fetch`; from a job's thread."""
         address = self._peer_addresses.address_of(descriptor.member)
         if address is None:
             raise Unavailable(f"member {descriptor.member} has no known address")
-        return self._pieces(address, descriptor.index)
-
-    def _pieces(self, address: str, index: int) -> Iterator[bytes]:
-        request = meta.FetchSnapshotRequest(cluster_id=self._cluster_id(), index=index)
-        metadata = self._channels.signed(_FETCH, request.SerializeToString())
-        with self._channels.open(address) as channel:
-            pieces = RaftStub(channel).FetchSnapshot(
-                request, metadata=metadata, timeout=_FETCH_DEADLINE_S
-            )
-            # Noted first, then looked; `close` does it the other way round, so one of them sees.
-            self._fetching = pieces
-            if self._closed:
-                pieces.cancel()
-            yield from checked_pieces(pieces)
+        request = meta.FetchSnapshotRequest(
+            cluster_id=self._cluster_id(), index=descriptor.index, offset=offset
+        )
+        return self._downloads.pieces(address, request)
 
     async def close(self) -> None:
         """Ends every stream, and a fetch: the process cannot end before the fetch's thread."""
-        self._closed = True
-        if self._fetching is not None:
-            self._fetching.cancel()
+        self._closed.set()
         for peer in self._peers.values():
             await peer.close()
 
@@ -124,7 +113,7 @@ class PeerNetwork:
 
     def unreachable(self, member_id: int) -> None:
         """A stream broke, or messages could not be queued."""
-        if not self._closed:
+        if not self._closed.is_set():
             self._report(Unreachable(member_id))
 
 

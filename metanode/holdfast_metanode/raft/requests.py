@@ -71,6 +71,18 @@ class CheckpointTaken:
 
 
 @dataclass(frozen=True, slots=True)
+class CheckpointWanted:
+    """A member that repairs itself needs a checkpoint at this index or later."""
+
+    index_min: int
+
+
+@dataclass(frozen=True, slots=True)
+class CheckpointRead:
+    """Another member is making progress in fetching the checkpoint."""
+
+
+@dataclass(frozen=True, slots=True)
 class SnapshotStaged:
     """A job that fetched another member's state has ended."""
 
@@ -87,5 +99,7 @@ Item = (
     | Received
     | Unreachable
     | CheckpointTaken
+    | CheckpointWanted
+    | CheckpointRead
     | SnapshotStaged
 )

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import accumulate
 
 import structlog
 
+from holdfast_metanode.raft import transfer
 from holdfast_metanode.raft.interfaces import Jobs, Log, Network
 from holdfast_metanode.raft.requests import CheckpointTaken, Item, SnapshotStaged
 from holdfast_metanode.store.interface import Checkpoint, Store
@@ -21,11 +23,13 @@ _RETRY_MS = 5_000
 _COPIED_PER_ENTRY_BYTES = 8192
 _COPIED_PER_LOG_BYTE = 4
 """Checkpoints copy at most this many bytes for each entry, or for each byte, of the log."""
+_HELD_INTERVALS_MAX = 8
+"""The log grows to this many times its usual size while a member fetches the checkpoint."""
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotLimits:
-    """When the log is shortened, and how long a snapshot may take."""
+    """When the log is shortened, and how long a transfer may stall."""
 
     compact_entries: int
     """Entries after which the state is checkpointed and the log behind it dropped."""
@@ -34,7 +38,9 @@ class SnapshotLimits:
     keep_entries: int
     """Entries left in the log for members that lag a little."""
     transfer_ms: int
-    """Time for another member to fetch and install; then it is tried again."""
+    """Time without progress after which a member is told of the snapshot again."""
+    verify_ms: int = 6 * 3_600_000
+    """Longest time between two checkpoints, each of which verifies the state."""
 
 
 class Snapshots:
@@ -69,6 +75,8 @@ class Snapshots:
         self._offered = 0
         self._taking = False
         self._retry_at_ms = 0
+        self._verify_at_ms: int | None = None
+        self._held_until_ms = 0
         self._fetching = False
         self._fetched = False
         self._sent: dict[int, int] = {}
@@ -92,12 +100,18 @@ class Snapshots:
         entries_max = max(self._limits.compact_entries, state_bytes // _COPIED_PER_ENTRY_BYTES)
         bytes_max = max(self._limits.compact_bytes, state_bytes // _COPIED_PER_LOG_BYTE)
         behind = applied - max(self._newest_index, 1)
-        due = behind >= entries_max or self._behind_bytes >= bytes_max
-        # While a member fetches one, it stays: a newer one would replace it.
-        if due and not self._sent:
-            self._take(now_ms)
+        intervals = max(behind / entries_max, self._behind_bytes / bytes_max)
+        if self._verify_at_ms is None:
+            self._verify_at_ms = now_ms + self._limits.verify_ms
+        is_damaged = newest is None and self._newest_index > 0
+        is_due = intervals >= 1 or (now_ms >= self._verify_at_ms and applied > 1)
+        # While a member fetches one, it stays: after a newer one the transfer could not resume.
+        is_held = bool(self._sent) or now_ms < self._held_until_ms
+        if is_damaged or intervals >= _HELD_INTERVALS_MAX or (is_due and not is_held):
+            self.take(now_ms)
 
-    def _take(self, now_ms: int) -> None:
+    def take(self, now_ms: int) -> None:
+        """Starts a checkpoint, unless one is being taken or has just failed."""
         if self._taking or now_ms < self._retry_at_ms:
             return
         self._taking = True
@@ -124,7 +138,7 @@ class Snapshots:
         if checkpoint is None:
             self._retry_at_ms = now_ms + _RETRY_MS
             return
-        self._newest_index = checkpoint.index
+        self._newest_index, self._verify_at_ms = checkpoint.index, None
         self._behind_bytes -= self._taken_bytes
         behind = checkpoint.index - self._keep_entries
         if behind > 1:
@@ -141,23 +155,22 @@ class Snapshots:
             if self._offered != newest.index:
                 self._offer(newest)
         else:
-            self._take(now_ms)
+            self.take(now_ms)
 
     def _offer(self, checkpoint: Checkpoint) -> None:
-        descriptor = records.CheckpointDescriptor(
-            index=checkpoint.index,
-            term=checkpoint.term,
-            bytes=checkpoint.length_bytes,
-            sha256=checkpoint.sha256,
-            member=self._member_id,
-            data_key=checkpoint.data_key,
-        )
-        self._core.provide_snapshot(checkpoint.index, descriptor.SerializeToString())
+        descriptor = transfer.descriptor_of(checkpoint, self._member_id)
+        self._core.provide_snapshot(checkpoint.index, descriptor)
         self._offered = checkpoint.index
 
     def sent(self, member_id: int, now_ms: int) -> None:
         """A snapshot message goes out; the member answers when it has installed."""
         self._sent[member_id] = now_ms + self._limits.transfer_ms
+
+    def progressed(self, now_ms: int) -> None:
+        """A member has fetched more of the checkpoint."""
+        deadline_ms = now_ms + self._limits.transfer_ms
+        self._sent = dict.fromkeys(self._sent, deadline_ms)
+        self._held_until_ms = deadline_ms
 
     def unreachable(self, member_id: int) -> None:
         """A message to a member was lost; it may have been the snapshot."""
@@ -165,14 +178,17 @@ class Snapshots:
             self._core.report_snapshot(member_id, False)
 
     def tick(self, now_ms: int) -> None:
-        """Ends transfers that are over: installed, or out of time."""
+        """Ends transfers that are over: installed, or stalled."""
         if not self._sent:
             return
         progress = {found.member_id: found.state for found in self._core.status().progress}
         for member_id, deadline_ms in list(self._sent.items()):
             if progress.get(member_id) != "snapshot":
                 del self._sent[member_id]
+                self._held_until_ms = 0
             elif now_ms >= deadline_ms:
+                # It may be verifying what it has fetched, and ignores the message meanwhile.
+                self._held_until_ms = now_ms + self._limits.transfer_ms
                 del self._sent[member_id]
                 self._core.report_snapshot(member_id, False)
 
@@ -189,7 +205,8 @@ class Snapshots:
         def work() -> None:
             staged = False
             try:
-                self._store.stage(_checkpoint(descriptor), self._network.fetch(descriptor))
+                fetch = partial(self._network.fetch, descriptor)
+                transfer.stage(self._store, transfer.checkpoint_of(descriptor), fetch)
                 staged = True
             except Exception as error:  # the leader sends it again
                 _LOG.warning(
@@ -213,19 +230,9 @@ class Snapshots:
             self._fetching = self._fetched = False
             # The core has no use for a snapshot that it does not lag behind any more.
             self._store.discard_staged()
+            self._jobs.run(self._store.empty_trash)
 
     def installed(self, checkpoint: Checkpoint) -> None:
         """The state machine is at a fetched checkpoint."""
         self._newest_index = checkpoint.index
         self._behind_bytes = self._taken_bytes = self._offered = 0
-
-
-def _checkpoint(descriptor: records.CheckpointDescriptor) -> Checkpoint:
-    return Checkpoint(
-        descriptor.index, descriptor.term, descriptor.bytes, descriptor.sha256, descriptor.data_key
-    )
-
-
-def checkpoint_of(snapshot_data: bytes) -> Checkpoint:
-    """The checkpoint that a Raft snapshot's data describes."""
-    return _checkpoint(records.CheckpointDescriptor.FromString(snapshot_data))

@@ -8,16 +8,20 @@ import zlib
 from collections.abc import AsyncIterator
 from typing import Any
 
-from holdfast_kvstore.errors import WrongCluster, WrongNode
+from holdfast_kvstore.errors import Busy, FailedPrecondition, Unavailable, WrongCluster, WrongNode
 from holdfast_metanode.audit.rules import audited, not_audited
+from holdfast_metanode.cluster.comparison import report_state
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.demand_exchange import sum_demand
 from holdfast_metanode.cluster.membership import add_member
-from holdfast_metanode.raft.requests import Received
+from holdfast_metanode.raft.requests import CheckpointRead, CheckpointWanted, Received
+from holdfast_metanode.raft.transfer import descriptor_of
 from holdfast_metanode.services.node_info import member_statuses
 from holdfast_native import RaftMessage, RaftMessageError
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import RaftServicer
+
+_PROGRESS_INTERVAL_MS = 50
 
 
 class RaftService(RaftServicer):
@@ -56,19 +60,45 @@ class RaftService(RaftServicer):
         with self._member.machine.view() as view:
             return view.cluster().cluster_id if view.bootstrapped() else b""
 
+    def _check_cluster(self, cluster_id: bytes) -> None:
+        own = self._cluster_id()
+        if cluster_id and cluster_id != own:
+            raise WrongCluster(cluster_id.hex(), own.hex())
+
+    @not_audited
+    async def OfferCheckpoint(
+        self, request: meta.OfferCheckpointRequest, context: Any
+    ) -> meta.CheckpointOffer:
+        self._check_cluster(request.cluster_id)
+        member = self._member
+        known = member.host.status.configuration
+        if request.member not in (*known.voters, *known.voters_outgoing, *known.learners):
+            raise FailedPrecondition(f"member {request.member} does not belong to this cluster")
+        newest = member.store.newest_checkpoint()
+        if newest is None or newest.index < request.index_min:
+            member.host.submit(CheckpointWanted(request.index_min))
+            raise Unavailable(f"there is no checkpoint from {request.index_min} on yet: try again")
+        return meta.CheckpointOffer(offered=descriptor_of(newest, member.config.member.id))
+
+    @not_audited
+    async def CompareState(self, request: meta.StateQuery, context: Any) -> meta.StateReport:
+        return await report_state(self._member, request)
+
     @not_audited
     async def FetchSnapshot(
         self, request: meta.FetchSnapshotRequest, context: Any
     ) -> AsyncIterator[meta.SnapshotPiece]:
-        own = self._cluster_id()
-        if request.cluster_id and request.cluster_id != own:
-            raise WrongCluster(request.cluster_id.hex(), own.hex())
-        pieces = self._member.store.pieces(request.index)
+        self._check_cluster(request.cluster_id)
+        pieces = self._member.store.pieces(request.index, request.offset)
         newest = self._member.store.newest_checkpoint()
         term = newest.term if newest and newest.index == request.index else 0
-        offset = 0
+        offset, report_at_ms = request.offset, 0
         piece = await asyncio.to_thread(next, pieces, b"")
         while piece:
+            if (now_ms := self._member.clock.monotonic_ms()) >= report_at_ms:
+                report_at_ms = now_ms + _PROGRESS_INTERVAL_MS
+                with contextlib.suppress(Busy):
+                    self._member.host.submit(CheckpointRead())
             following = await asyncio.to_thread(next, pieces, b"")
             yield meta.SnapshotPiece(
                 index=request.index,

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from holdfast_metanode.store.interface import Reader
+from holdfast_metanode.store.rows import APPLIED
 from holdfast_proto import command_pb2 as records
 
-APPLIED = b"mapplied"
+__all__ = ["APPLIED", "read_applied"]
 
 
 def read_applied(reader: Reader) -> records.AppliedRecord:

@@ -16,7 +16,10 @@ PIECE_BYTES = 256 << 10
 
 
 class Reader(Protocol):
-    """One consistent view; nothing that commits meanwhile shows in it."""
+    """One consistent view; nothing that commits meanwhile shows in it.
+
+    A read that meets a damaged row raises a HoldfastError, and its transaction cannot commit.
+    """
 
     def get(self, key: bytes) -> bytes | None:
         """The value of `key`, or None. Keys have 1 to 511 bytes."""
@@ -31,6 +34,10 @@ class Reader(Protocol):
 
 class Writer(Reader, Protocol):
     """A view that sees its own changes; they commit together when its context ends well."""
+
+    @property
+    def fingerprint(self) -> int:
+        """A 64-bit digest of all rows, equal on members that have applied the same entries."""
 
     def put(self, key: bytes, value: bytes) -> None:
         """Sets `key`."""
@@ -74,8 +81,15 @@ class Store(Protocol):
     def write(self) -> AbstractContextManager[Writer]:
         """The next transaction; an exception in its context undoes it."""
 
+    def verify(self) -> None:
+        """Raises a HoldfastError unless every row is intact and none is missing; any thread.
+
+        A row that is lost stays missing from the totals. So what a read before this call did not
+        find was really absent. It takes as long as a checkpoint, and may raise OSError.
+        """
+
     def take_checkpoint(self) -> Checkpoint:
-        """Copies the last commit; once this returns the copy survives power loss.
+        """Copies and verifies the last commit; the copy then survives power loss.
 
         It replaces the checkpoint before. Safe beside the writer, one call at a time. Where a later
         one is installed meanwhile, that one stays and is returned.
@@ -84,23 +98,27 @@ class Store(Protocol):
     def export(self, folder: Path) -> Checkpoint:
         """Copies the last commit to the file `EXPORTED` in the empty `folder`; any thread.
 
-        The file's content is what `stage` takes. The store's own checkpoints are not affected.
+        The file's content is what `stage` takes. It is verified as by `verify`.
         """
 
     def newest_checkpoint(self) -> Checkpoint | None:
-        """The one that `take_checkpoint` or `install` made last."""
+        """The one that `take_checkpoint` or `install` made last, unless it is damaged."""
 
-    def pieces(self, index: int) -> Iterator[bytes]:
-        """Content of the checkpoint at `index`, in order, `PIECE_BYTES` each.
+    def pieces(self, index: int, offset: int = 0) -> Iterator[bytes]:
+        """Content of the checkpoint at `index` from `offset` on, `PIECE_BYTES` each.
 
-        Raises NotFound when there is no such checkpoint any more.
+        Raises NotFound when there is no such checkpoint any more, Corrupt if it is damaged.
         """
 
-    def stage(self, checkpoint: Checkpoint, pieces: Iterable[bytes]) -> None:
+    def received_bytes(self, checkpoint: Checkpoint) -> int:
+        """How much an interrupted `stage` has kept of this checkpoint."""
+
+    def stage(self, checkpoint: Checkpoint, pieces: Iterable[bytes], offset: int = 0) -> None:
         """Receives another member's checkpoint beside the live state; any thread.
 
-        Raises Corrupt unless length and hash are those of `checkpoint`, and whatever `pieces` or
-        the disk raises; nothing stays of what did not arrive whole.
+        `pieces` begin at `offset`, which is 0 or `received_bytes`. Raises Corrupt unless it arrives
+        whole and its rows are intact, and whatever `pieces` or the disk raises. What has arrived is
+        kept only if `pieces` raises Unavailable.
         """
 
     def discard_staged(self) -> None:
@@ -109,8 +127,11 @@ class Store(Protocol):
     def install(self, index: int) -> None:
         """Makes the staged checkpoint the state, whole or not at all; the writer's thread.
 
-        Raises NotFound when no such checkpoint was staged.
+        Its time does not grow with the state. Raises NotFound when no such checkpoint was staged.
         """
+
+    def empty_trash(self) -> None:
+        """Frees the space of what `install` and `discard_staged` have dropped; any thread."""
 
     def close(self) -> None:
         """Closes files; twice is fine."""

@@ -1,37 +1,45 @@
 """The store on LMDB: a live environment for the process's life, checkpoints for longer.
 
 The live environment is never synced. That is safe for a crash of the process (the kernel keeps
-what was written) but not for a loss of power, so it notes the boot of the machine that wrote it;
-found under another boot it is thrown away, and the state is the newest checkpoint again, which
-the Raft log continues. docs/decisions/0007-metadata-node.md has the reasons.
+what was written) but not for a loss of power, so it notes the boot of the machine that wrote it.
+If it is found under another boot, damaged or without row checksums, it is thrown away, and the
+state is the newest checkpoint again, which the Raft log continues.
+docs/decisions/0007-metadata-node.md has the reasons.
 """
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shutil
 import threading
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO
-
-import lmdb
 
 import holdfast_native
-from holdfast_kvstore.errors import Closed, Corrupt, NotFound
-from holdfast_metanode.store.applied import read_applied
-from holdfast_metanode.store.encryption import EncryptedView, reencrypt
-from holdfast_metanode.store.interface import PIECE_BYTES, Checkpoint, Reader, Writer
+from holdfast_kvstore.errors import Closed, Corrupt, HoldfastError, NotFound
+from holdfast_metanode.store import rows
+from holdfast_metanode.store.checkpoints import Checkpoints, is_sealed, seal
+from holdfast_metanode.store.copies import (
+    ConfinedDamageError,
+    Copies,
+    Form,
+    describe,
+    sha256_of,
+    sync,
+)
+from holdfast_metanode.store.interface import EXPORTED, Checkpoint, Reader, Writer
+from holdfast_metanode.store.live import Live
+from holdfast_metanode.store.rows import DamageError
+from holdfast_metanode.store.view import View
 
 _LIVE = "live-"
-_CHECKPOINT = "checkpoint-"
 _INCOMING = "incoming-"
-_PARTIAL = ".partial"
-_DATA = "data.mdb"
 _BOOT = "BOOT"
-_READERS_MAX = 512
+_CLOSED = "CLOSED"
+_DAMAGED = b"damaged"
+_QUICKLY_VERIFIED_BYTES = 64 << 20
+"""A larger live environment is verified at the start only if it was not closed."""
 
 
 def machine_boot_id() -> str:
@@ -39,96 +47,18 @@ def machine_boot_id() -> str:
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
-class _View:
-    """`Reader` and `Writer` over one LMDB transaction."""
-
-    __slots__ = ("_environment", "_transaction")
-
-    def __init__(self, environment: lmdb.Environment, transaction: lmdb.Transaction[bytes]) -> None:
-        self._environment = environment
-        self._transaction = transaction
-
-    def get(self, key: bytes) -> bytes | None:
-        return self._transaction.get(key)
-
-    def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        with self._transaction.cursor() as cursor:
-            if not cursor.set_range(prefix + start):
-                return
-            for key, value in cursor.iternext():
-                if not key.startswith(prefix):
-                    return
-                yield key, value
-
-    def scan_backwards(self, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        with self._transaction.cursor() as cursor:
-            if not (cursor.prev() if cursor.set_range(prefix + end) else cursor.last()):
-                return
-            for key, value in cursor.iterprev():
-                if not key.startswith(prefix):
-                    return
-                yield key, value
-
-    def put(self, key: bytes, value: bytes) -> None:
-        self._transaction.put(key, value)
-
-    def delete(self, key: bytes) -> None:
-        self._transaction.delete(key)
-
-    @contextmanager
-    def savepoint(self) -> Iterator[None]:
-        parent = self._transaction
-        try:
-            with self._environment.begin(write=True, parent=parent) as self._transaction:
-                yield
-        finally:
-            self._transaction = parent
-
-
-class _Live:
-    """An open environment that closes when it was retired and its last reader has left."""
-
-    def __init__(self, folder: Path, bytes_max: int) -> None:
-        self.folder = folder
-        self.environment = lmdb.open(
-            os.fsencode(folder),
-            map_size=bytes_max,
-            sync=False,
-            metasync=False,
-            max_readers=_READERS_MAX,
-            readahead=False,
-        )
-        self._lock = threading.Lock()
-        self._readers = 0
-        self._retired = False
-
-    def enter(self) -> bool:
-        with self._lock:
-            if not self._retired:
-                self._readers += 1
-                return True
-            return False
-
-    def leave(self) -> None:
-        with self._lock:
-            self._readers -= 1
-            last = self._retired and self._readers == 0
-        if last:
-            self.environment.close()
-
-    def retire(self) -> None:
-        with self._lock:
-            was_retired, self._retired = self._retired, True
-            idle = self._readers == 0
-        if idle and not was_retired:
-            self.environment.close()
-
-
 class LmdbStore:
     """`Store` in a folder.
 
-    `bytes_max`: largest size of the state, address space only. `data_key` encrypts the values.
-    Raises Corrupt when neither a live environment nor a checkpoint can be read.
+    Args:
+        folder: Where it keeps its files.
+        bytes_max: The largest size of the state, address space only.
+        boot_id: Names the machine's boot.
+        data_key: Encrypts the values.
+        tolerates_damage: Opens a checkpoint with damaged rows if there is nothing better.
+
+    Raises:
+        Corrupt: Neither the live environment nor the checkpoint is intact.
     """
 
     def __init__(
@@ -137,23 +67,38 @@ class LmdbStore:
         bytes_max: int,
         boot_id: str | None = None,
         data_key: holdfast_native.EncryptionKey | None = None,
+        *,
+        tolerates_damage: bool = False,
     ) -> None:
+        self.damage = ""
+        """What was found damaged in the open state. It is never copied from then on."""
+        self.repaired = ""
+        """What was found damaged, and replaced from its other copy, when the store was opened."""
+        self.on_damage: Callable[[], None] = lambda: None
+        """Called by any thread that meets damage. What it raises replaces the Corrupt error."""
+        self.copies_have_checksums: Callable[[Reader], bool] = lambda _reader: True
+        """Returns False while a member that cannot read row checksums may fetch a checkpoint."""
         self._folder = folder
         self._data_key = data_key
-        self._secret = b"" if data_key is None else data_key.secret
+        self._form = Form(b"" if data_key is None else data_key.secret)
         self._bytes_max = bytes_max
-        self._boot_id = machine_boot_id() if boot_id is None else boot_id
-        self._closed = False
+        # The suffix makes the releases before row checksums distrust the environment, and back.
+        self._boot = f"{machine_boot_id() if boot_id is None else boot_id} 2".encode()
+        self._closed = threading.Event()
+        self._copies = Copies(bytes_max, self._closed)
+        self._staged: Checkpoint | None = None
         self._publishing = threading.Lock()
         """Held while checkpoints get their names and older ones go: the writer's thread installs
         while a job may be taking one."""
         folder.mkdir(parents=True, exist_ok=True)
-        for leftover in folder.glob(f"*{_PARTIAL}"):
-            shutil.rmtree(leftover)
-        for leftover in folder.glob(f"{_INCOMING}*"):
-            shutil.rmtree(leftover)
-        self._checkpoint = self._find_checkpoint()
-        self._live = self._open_live()
+        self._checkpoints = Checkpoints(folder, self._form.secret)
+        self.discard_staged()
+        self._live = self._find_live() or self._rebuild_live(tolerates_damage)
+        for other in set(folder.glob(f"{_LIVE}*")) - {self._live.folder}:
+            shutil.rmtree(other)
+        self.empty_trash()
+        if self._checkpoints.index is not None and not (self._checkpoints.newest or self.damage):
+            self.repaired = f"its checkpoint {self._checkpoints.index} was damaged"
 
     @property
     def used_bytes(self) -> int:
@@ -174,258 +119,238 @@ class LmdbStore:
         live = self._enter()
         try:
             with live.environment.begin(buffers=False) as transaction:
-                yield self._decrypted(_View(live.environment, transaction))
+                yield View(live.environment, transaction, self._data_key, self._report)
         finally:
             live.leave()
 
-    def _enter(self) -> _Live:
+    def _enter(self) -> Live:
         """The live environment, which stays open until its `leave`."""
         live = self._live
         while not live.enter():
-            if self._closed:
+            if self._closed.is_set():
                 raise Closed("the metadata store is closed")
             live = self._live
         return live
 
     @contextmanager
     def write(self) -> Iterator[Writer]:
-        """See `Store.write`. Raises Corrupt, and commits nothing, if it has met a damaged value."""
-        with self._live.environment.begin(write=True) as transaction:
-            view = self._decrypted(_View(self._live.environment, transaction))
-            yield view
-            # A command takes the error for its result, which the other members do not share.
-            if isinstance(view, EncryptedView) and view.damage is not None:
-                raise view.damage
+        """See `Store.write`. Raises Corrupt, and commits nothing, if it has met a damaged row."""
+        environment = self._live.environment
+        try:
+            with environment.begin(write=True) as transaction:
+                view = View(environment, transaction, self._data_key, self._report)
+                view.begin_writing()
+                yield view
+                view.end_writing()
+        except rows.LMDB_DAMAGE as error:
+            raise self._report(error) from error
 
-    def _decrypted(self, view: _View) -> Writer:
-        if self._data_key is None:
-            return view
-        return EncryptedView(view, self._data_key)
+    def _report(self, error: Exception) -> HoldfastError:
+        """Keeps the live environment from being opened again, and returns the error to raise."""
+        self.damage = self.damage or str(error)
+        with suppress(OSError):
+            (self._live.folder / _BOOT).write_bytes(_DAMAGED)
+        try:
+            self.on_damage()
+        except HoldfastError as replacement:
+            return replacement
+        return self._corrupt(error)
+
+    def _corrupt(self, fault: object) -> Corrupt:
+        return Corrupt(
+            f"the metadata store is damaged: {fault}. If no other member has an intact copy, "
+            "restore the newest backup with `holdfast backup restore`"
+        )
 
     # ------------------------------------------------------------------------ checkpoints
 
+    def verify(self) -> None:
+        """See `Store.verify`."""
+        with self._checkpoints.scratch() as folder:
+            self._copy_to(folder, self._form)
+
     def take_checkpoint(self) -> Checkpoint:
         """See `Store.take_checkpoint`."""
-        partial = self._folder / f"{_CHECKPOINT}next{_PARTIAL}"
-        with _new_copy(partial):
-            checkpoint = self.export(partial)
+        with self._checkpoints.scratch() as folder:
+            checkpoint = self.export(folder)
+            seal(folder, checkpoint)
+            if checkpoint.index == self._checkpoints.index:
+                self._checkpoints.check()
             with self._publishing:
-                return self._publish(partial, checkpoint)
+                if self._closed.is_set():
+                    raise Closed("the metadata store is closed")
+                checkpoint = self._checkpoints.publish(folder, checkpoint)
+        self.empty_trash()
+        return checkpoint
 
     def export(self, folder: Path) -> Checkpoint:
         """See `Store.export`."""
-        live = self._enter()
+        secret = self._form.secret
+        with self.read() as reader:
+            form = Form(secret, self.copies_have_checksums(reader))
+        self._copy_to(folder, form)
+        sync(folder / EXPORTED)
+        sync(folder)
+        return describe(folder, secret, sha256_of(folder, secret))[0]
+
+    def _copy_to(self, folder: Path, form: Form) -> None:
+        """Verifies a copy, because a long read of the live environment would make it grow."""
+        if self.damage:
+            raise self._corrupt(self.damage)
         try:
-            # LMDB takes bytes, too; text that the locale cannot encode fails.
-            live.environment.copy(os.fsencode(folder), compact=True)  # type: ignore[arg-type]
-        finally:
-            live.leave()
-        _sync(folder / _DATA)
-        _sync(folder)
-        return _describe(folder, self._secret)
+            live = self._enter()
+            try:
+                # LMDB takes bytes, too; text that the locale cannot encode fails.
+                live.environment.copy(os.fsencode(folder), compact=True)  # type: ignore[arg-type]
+            finally:
+                live.leave()
+            if form == self._form:
+                self._copies.verify(folder)
+            else:
+                self._copies.convert(folder, self._form, form)
+        except (DamageError, *rows.LMDB_DAMAGE) as error:
+            raise self._report(error) from error
 
     def newest_checkpoint(self) -> Checkpoint | None:
         """See `Store.newest_checkpoint`."""
-        return self._checkpoint
+        return self._checkpoints.newest
 
-    def pieces(self, index: int) -> Iterator[bytes]:
+    def pieces(self, index: int, offset: int = 0) -> Iterator[bytes]:
         """See `Store.pieces`."""
-        try:
-            # Opened now, not at the first piece: it stays readable when it is replaced.
-            file = (self._folder / f"{_CHECKPOINT}{index}" / _DATA).open("rb")
-        except FileNotFoundError:
-            raise NotFound(
-                f"this member has no checkpoint at index {index}: request a newer one"
-            ) from None
-        return _read_pieces(file)
+        return self._checkpoints.pieces(index, offset)
 
-    def stage(self, checkpoint: Checkpoint, pieces: Iterable[bytes]) -> None:
-        """See `Store.stage`."""
-        partial = self._folder / f"{_INCOMING}{checkpoint.index}{_PARTIAL}"
-        with _new_copy(partial):
-            digest, length = hashlib.sha256(checkpoint.data_key), 0
-            with (partial / _DATA).open("wb") as file:
-                for piece in pieces:
-                    file.write(piece)
-                    digest.update(piece)
-                    length += len(piece)
-                    if length > checkpoint.length_bytes:
-                        break
-                file.flush()
-                os.fsync(file.fileno())
-            _sync(partial)
-            if length != checkpoint.length_bytes or digest.digest() != checkpoint.sha256:
+    def received_bytes(self, checkpoint: Checkpoint) -> int:
+        """See `Store.received_bytes`."""
+        return self._checkpoints.received_bytes(checkpoint)
+
+    def stage(self, checkpoint: Checkpoint, pieces: Iterable[bytes], offset: int = 0) -> None:
+        """See `Store.stage`. It prepares the next live environment as well."""
+        secret = self._form.secret
+        with self._checkpoints.scratch() as folder, self._checkpoints.scratch() as live:
+            self._checkpoints.receive(checkpoint, pieces, offset, folder)
+            try:
+                staged, form = describe(folder, checkpoint.data_key, checkpoint.sha256)
+                if form.secret != secret:
+                    self._copies.convert(folder, form, Form(secret, form.has_checksums))
+                    staged, form = describe(folder, secret, sha256_of(folder, secret))
+                elif form.has_checksums:
+                    self._copies.verify(folder)
+                self._fill(live, folder, form)
+            except DamageError as error:
                 raise Corrupt(
-                    f"checkpoint of index {checkpoint.index} is incomplete: {length} of "
-                    f"{checkpoint.length_bytes} bytes: fetch it again"
-                )
-            if checkpoint.data_key != self._secret:
-                self._adopt(partial, checkpoint.data_key)
-            incoming = self._folder / f"{_INCOMING}{checkpoint.index}"
-            with self._publishing:
-                shutil.rmtree(incoming, ignore_errors=True)
-                partial.rename(incoming)
-
-    def _adopt(self, received: Path, secret: bytes) -> None:
-        """Rewrites another member's checkpoint under this member's data key."""
-        their_key = holdfast_native.EncryptionKey(secret) if secret else None
-        copy = received / "copy"
-        copy.mkdir()
-        reencrypt(received, their_key, copy, self._data_key, self._bytes_max)
-        _sync(copy / _DATA)
-        (copy / _DATA).replace(received / _DATA)
-        copy.rmdir()
-        _sync(received)
+                    f"checkpoint of index {checkpoint.index} is damaged: {error}: use another"
+                ) from error
+            seal(folder, staged)
+            self.discard_staged()
+            folder.rename(self._folder / f"{_INCOMING}{staged.index}")
+            live.rename(self._folder / f"{_INCOMING}{staged.index}.live")
+            self._staged = staged
 
     def discard_staged(self) -> None:
         """See `Store.discard_staged`."""
+        self._staged = None
         for staged in self._folder.glob(f"{_INCOMING}*"):
-            # What cannot be removed now is removed when the store is opened again.
-            shutil.rmtree(staged, ignore_errors=True)
+            self._checkpoints.discard(staged)
 
     def install(self, index: int) -> None:
         """See `Store.install`."""
-        incoming = self._folder / f"{_INCOMING}{index}"
+        staged, self._staged = self._staged, None
+        if staged is None or staged.index != index:
+            raise NotFound(f"no checkpoint of index {index} was staged")
         with self._publishing:
-            if not incoming.is_dir():
-                raise NotFound(f"no checkpoint of index {index} was staged")
-            installed = self._publish(incoming, _describe(incoming, self._secret))
+            installed = self._checkpoints.publish(self._folder / f"{_INCOMING}{index}", staged)
             assert installed.index == index, "what is installed is not behind the own checkpoints"
-            retired, self._live = self._live, self._live_from_checkpoint()
+            retired, self._live = self._live, self._adopt(self._folder / f"{_INCOMING}{index}.live")
         retired.retire()
-        shutil.rmtree(retired.folder, ignore_errors=True)
+        self._checkpoints.discard(retired.folder)
+
+    def empty_trash(self) -> None:
+        """See `Store.empty_trash`."""
+        self._checkpoints.empty_trash()
 
     def close(self) -> None:
         """See `Store.close`."""
-        self._closed = True
+        with self._publishing:
+            self._closed.set()
         self._live.retire()
+        with suppress(OSError):
+            (self._live.folder / _CLOSED).touch()
 
-    # ------------------------------------------------------------------------ folders
+    # ------------------------------------------------------------------------ live environments
 
-    def _publish(self, folder: Path, checkpoint: Checkpoint) -> Checkpoint:
-        """Gives a complete, synced copy its name; only then are older checkpoints dropped.
-
-        Returns the newest one. That is not the copy where another of its index or a later one is
-        there already: a checkpoint was installed meanwhile, or nothing was applied since the last.
-        """
-        newest = self._checkpoints()[-1:]
-        if newest and _checkpoint_index(newest[0]) >= checkpoint.index:
-            shutil.rmtree(folder)
-            # The same index holds the same state, but not always in the same bytes.
-            checkpoint = _describe(newest[0], self._secret)
-        else:
-            folder.rename(self._folder / f"{_CHECKPOINT}{checkpoint.index}")
-        _sync(self._folder)
-        self._checkpoint = checkpoint
-        for older in self._checkpoints()[:-1]:
-            shutil.rmtree(older)
-        return checkpoint
-
-    def _checkpoints(self) -> list[Path]:
-        found = [path for path in self._folder.glob(f"{_CHECKPOINT}*") if path.suffix != _PARTIAL]
-        return sorted(found, key=_checkpoint_index)
-
-    def _find_checkpoint(self) -> Checkpoint | None:
-        found = self._checkpoints()
-        if not found:
+    def _find_live(self) -> Live | None:
+        """Opens the newest one, if it is intact and the kernel that wrote it still runs."""
+        folder = max(self._folder.glob(f"{_LIVE}*"), key=_live_number, default=None)
+        if folder is None:
             return None
-        for older in found[:-1]:
-            shutil.rmtree(older)
-        return _describe(found[-1], self._secret)
-
-    def _open_live(self) -> _Live:
-        found = sorted(self._folder.glob(f"{_LIVE}*"), key=_live_number)
-        for folder in reversed(found):
-            if self._trusted(folder):
-                live = _Live(folder, self._bytes_max)
-                if self._continues(live):
-                    for other in found:
-                        if other != folder:
-                            shutil.rmtree(other)
-                    return live
-                live.retire()
-        live = self._live_from_checkpoint()
-        for folder in found:
-            shutil.rmtree(folder)
-        return live
-
-    def _trusted(self, folder: Path) -> bool:
-        """Whether the kernel that wrote it still runs: then nothing that was written is lost."""
         try:
-            return (folder / _BOOT).read_text() == self._boot_id
+            boot = (folder / _BOOT).read_bytes()
+            if boot == _DAMAGED:
+                raise DamageError("a row or page failed its verification")
+            if boot != self._boot:
+                return None
+            is_small = (folder / EXPORTED).stat().st_size <= _QUICKLY_VERIFIED_BYTES
+            is_only_copy = self._checkpoints.newest is None
+            if is_small or is_only_copy or not (folder / _CLOSED).exists():
+                self._copies.verify(folder)
+            if describe(folder, b"", b"")[0].index < (self._checkpoints.index or 0):
+                return None  # A crash has interrupted an install.
         except FileNotFoundError:
-            return False  # a copy that a crash interrupted
+            return None
+        except DamageError as error:
+            self.repaired = f"its live state was damaged: {error}"
+            return None
+        (folder / _CLOSED).unlink(missing_ok=True)
+        return Live(folder, self._bytes_max)
 
-    def _continues(self, live: _Live) -> bool:
-        """False for what an install interrupted by a crash left behind."""
-        if self._checkpoint is None:
-            return True
-        with live.environment.begin() as transaction:
-            return (
-                read_applied(_View(live.environment, transaction)).index >= self._checkpoint.index
-            )
+    def _rebuild_live(self, tolerates_damage: bool) -> Live:
+        checkpoints = self._checkpoints
+        with checkpoints.scratch() as folder:
+            try:
+                if checkpoints.index is None:
+                    _create(folder, self._bytes_max)
+                elif checkpoints.newest is None:
+                    self._copy_doubtful_checkpoint(folder, tolerates_damage)
+                else:
+                    self._fill(folder, checkpoints.path, checkpoints.form)
+                    if not is_sealed(checkpoints.path):
+                        seal(checkpoints.path, checkpoints.newest)
+            except DamageError as error:
+                raise self._corrupt(f"in {checkpoints.path}, {error}") from error
+            return self._adopt(folder)
 
-    def _live_from_checkpoint(self) -> _Live:
+    def _copy_doubtful_checkpoint(self, folder: Path, tolerates_damage: bool) -> None:
+        """Its hash is wrong, but the damage may lie in unused space, or be confined to rows."""
+        path = self._checkpoints.path
+        if not (path / EXPORTED).exists():
+            raise DamageError("the file is missing")
+        try:
+            self._copies.verify(path)
+        except ConfinedDamageError as error:
+            if not (tolerates_damage and describe(path, b"", b"")[1].has_checksums):
+                raise
+            self.damage = str(error)
+        self._fill(folder, path, self._form)
+
+    def _fill(self, live: Path, checkpoint: Path, form: Form) -> None:
+        if form.has_checksums:
+            shutil.copyfile(checkpoint / EXPORTED, live / EXPORTED)
+        else:
+            self._copies.rewrite(checkpoint, form, live, self._form)
+
+    def _adopt(self, complete: Path) -> Live:
         numbers = [_live_number(path) for path in self._folder.glob(f"{_LIVE}*")]
-        folder = self._folder / f"{_LIVE}{max(numbers, default=0) + 1}"
-        folder.mkdir()
-        if self._checkpoint is not None:
-            source = self._folder / f"{_CHECKPOINT}{self._checkpoint.index}" / _DATA
-            shutil.copyfile(source, folder / _DATA)
-        live = _Live(folder, self._bytes_max)
-        (folder / _BOOT).write_text(self._boot_id)
-        return live
+        (complete / _BOOT).write_bytes(_DAMAGED if self.damage else self._boot)
+        folder = complete.rename(self._folder / f"{_LIVE}{max(numbers, default=0) + 1}")
+        return Live(folder, self._bytes_max)
+
+
+def _create(folder: Path, bytes_max: int) -> None:
+    empty = Live(folder, bytes_max)
+    with empty.environment.begin(write=True) as writing:
+        writing.put(rows.TOTALS, rows.totals_row(0, 0))
+    empty.retire()
 
 
 def _live_number(folder: Path) -> int:
     return int(folder.name.removeprefix(_LIVE))
-
-
-def _checkpoint_index(folder: Path) -> int:
-    return int(folder.name.removeprefix(_CHECKPOINT))
-
-
-@contextmanager
-def _new_copy(folder: Path) -> Iterator[None]:
-    """An empty folder for a copy, removed again if making the copy fails."""
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir()
-    try:
-        yield
-    except BaseException:
-        shutil.rmtree(folder, ignore_errors=True)
-        raise
-
-
-def _read_pieces(file: BinaryIO) -> Iterator[bytes]:
-    with file as opened:
-        while piece := opened.read(PIECE_BYTES):
-            yield piece
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def _describe(folder: Path, data_key: bytes) -> Checkpoint:
-    """Reads a copy's position from itself. Raises Corrupt when it cannot be read."""
-    try:
-        environment = lmdb.open(os.fsencode(folder), readonly=True, lock=False, create=False)
-        with environment.begin() as transaction:
-            applied = read_applied(_View(environment, transaction))
-        environment.close()
-    except lmdb.Error as error:
-        raise Corrupt(
-            f"checkpoint {folder} cannot be read ({error}): remove this member from the cluster "
-            "and let it join again with an empty data folder"
-        ) from error
-    digest = hashlib.sha256(data_key)
-    with (folder / _DATA).open("rb") as file:
-        while piece := file.read(PIECE_BYTES):
-            digest.update(piece)
-    length_bytes = (folder / _DATA).stat().st_size
-    return Checkpoint(applied.index, applied.term, length_bytes, digest.digest(), data_key)

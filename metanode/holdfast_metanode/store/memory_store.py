@@ -11,9 +11,10 @@ from pathlib import Path
 
 import msgpack
 
-from holdfast_kvstore.errors import Corrupt, NotFound
+from holdfast_kvstore.errors import Corrupt, NotFound, Unavailable
 from holdfast_metanode.store.applied import read_applied
 from holdfast_metanode.store.interface import EXPORTED, PIECE_BYTES, Checkpoint, Reader, Writer
+from holdfast_metanode.store.rows import MODULUS, fingerprint
 
 
 class MemoryDisk:
@@ -23,6 +24,7 @@ class MemoryDisk:
         self.checkpoint: Checkpoint | None = None
         self.content = b""
         self.staged: dict[int, tuple[Checkpoint, bytes]] = {}
+        self.received: dict[Checkpoint, bytes] = {}
 
 
 class _Table:
@@ -31,6 +33,21 @@ class _Table:
     def __init__(self, items: dict[bytes, bytes]) -> None:
         self.values = items
         self.keys = sorted(items)
+        self.fingerprint = sum(fingerprint(*row) for row in items.items())
+
+    def replace(self, key: bytes, value: bytes | None) -> bytes | None:
+        """Sets or removes a row, and returns the value that it had."""
+        before = self.values.pop(key, None)
+        if before is not None:
+            self.fingerprint -= fingerprint(key, before)
+        if value is not None:
+            self.values[key] = value
+            self.fingerprint += fingerprint(key, value)
+            if before is None:
+                insort(self.keys, key)
+        elif before is not None:
+            del self.keys[bisect_left(self.keys, key)]
+        return before
 
 
 class _View:
@@ -54,18 +71,15 @@ class _View:
     def scan_backwards(self, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         return reversed([row for row in self.scan(prefix) if row[0] < prefix + end])
 
+    @property
+    def fingerprint(self) -> int:
+        return self._table.fingerprint % MODULUS
+
     def put(self, key: bytes, value: bytes) -> None:
-        before = self._table.values.get(key)
-        self._undo.append((key, before))
-        if before is None:
-            insort(self._table.keys, key)
-        self._table.values[key] = bytes(value)
+        self._undo.append((key, self._table.replace(key, bytes(value))))
 
     def delete(self, key: bytes) -> None:
-        before = self._table.values.pop(key, None)
-        if before is not None:
-            self._undo.append((key, before))
-            del self._table.keys[bisect_left(self._table.keys, key)]
+        self._undo.append((key, self._table.replace(key, None)))
 
     @contextmanager
     def savepoint(self) -> Iterator[None]:
@@ -73,19 +87,9 @@ class _View:
         try:
             yield
         except BaseException:
-            self._undo_to(mark)
+            while len(self._undo) > mark:
+                self._table.replace(*self._undo.pop())
             raise
-
-    def _undo_to(self, mark: int) -> None:
-        while len(self._undo) > mark:
-            key, before = self._undo.pop()
-            if before is not None:
-                if key not in self._table.values:
-                    insort(self._table.keys, key)
-                self._table.values[key] = before
-            elif key in self._table.values:
-                del self._table.values[key]
-                del self._table.keys[bisect_left(self._table.keys, key)]
 
 
 class MemoryStore:
@@ -116,6 +120,9 @@ class MemoryStore:
             with view.savepoint():
                 yield view
 
+    def verify(self) -> None:
+        """See `Store.verify`."""
+
     def take_checkpoint(self) -> Checkpoint:
         """See `Store.take_checkpoint`."""
         with self._lock:
@@ -137,16 +144,26 @@ class MemoryStore:
         """See `Store.newest_checkpoint`."""
         return self._disk.checkpoint
 
-    def pieces(self, index: int) -> Iterator[bytes]:
+    def pieces(self, index: int, offset: int = 0) -> Iterator[bytes]:
         """See `Store.pieces`."""
         checkpoint, content = self._disk.checkpoint, self._disk.content
         if checkpoint is None or checkpoint.index != index:
             raise NotFound(f"this member has no checkpoint at index {index}: request a newer one")
-        return (content[at : at + PIECE_BYTES] for at in range(0, len(content), PIECE_BYTES))
+        return (content[at : at + PIECE_BYTES] for at in range(offset, len(content), PIECE_BYTES))
 
-    def stage(self, checkpoint: Checkpoint, pieces: Iterable[bytes]) -> None:
+    def received_bytes(self, checkpoint: Checkpoint) -> int:
+        """See `Store.received_bytes`."""
+        return len(self._disk.received.get(checkpoint, b""))
+
+    def stage(self, checkpoint: Checkpoint, pieces: Iterable[bytes], offset: int = 0) -> None:
         """See `Store.stage`."""
-        content = b"".join(pieces)
+        received = [self._disk.received.pop(checkpoint, b"")[:offset]]
+        try:
+            received.extend(pieces)
+        except Unavailable:
+            self._disk.received = {checkpoint: b"".join(received)}
+            raise
+        content = b"".join(received)
         if _describe(checkpoint.index, checkpoint.term, content) != checkpoint:
             raise Corrupt(f"checkpoint of index {checkpoint.index} is incomplete")
         with self._lock:
@@ -165,6 +182,9 @@ class MemoryStore:
                 raise NotFound(f"no checkpoint of index {index} was staged")
             self._disk.checkpoint, self._disk.content = staged
             self._table = _load(self._disk.content)
+
+    def empty_trash(self) -> None:
+        """See `Store.empty_trash`."""
 
     def close(self) -> None:
         """See `Store.close`."""

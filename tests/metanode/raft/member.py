@@ -73,9 +73,9 @@ class Member:
                 other.snapshots.append(message.data)
             other.host.submit(Received([message.data]))
 
-    def fetch(self, descriptor: records.CheckpointDescriptor) -> Iterator[bytes]:
+    def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterator[bytes]:
         self.fetched += 1
-        for piece in self._others[descriptor.member].store.pieces(descriptor.index):
+        for piece in self._others[descriptor.member].store.pieces(descriptor.index, offset):
             yield piece
             if self.disk_is_full:
                 raise OSError(errno.ENOSPC, "No space left on device")

@@ -297,8 +297,8 @@ def test_checkpoint_that_cannot_be_read_says_what_to_do(tmp_path: Path) -> None:
     checkpoint: Checkpoint = store.take_checkpoint()
     store.close()
     (tmp_path / f"checkpoint-{checkpoint.index}" / "data.mdb").write_bytes(b"garbage" * 1000)
-    with pytest.raises(Corrupt, match="join again"):
-        LmdbStore(tmp_path, SIZE, boot_id="b")
+    with pytest.raises(Corrupt, match="holdfast backup restore"):
+        LmdbStore(tmp_path, SIZE, boot_id="after a loss of power")
 
 
 def test_a_savepoint_undoes_only_its_own_changes(open_store):

@@ -1,0 +1,114 @@
+"""Compares this member's state with the others', and reports the damage that members have met."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import grpc.aio
+
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.repair import RepairNeededError, note_diverged
+from holdfast_metanode.raft.channels import Channels
+from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.meta_pb2_grpc import RaftStub
+
+DAMAGED = "metadata_damaged"
+DIVERGED = "metadata_diverged"
+REPAIRED = "metadata_repaired"
+_PEER_REPAIRED = "metadata_peer_repaired"
+_METHOD = "/holdfast.v1.Raft/CompareState"
+_INTERVAL_S = 10
+_CALL_DEADLINE_S = 3.0
+_CATCH_UP_POLLS_MAX = 20
+_POLL_S = 0.05
+_REPAIR_SHOWN_MS = 86_400_000
+_CHECK_HARDWARE = "check the disk and the memory of that machine"
+
+
+async def report_state(member: MemberContext, request: meta.StateQuery) -> meta.StateReport:
+    """Returns no fingerprint to another release, which may lawfully store other bytes."""
+    for _ in range(_CATCH_UP_POLLS_MAX):
+        if member.host.role_status.applied >= request.index:
+            break
+        await asyncio.sleep(_POLL_S)
+    fingerprints = dict(member.machine.fingerprints.copy())
+    return meta.StateReport(
+        fingerprint=fingerprints.get(request.index) if request.level_max == LEVEL_MAX else None,
+        repair=next((it.found for it in member.problems.current() if it.check == REPAIRED), ""),
+    )
+
+
+def report_damage(member: MemberContext, damage: str) -> None:
+    """Shows damage that the only member of a cluster cannot repair."""
+    member.problems.report(
+        DAMAGED,
+        f"the metadata store is damaged, and there is no other member to repair it from: {damage}",
+        "restore the newest backup with `holdfast backup restore`",
+        is_urgent=True,
+    )
+
+
+class Comparison:
+    """Runs on every member. `repaired` says what this member has just repaired, if anything."""
+
+    def __init__(self, member: MemberContext, channels: Channels, repaired: str) -> None:
+        self._member = member
+        self._channels = channels
+        self._started_ms = member.clock.monotonic_ms()
+        if repaired:
+            found = f"member {member.config.member.id} has repaired itself: {repaired}"
+            member.problems.report(REPAIRED, found, _CHECK_HARDWARE)
+
+    async def run(self) -> None:
+        """Runs until it is cancelled. Raises RepairNeededError if a majority has another state."""
+        member = self._member
+        while True:
+            await asyncio.sleep(min(_INTERVAL_S, member.config.raft.verify_interval_s))
+            if member.clock.monotonic_ms() - self._started_ms > _REPAIR_SHOWN_MS:
+                member.problems.clear(REPAIRED)
+            await self._compare()
+
+    async def _compare(self) -> None:
+        member, own_id = self._member, self._member.config.member.id
+        voters = member.host.status.configuration.voters
+        index, own = member.machine.fingerprints[-1]
+        query = meta.StateQuery(index=index, level_max=LEVEL_MAX)
+        others = [voter for voter in voters if voter != own_id]
+        reports = await asyncio.gather(*(self._ask(other, query) for other in others))
+        if repairs := [report.repair for report in reports if report.repair]:
+            member.problems.report(_PEER_REPAIRED, "; ".join(repairs), _CHECK_HARDWARE)
+        else:
+            member.problems.clear(_PEER_REPAIRED)
+        differing = {
+            other: report.fingerprint
+            for other, report in zip(others, reports, strict=True)
+            if report.HasField("fingerprint") and report.fingerprint != own
+        }
+        if not differing:
+            member.problems.clear(DIVERGED)
+        elif max(Counter(differing.values()).values()) > len(voters) // 2:
+            note_diverged(member.config.member.data)
+            raise RepairNeededError(f"its state differed from the majority's at entry {index}")
+        else:
+            member.problems.report(
+                DIVERGED,
+                f"the metadata of member {own_id} differs from that of members {sorted(differing)}",
+                "start all members, so that those outside the majority repair themselves; if no "
+                "majority agrees, restore a backup",
+                is_urgent=True,
+            )
+
+    async def _ask(self, member_id: int, query: meta.StateQuery) -> meta.StateReport:
+        if (address := self._member.peer_addresses.address_of(member_id)) is None:
+            return meta.StateReport()
+        metadata = self._channels.signed(_METHOD, query.SerializeToString())
+        try:
+            async with self._channels.open_async(address) as channel:
+                report: meta.StateReport = await RaftStub(channel).CompareState(
+                    query, metadata=metadata, timeout=_CALL_DEADLINE_S
+                )
+        except grpc.aio.AioRpcError:  # It is down, or runs an earlier release.
+            return meta.StateReport()
+        return report

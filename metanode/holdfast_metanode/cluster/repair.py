@@ -1,0 +1,216 @@
+"""Opens a member's state, and replaces one that is damaged.
+
+A repair never touches the Raft log, so the member keeps its term, its vote and every entry that it
+has acknowledged. Any checkpoint from the log's beginning on will do as its new state: `raft.start`
+replays the log on it, or advances the log to it.
+"""
+
+from __future__ import annotations
+
+import shutil
+import threading
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import grpc
+import structlog
+
+from holdfast_kvstore.errors import Corrupt, HoldfastError, Unavailable
+from holdfast_metanode.config import MetanodeConfig
+from holdfast_metanode.raft import transfer
+from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.view import MapCache, StateView
+from holdfast_metanode.store import LmdbStore, Reader
+from holdfast_metanode.store.applied import read_applied
+from holdfast_metanode.store.copies import sync
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.meta_pb2_grpc import RaftStub
+
+if TYPE_CHECKING:
+    from holdfast_native import EncryptionKey, RaftRecovered
+
+_LOG = structlog.get_logger("repair")
+_PEERS = "peers"
+_DIVERGED = "DIVERGED"
+_OFFER = "/holdfast.v1.Raft/OfferCheckpoint"
+_CALL_DEADLINE_S = 5.0
+_PAUSE_S = 0.5
+_ROUNDS_MAX = 240
+
+
+class RepairNeededError(Exception):
+    """The member must start again, after `replacement` has run if there is one."""
+
+    def __init__(self, reason: str, replacement: Replacement | None = None) -> None:
+        super().__init__(reason)
+        self.replacement = replacement
+
+
+def note_peers(data: Path, cluster_id: bytes, addresses: Iterable[str]) -> None:
+    """Records where the other members are, for the time when the state cannot tell."""
+    path, text = data / "state" / _PEERS, "\n".join([cluster_id.hex(), *addresses])
+    with suppress(OSError):  # The configured addresses remain.
+        if not path.exists() or path.read_bytes() != text.encode():
+            partial = path.with_suffix(".next")
+            partial.write_text(text)
+            sync(partial)
+            partial.replace(path)
+
+
+def note_diverged(data: Path) -> None:
+    """Makes the next start replace the state, although its checksums are right."""
+    (data / "state" / _DIVERGED).touch()
+
+
+def forget_peers(data: Path) -> None:
+    """Undoes `note_peers` and `note_diverged`, for a member that goes on alone."""
+    for name in (_PEERS, _DIVERGED):
+        (data / "state" / name).unlink(missing_ok=True)
+
+
+def _find_peers(config: MetanodeConfig, log: RaftRecovered) -> tuple[bytes, list[str]]:
+    """Returns the cluster's id if it is known, and no addresses for the only member."""
+    own, cluster = config.member.id, config.cluster
+    configured = [it.address for it in cluster.initial_members if it.id != own] + [*cluster.join]
+    try:
+        cluster_id, *noted = (config.member.data / "state" / _PEERS).read_text().split("\n")
+        return bytes.fromhex(cluster_id), list(dict.fromkeys(noted + configured)) if noted else []
+    except (OSError, ValueError):
+        return b"", [] if log.configuration.voters == (own,) else configured
+
+
+def open_state(
+    config: MetanodeConfig, data_key: EncryptionKey | None, log: RaftRecovered, channels: Channels
+) -> LmdbStore:
+    """Opens the state from whichever of its two copies is intact.
+
+    The only member of a cluster opens it even with damaged rows, if it has nothing better.
+
+    Raises:
+        RepairNeededError: The state must be replaced.
+        Corrupt: It is damaged, and nothing can replace it.
+    """
+    folder, (cluster_id, peers) = config.member.data / "state", _find_peers(config, log)
+    replacement = Replacement(config, data_key, channels, cluster_id, log.snapshot_index, peers)
+    if peers and (folder / _DIVERGED).exists():
+        raise RepairNeededError("its state differed from that of the majority", replacement)
+    has_whole_log = log.snapshot_index == 1
+    try:
+        store = LmdbStore(
+            folder,
+            config.raft.state_bytes_max,
+            data_key=data_key,
+            tolerates_damage=not (peers or has_whole_log),
+        )
+    except Corrupt as error:
+        if has_whole_log:
+            replacement = Replacement(config, data_key, channels, cluster_id, 1, [])
+        elif log.is_empty or not peers:
+            raise
+        raise RepairNeededError("its state and its checkpoint were damaged", replacement) from error
+    store.copies_have_checksums = _all_read_checksums
+    with store.read() as reader:
+        is_behind = max(1, read_applied(reader).index) < log.snapshot_index
+    if is_behind and peers:
+        store.close()
+        raise RepairNeededError("its state ended before its log began", replacement)
+    if store.repaired and store.newest_checkpoint() is None and not store.damage:
+        with suppress(OSError):  # On a full disk, the next checkpoint replaces the damaged one.
+            store.take_checkpoint()
+    return store
+
+
+def _all_read_checksums(reader: Reader) -> bool:
+    view = StateView(reader, MapCache())
+    return view.bootstrapped() and view.cluster().level >= levels.RECOVERY
+
+
+class Replacement:
+    """Replaces the state by a peer's checkpoint, or without `peers` by an empty state."""
+
+    def __init__(
+        self,
+        config: MetanodeConfig,
+        data_key: EncryptionKey | None,
+        channels: Channels,
+        cluster_id: bytes,
+        index_min: int,
+        peers: list[str],
+    ) -> None:
+        self._config = config
+        self._data_key = data_key
+        self._channels = channels
+        self._peers = peers
+        self._request = meta.OfferCheckpointRequest(
+            cluster_id=cluster_id, member=config.member.id, index_min=index_min
+        )
+        self._store: LmdbStore | None = None
+        self._cancelled = threading.Event()
+
+    def cancel(self, _cause: object = None) -> None:
+        """Makes `run` raise soon; any thread. The next one resumes its download."""
+        self._cancelled.set()
+        if self._store is not None:
+            self._store.close()
+
+    def run(self) -> None:
+        """Keeps the damaged state until the new one is durable. Raises Unavailable."""
+        data = self._config.member.data
+        scratch, damaged = data / "repairing", data / "damaged"
+        bytes_max = self._config.raft.state_bytes_max
+        for unfinished in scratch.glob("[cl]*-*"):  # All but a download.
+            shutil.rmtree(unfinished)
+        with closing(LmdbStore(scratch, bytes_max, data_key=self._data_key)) as self._store:
+            if self._peers:
+                self._fetch_from_any(self._store)
+        with suppress(FileNotFoundError):
+            shutil.copy(data / "state" / _PEERS, scratch)
+        shutil.rmtree(damaged, ignore_errors=True)
+        (data / "state").rename(damaged)
+        scratch.rename(data / "state")
+        sync(data)
+        shutil.rmtree(damaged)
+
+    def _fetch_from_any(self, store: LmdbStore) -> None:
+        failures: dict[str, str] = {}
+        for _ in range(_ROUNDS_MAX):
+            for address in self._peers:
+                if self._cancelled.is_set():
+                    raise Unavailable("the repair of the metadata store was interrupted")
+                try:
+                    self._fetch(store, address)
+                except HoldfastError as error:
+                    if address not in failures:
+                        _LOG.info("no checkpoint yet", address=address, reason=error.message)
+                    failures[address] = error.message
+                else:
+                    return
+            self._cancelled.wait(_PAUSE_S)
+        raise Unavailable(
+            f"the metadata store is damaged, and no other member has sent its own ({failures}): "
+            "start the other members, or restore the newest backup with `holdfast backup restore`"
+        )
+
+    def _fetch(self, store: LmdbStore, address: str) -> None:
+        metadata = self._channels.signed(_OFFER, self._request.SerializeToString())
+        try:
+            with self._channels.open(address) as channel:
+                offer = RaftStub(channel).OfferCheckpoint(
+                    self._request, metadata=metadata, timeout=_CALL_DEADLINE_S
+                )
+        except grpc.RpcError as error:
+            raise error_of(error) from error
+        checkpoint = transfer.checkpoint_of(records.CheckpointDescriptor.FromString(offer.offered))
+        stall_s = self._config.raft.snapshot_transfer_ms / 1000
+        downloads = transfer.Downloads(self._channels, stall_s, self._cancelled)
+
+        def fetch(offset: int) -> Iterable[bytes]:
+            request = meta.FetchSnapshotRequest(index=checkpoint.index, offset=offset)
+            return downloads.pieces(address, request)
+
+        transfer.stage(store, checkpoint, fetch)
+        store.install(checkpoint.index)
