@@ -51,7 +51,7 @@ class Network(Protocol):
         """Never waits; what does not fit its bounds is dropped."""
 
     def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
-        """Pieces of another member's checkpoint from `offset` on, in a job. Raises HoldfastError."""
+        """Pieces of a member's checkpoint from `offset` on, in a job. Raises HoldfastError."""
 
 
 class Jobs(Protocol):
