@@ -167,7 +167,7 @@ class LmdbStore:
     def verify(self) -> None:
         """See `Store.verify`."""
         with self._checkpoints.scratch() as folder:
-            self._copy_to(folder, self._form)
+            self._copy_to(folder, None)
 
     def take_checkpoint(self) -> Checkpoint:
         """See `Store.take_checkpoint`."""
@@ -193,8 +193,12 @@ class LmdbStore:
         sync(folder)
         return describe(folder, secret, sha256_of(folder, secret))[0]
 
-    def _copy_to(self, folder: Path, form: Form) -> None:
-        """Verifies a copy, because a long read of the live environment would make it grow."""
+    def _copy_to(self, folder: Path, form: Form | None) -> None:
+        """Verifies a copy, because a long read of the live environment would make it grow.
+
+        With a `form`, the rows move to new pages: LMDB's copy keeps a damaged page header, which
+        may fail only a later write.
+        """
         if self.damage:
             raise self._corrupt(self.damage)
         try:
@@ -204,7 +208,7 @@ class LmdbStore:
                 live.environment.copy(os.fsencode(folder), compact=True)  # type: ignore[arg-type]
             finally:
                 live.leave()
-            if form == self._form:
+            if form is None:
                 self._copies.verify(folder)
             else:
                 self._copies.convert(folder, self._form, form)
@@ -289,9 +293,14 @@ class LmdbStore:
                 raise DamageError("a row or page failed its verification")
             if boot != self._boot:
                 return None
+            if not (folder / _CLOSED).exists():
+                # A damaged page may have crashed the process, and would do so again.
+                with self._checkpoints.scratch() as copy:
+                    self._copies.rewrite(folder, self._form, copy, self._form)
+                    (copy / EXPORTED).replace(folder / EXPORTED)
             is_small = (folder / EXPORTED).stat().st_size <= _QUICKLY_VERIFIED_BYTES
             is_only_copy = self._checkpoints.newest is None
-            if is_small or is_only_copy or not (folder / _CLOSED).exists():
+            if (is_small or is_only_copy) and (folder / _CLOSED).exists():
                 self._copies.verify(folder)
             if describe(folder, b"", b"")[0].index < (self._checkpoints.index or 0):
                 return None  # A crash has interrupted an install.
@@ -325,12 +334,12 @@ class LmdbStore:
         if not (path / EXPORTED).exists():
             raise DamageError("the file is missing")
         try:
-            self._copies.verify(path)
+            self._copies.rewrite(path, self._form, folder, self._form)
         except ConfinedDamageError as error:
             if not (tolerates_damage and describe(path, b"", b"")[1].has_checksums):
                 raise
             self.damage = str(error)
-        self._fill(folder, path, self._form)
+            self._fill(folder, path, self._form)
 
     def _fill(self, live: Path, checkpoint: Path, form: Form) -> None:
         if form.has_checksums:

@@ -106,6 +106,29 @@ def test_a_damaged_page_header_is_repaired_at_the_start(tmp_path, offset):
         assert {key: get(store, key) for key in ROWS} == ROWS
 
 
+def test_a_page_that_only_a_write_would_trip_over_is_not_copied(tmp_path):
+    with closing(filled(tmp_path)) as store:
+        intact = store.newest_checkpoint()
+        path = file_of(tmp_path, "live")
+        content = path.read_bytes()
+        free_end_at = content.index(b"value0200") // PAGE_BYTES * PAGE_BYTES + 14
+        with path.open("r+b") as file:
+            file.seek(free_end_at)
+            file.write(bytes([content[free_end_at] - 2]))
+        (tmp_path / "copy").mkdir()
+        assert store.export(tmp_path / "copy") == intact
+
+
+def test_a_store_that_was_not_closed_keeps_its_last_commit(tmp_path):
+    with closing(filled(tmp_path / "running")) as store:
+        put(store, 8, late=b"kept")
+        shutil.copytree(tmp_path / "running", tmp_path / "killed")
+    with closing(LmdbStore(tmp_path / "killed", SIZE, "boot")) as store:
+        put(store, 9, later=b"added")
+        assert (get(store, "late"), store.repaired) == (b"kept", "")
+        store.verify()
+
+
 def test_a_damaged_checkpoint_is_not_sent_and_is_replaced(tmp_path):
     with closing(filled(tmp_path)) as store:
         flip(file_of(tmp_path, "checkpoint"), b"value0200")
