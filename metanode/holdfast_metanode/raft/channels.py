@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import zlib
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -127,22 +125,3 @@ def error_of(error: grpc.RpcError | grpc.aio.AioRpcError) -> HoldfastError:
     except ValueError as fault:
         raise Corrupt(f"error details are not MessagePack: {fault}") from error
     return from_wire(code, text, {str(name): str(value) for name, value in details.items()})
-
-
-def checked_pieces(pieces: Iterator[Any]) -> Iterator[bytes]:
-    """Content of `SnapshotPiece`s in order. Raises Corrupt, Unavailable."""
-    offset, last = 0, False
-    try:
-        for piece in pieces:
-            if piece.offset != offset or zlib.crc32(piece.bytes) != piece.crc32:
-                raise Corrupt(
-                    f"the piece at offset {piece.offset} of checkpoint {piece.index} is corrupt or "
-                    f"out of order (expected offset {offset}): fetch it again"
-                )
-            offset += len(piece.bytes)
-            last = piece.last
-            yield piece.bytes
-    except grpc.RpcError as error:
-        raise error_of(error) from error
-    if not last:
-        raise Corrupt(f"checkpoint ended after {offset} bytes without a last piece")
