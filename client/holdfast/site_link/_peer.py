@@ -22,6 +22,8 @@ CALL_S = 1.7
 """For a call that a client waits for: less than the deadline of the relay."""
 _BULK_S = 60.0
 _POLL_S = 3.0
+_LOST_POLLS, _LOST_S = 3, 5.0
+"""A site counts as unreachable once this many polls in a row have failed, over this much time."""
 _RETRY_S = 0.25
 _REFUSED_RETRY_S = 3.0
 _LEASE_S = 0.9 * LEASE_MS / 1000
@@ -87,7 +89,9 @@ class Peer:
         )
         self._turn = itertools.count()
         self._lock = Lock()
-        self._status = pb.LinkStatus(problem="it has not responded yet")
+        self._status = pb.LinkStatus(problem="it has not responded yet", may_be_up=True)
+        self._failures = (0, 0.0)
+        """The number of polls that have failed in a row, and when the first of them began."""
         self._heard_at_s = now_s()
         self._leases: tuple[frozenset[int], float] = (frozenset(), 0.0)
         """Serial numbers, and until when they hold."""
@@ -145,11 +149,11 @@ class Peer:
             try:
                 reply = self.call(pb.SiteCall(poll=poll, holder=self.holder), _POLL_S).poll
             except HoldfastError as error:
-                self._note(error.message)
+                self._note(error.message, began_s)
                 self._closed.wait(_RETRY_S)
                 continue
             self._leases, self._heard_at_s = (frozenset(reply.held), began_s + _LEASE_S), now_s()
-            self._note("")
+            self._note("", began_s)
             if reply.HasField("directory"):
                 directory = reply.directory
             poll = pb.Poll(
@@ -177,8 +181,11 @@ class Peer:
         except HoldfastError as error:
             _LOG.info("failed to store a site's directory", site=name, error=error.message)
 
-    def _note(self, problem: str) -> None:
+    def _note(self, problem: str, began_s: float) -> None:
+        count, since_s = self._failures
+        count, since_s = self._failures = count + 1 if problem else 0, since_s if count else began_s
         with self._lock:
+            self._status.may_be_up = count < _LOST_POLLS or now_s() - since_s < _LOST_S
             was_up, self._status.is_up, self._status.problem = (
                 self._status.is_up,
                 not problem,

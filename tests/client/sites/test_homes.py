@@ -131,6 +131,27 @@ def test_a_promoted_standby_and_a_cut_off_home_never_both_write(sites, shared, c
     assert clients["eu"].volume(f"{shared.name}.diverged").get("lost") == b"only at the old home"
 
 
+def test_a_failed_poll_does_not_make_a_home_unreachable(sites, shared, clients):
+    shared.sharing.share("us", replica=True)
+    wait_for_replica(shared.sharing, "us")
+
+    def is_lost():
+        peers = sites.clusters["us"].admin.sites.list().peers
+        return not next(peer.link for peer in peers if peer.info.name == "eu").may_be_up
+
+    sites.cut("us", "eu")
+    wait_for_link_to_eu(sites, is_up=False)
+    with sites.clusters["us"].connect(timeouts=holdfast.Timeouts(metadata_s=1)) as hasty:
+        # Without the confirmation, a call that passes the guard fails for another reason.
+        with pytest.raises(holdfast.HoldfastError) as refusal:
+            hasty.sharing(shared.name).promote()
+        assert "not the standby" not in refusal.value.message or is_lost()
+    wait_for("the loss", is_lost, 60)
+    with pytest.raises(holdfast.FailedPrecondition, match="not the standby"):
+        clients["us"].sharing(shared.name).promote()
+    shared.sharing.unshare("us", force=True)
+
+
 def test_only_a_standby_is_promoted_without_a_confirmation(sites, shared, clients, run_at):
     refused = run_at("us", "volume", "promote", shared.name, expect=ExitCode.FAILED)
     assert "no complete replica" in refused.stderr

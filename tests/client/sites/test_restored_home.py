@@ -1,5 +1,8 @@
 """A home that was restored from a backup leaves newer replicas as they are."""
 
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
 import pytest
 
 import holdfast
@@ -36,3 +39,48 @@ def test_a_newer_replica_stops_replication_and_can_be_promoted(tmp_path):
             wait_for("the lost link", is_cut_off, 60)
             away.sharing("data").promote(home_is_lost=True)
             assert away.volume("data").get("later") == b"x" * 50_000
+
+
+def test_replicas_that_the_backup_does_not_know_are_kept(tmp_path):
+    names = ("cached", "unshared", "withdrawn")
+    with SiteGroup(dict.fromkeys(("eu", "us"), holdfast.LocalLayout(**LAYOUT)), delay_s=0) as group:
+        eu, us = group.clusters["eu"], group.clusters["us"]
+        with eu.connect(timeouts=PATIENT) as home, us.connect(timeouts=PATIENT) as away:
+
+            def wait_for_copy(client, name, condition):
+                def holds():
+                    with suppress(holdfast.NotFound):
+                        copy = client.sharing(name).status().copy_at("us")
+                        return copy and condition(copy)
+
+                wait_for(f"the copy of {name}", holds, 60)
+
+            volumes = [home.volume(name, create=True) for name in names]
+            home.sharing("cached").share("us")
+            home.sharing("withdrawn").share("us")
+            home.sharing("withdrawn").unshare("us")
+            eu.admin.backups.create(tmp_path / "backup")
+            for name, volume in zip(names, volumes, strict=True):
+                volume.put("later", b"x" * 50_000)
+                for _ in range(5):  # The restored versions are lower than what `us` has seen.
+                    home.sharing(name).share("us", replica=True, force=True)
+                wait_for_copy(home, name, lambda copy: copy.has_replica and not copy.lag_changes)
+            restore(eu, tmp_path / "backup")
+            for name in names:
+                wait_for_copy(away, name, lambda copy: "is kept" in copy.problem)
+            for _ in range(8):  # Now the sharing's version is above the replica's.
+                with suppress(holdfast.FailedPrecondition):
+                    home.sharing("cached").share("us", force=True)
+            wait_for_copy(home, "cached", lambda copy: "is kept" in copy.problem)
+            away.sharing("withdrawn").unshare("us", force=True)
+            for name in names[:2]:
+                home.sharing(name).share("us", replica=True)
+                wait_for_copy(home, name, lambda copy: "this replica is newer" in copy.problem)
+            eu.gateways["site"].kill()
+            wait_for("the lost link", lambda: not us.admin.sites.list().peers[0].link.is_up, 60)
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(lambda it: away.sharing(it).promote(home_is_lost=True), names[:2]))
+            for name in names[:2]:
+                assert away.volume(name).get("later") == b"x" * 50_000
+            with pytest.raises(holdfast.NotFound):
+                away.volume("withdrawn")

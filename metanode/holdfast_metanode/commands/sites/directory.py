@@ -15,6 +15,12 @@ from holdfast_proto import sites_pb2 as pb
 
 _DIVERGED_MAX = 16
 """The home lists this many of one site's diverged copies of a volume."""
+_KEPT = (
+    "the home was restored from a backup that does not know this replica, so it is kept as it is. "
+    "To take its data, share the volume with --replica if the home still has it, stop the home's "
+    "site gateway and promote the replica. To discard it, run `holdfast volume unshare --force` at "
+    "the replica's site"
+)
 
 
 def merge_directory(change: Change, command: pb.SiteCommand) -> None:
@@ -28,11 +34,11 @@ def merge_directory(change: Change, command: pb.SiteCommand) -> None:
         listed.add(records.stored_id(local, entry.id))
         try:
             with change.savepoint():
-                _merge(change, peer, entry, command.merge_directory)
+                reason = _merge(change, peer, entry, command.merge_directory)
         except HoldfastError as error:
-            problems[entry.id] = pb.VolumeRefusal(
-                version=entry.sharing.version, reason=error.message
-            )
+            reason = error.message
+        if reason:
+            problems[entry.id] = pb.VolumeRefusal(version=entry.sharing.version, reason=reason)
     _follow_rules(change, peer, directory)
     kept: dict[int, list[int]] = {}
     for copy in directory.diverged:
@@ -66,20 +72,34 @@ def _follow_home(
 ) -> None:
     """Drops a volume that its home no longer lists, unless the home was restored meanwhile and the
     replica here may be all that is left of it."""
-    has_level = change.cluster().level >= levels.RECOVERY
-    was_restored = has_level and directory.generation > shared.home_generation
-    if is_listed and was_restored:
-        shared.home_generation = directory.generation
-        records.put_shared(change.writer, shared)
     if is_listed or shared.is_handing_over:
         return
-    if not (was_restored and records.replica_of(change.reader, volume.id).point):
+    if _was_restored(change, shared, directory) and _has_data(change, volume):
+        _keep_replica(change, shared)
+    else:
         copies.drop_volume(change, volume, shared)
+
+
+def _was_restored(change: Change, shared: pb.SharedVolume, home: pb.Directory) -> bool:
+    """Returns whether the home may have been restored since this site last took its sharing."""
+    return change.cluster().level >= levels.RECOVERY and home.generation != shared.home_generation
+
+
+def _has_data(change: Change, volume: ns.VolumeRecord) -> bool:
+    return bool(records.replica_of(change.reader, volume.id).point)
+
+
+def _keep_replica(change: Change, shared: pb.SharedVolume) -> None:
+    """The home does not stop for a replica that it has forgotten, so that is no standby."""
+    shared.problems[records.local_site(change.reader).info.name] = _KEPT
+    shared.sharing.standby, shared.sharing.fence_ms = "", 0
+    records.put_shared(change.writer, shared)
 
 
 def _merge(
     change: Change, peer: pb.PeerRecord, entry: pb.DirectoryEntry, asked: pb.PeerDirectory
-) -> None:
+) -> str:
+    """Returns why the entry's sharing is not followed, or nothing. Raises if it is not valid."""
     reader, site, new = change.reader, peer.info.name, entry.sharing
     local = records.local_site(reader)
     tenant_number = change.tenant_number(entry.tenant)
@@ -90,26 +110,39 @@ def _merge(
     volume_id = records.stored_id(local, entry.id)
     if records.find_shared(reader, volume_id) is None:
         if new.home == site and local.info.name in new.sites:
-            copies.add_volume(change, tenant_number, entry)
-        return
+            _, added = records.get_shared(reader, copies.add_volume(change, tenant_number, entry))
+            if _was_restored(change, added, asked.directory):
+                added.home_generation = asked.directory.generation
+                records.put_shared(change.writer, added)
+        return ""
     volume, shared = records.get_shared(reader, volume_id)
     if (volume.tenant_number, volume.name) != (tenant_number, entry.name):
         raise InvalidArgument(f"a different volume there has the id {entry.id}")
     old = shared.sharing
+    # A restored home's sharing holds although its version may be lower than the one here.
+    is_home = volume.is_away and site == old.home == new.home
+    is_restored = is_home and _was_restored(change, shared, asked.directory)
+    if is_restored:
+        if local.info.name not in new.replicas and _has_data(change, volume):
+            _keep_replica(change, shared)
+            return _KEPT
+        shared.home_generation = asked.directory.generation
+        shared.problems.clear()
     # A promoted replica may have passed the home on since, so it need not name itself.
     has_moved_on = new.epoch > old.epoch and new.home != local.info.name
     may_claim = site in (*old.replicas, shared.guard, *shared.unconfirmed)
     is_claim = (new.home == site or has_moved_on) and may_claim
-    if (site == old.home or is_claim) and _rank(new) > _rank(old):
+    if is_restored or ((site == old.home or is_claim) and _rank(new) > _rank(old)):
         _follow(change, volume, shared, new)
         if records.find_shared(reader, volume_id) is None:
-            return
+            return ""
         volume, shared = records.get_shared(reader, volume_id)
     if not volume.is_away:
         _confirm(shared, site, new, asked)
     elif site == new.home == volume.home and new.epoch == shared.sharing.epoch:
         shared.is_handing_over = False
     records.put_shared(change.writer, shared)
+    return ""
 
 
 def _rank(sharing: pb.Sharing) -> tuple[int, str, int]:

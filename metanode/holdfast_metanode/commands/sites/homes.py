@@ -200,6 +200,7 @@ def _activate(
     queue_orphans(writer, volume)
     schedule_uploads(writer, volume)
     shared.is_handing_over = False
+    shared.problems.clear()
     # Each site may have a copy, until its directory says otherwise.
     shared.seen.update(dict.fromkeys(shared.sharing.sites, 0))
     records.put_shared(writer, shared)

@@ -6,6 +6,7 @@ from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import is_returning, plain_replicas
+from holdfast_metanode.store.interface import Writer
 from holdfast_proto import sites_pb2 as pb
 
 
@@ -22,6 +23,15 @@ def note_heartbeat(change: Change) -> None:
             shared.returned_version = local.version
             records.put_shared(writer, shared)
     writer.put(tables.SITE_HEARTBEAT, change.now_ms.to_bytes(8, "big"))
+
+
+def skip_versions(writer: Writer, gap: int) -> None:
+    """After a restore, numbers this site's directory and leases above any that a gateway or a peer
+    has seen. They would ignore it otherwise."""
+    if (local := records.find_local_site(writer)) is not None:
+        local.version += gap
+        local.lease_changes += gap
+        records.put_local_site(writer, local)
 
 
 def confirm(shared: pb.SharedVolume, site: str) -> None:

@@ -14,7 +14,7 @@ from holdfast_kvstore.sites import FENCE_MS_MAX, FENCE_MS_MIN
 from holdfast_metanode.commands.sites.copies import SHARED_MAX, drop_volume
 from holdfast_metanode.commands.sites.exports import drop_export
 from holdfast_metanode.commands.sites.returns import confirm
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import diverged, records, residency
@@ -43,6 +43,8 @@ def share(change: Change, command: pb.SiteCommand) -> None:
         return
     if request.replica and site not in sharing.replicas:
         sharing.replicas.append(site)
+        if change.cluster().level >= levels.RECOVERY:  # The site may have refused to lose it.
+            shared.problems.pop(site, None)
     if request.HasField("fence_ms"):
         _set_fence(change, shared, request, request.fence_ms)
     save(change, shared)

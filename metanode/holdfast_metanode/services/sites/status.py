@@ -24,7 +24,7 @@ def sharing_status(reader: Reader, volume: ns.VolumeRecord, now_ms: int) -> pb.S
         own.has_replica, own.position = replica.HasField("head"), replica.head.record.position
         known = ns.VolumeRecord(gaps=replica.staged.gaps or replica.head.gaps)
         own.lag_changes = count_changes(known, own.position, replica.home_position)
-        own.as_of_ms = replica.head.as_of_ms
+        own.as_of_ms, own.problem = replica.head.as_of_ms, shared.problems.get(name, "")
         return status
     status.problem = why_not_served(reader, shared, now_ms)
     status.wait_ms = max(0, shared.serves_from_ms - now_ms)

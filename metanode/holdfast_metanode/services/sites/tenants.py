@@ -131,12 +131,18 @@ class SitesService(SitesServicer):
         sharing = self._status(request.name).sharing
         with self._member.machine.view() as view:
             local = records.local_site(view.reader)
-        home, is_forced = sharing.home, request.force and sharing.standby == local.info.name
-        if not is_forced and (await self._relay.links(local)).get(home, pb.LinkStatus()).is_up:
-            raise FailedPrecondition(
-                f"the home {home!r} of volume {request.name!r} is reachable: run `holdfast volume "
-                "move-home` there, which loses nothing"
-            )
+            # A gateway that has just started does not list its peers yet.
+            unlisted = pb.LinkStatus(may_be_up=bool(records.find_peer(view.reader, sharing.home)))
+        if not (request.force and sharing.standby == local.info.name):
+            link = (await self._relay.links(local)).get(sharing.home, unlisted)
+            home = f"the home {sharing.home!r} of volume {request.name!r}"
+            if link.is_up:
+                raise FailedPrecondition(
+                    f"{home} is reachable: run `holdfast volume move-home` there, which loses "
+                    "nothing"
+                )
+            if link.may_be_up:
+                raise Unavailable(f"{home} may only be slow to respond: try again in 10 s")
         return await self._change(pb.SiteCommand(promote=request), request)
 
     async def _change(
