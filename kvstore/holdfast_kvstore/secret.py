@@ -14,7 +14,7 @@ import hmac
 import os
 import re
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from holdfast_kvstore.config_file import expand_home, resolve_path
@@ -34,6 +34,8 @@ SECRET_BYTES_MAX = 4_096
 """Longest secret that is accepted."""
 NONCE_BYTES = 16
 """Bytes of a nonce; drawn at random for each request."""
+CLOCK_HEADER = "holdfast-clock"
+"""The metadata in which a data node tells its time of day, in Unix milliseconds."""
 UPGRADE_GUIDE = 'see "Secret files with comments" in docs/operations/upgrading.md'
 _FILE_BYTES_MAX = 1 << 16
 _COMMENT = re.compile(r"([\s\0\ufeff\u200b]|\x1b\[[0-9;]*m)*(#|(;+|//+)(\s|$))")
@@ -156,11 +158,15 @@ def _wrong_size(value: bytes, what: str) -> str:
 class ReplayCache:
     """Nonces seen within the window in which a credential holds. Bounded; safe between threads."""
 
-    def __init__(self, entries_max: int = 1 << 21) -> None:
-        """entries_max: more than the heartbeats of a large cluster within the window."""
+    def __init__(
+        self, entries_max: int = 1 << 21, monotonic_s: Callable[[], int] | None = None
+    ) -> None:
+        """entries_max: more than the heartbeats of a large cluster within the window.
+        monotonic_s: ends nonces in place of the time that `add` is given, which may jump."""
         if entries_max < 1:
             raise InvalidArgument(f"entries_max is {entries_max}, it must be at least 1")
         self._entries_max = entries_max
+        self._monotonic_s = monotonic_s
         self._noted: set[bytes] = set()
         self._ends: list[tuple[int, bytes]] = []
         """A heap, by the second at which each ends: after a step of the clock that is not the order
@@ -175,6 +181,8 @@ class ReplayCache:
 
         Raises Busy when full: forgetting a nonce early would let it be used twice.
         """
+        if self._monotonic_s is not None:
+            now_s = self._monotonic_s()
         with self._lock:
             while self._ends and self._ends[0][0] <= now_s:
                 self._noted.discard(heapq.heappop(self._ends)[1])
@@ -258,10 +266,23 @@ def verify(
     if abs(now_s - signed_at_s) > skew_s:
         raise Unauthenticated(
             f"the request was signed at Unix time {signed_at_s}, but the server's time is {now_s}: "
-            f"more than {skew_s} s apart; synchronize both clocks"
+            f"more than {skew_s} s apart; synchronize both clocks",
+            verifier_time_s=str(now_s),
         )
     if not replays.add(nonce, now_s, 2 * skew_s + 1):
         raise Unauthenticated("the request's credential was already used (a replayed request)")
+
+
+def signed_time_s(credential: str) -> int:
+    """Returns the Unix time that a credential claims, or 0 if it is malformed."""
+    found = _FORM.match(credential)
+    return int(found[1]) if found else 0
+
+
+def verifier_time_s(error: HoldfastError) -> int | None:
+    """Returns the server's Unix time if `verify` has refused a credential only for its time."""
+    text = error.details.get("verifier_time_s", "")
+    return int(text) if text.isdecimal() else None
 
 
 def load_api_key(reference: str) -> str:

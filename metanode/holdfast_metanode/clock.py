@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import time
+from functools import cached_property
+from pathlib import Path
 from typing import Protocol
 
 
@@ -16,8 +18,28 @@ class Clock(Protocol):
         """Milliseconds since 1970, UTC. For stamps on commands and tickets only."""
 
 
+class MachineClock(Clock, Protocol):
+    """What `ClusterClock` needs of a machine. Its `unix_ms` may jump."""
+
+    @property
+    def boot_id(self) -> str:
+        """Differs between machines, and after each reboot."""
+
+    def boot_ms(self) -> int:
+        """Milliseconds since the machine booted, including those in which it was suspended."""
+
+
 class SystemClock:
     """The machine's clocks."""
+
+    @cached_property
+    def boot_id(self) -> str:
+        """The kernel's id of this boot."""
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+
+    def boot_ms(self) -> int:
+        """CLOCK_BOOTTIME, milliseconds."""
+        return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
     def monotonic_ms(self) -> int:
         """CLOCK_MONOTONIC, milliseconds."""

@@ -23,7 +23,15 @@ from holdfast_kvstore.errors import (
 )
 from holdfast_kvstore.randomness import RANDOM
 from holdfast_kvstore.reconnect import drive_reconnect
-from holdfast_kvstore.secret import NONCE_BYTES, Secret, body_digest, naming_origin, sign
+from holdfast_kvstore.secret import (
+    CLOCK_HEADER,
+    NONCE_BYTES,
+    Secret,
+    body_digest,
+    naming_origin,
+    sign,
+    verifier_time_s,
+)
 from holdfast_kvstore.tls_files import is_unknown_issuer
 from holdfast_proto import meta_pb2, meta_pb2_grpc
 from holdfast_proto.recovery_pb2 import NodeKnowledge, RecoveryRecord
@@ -44,13 +52,14 @@ _CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),
 )
 
+_Metadata = tuple[tuple[str, str], ...]
 _Request_contra = TypeVar("_Request_contra", bound=Message, contravariant=True)
 _Reply_co = TypeVar("_Reply_co", bound=Message, covariant=True)
 
 
 class _Method(Protocol[_Request_contra, _Reply_co]):
     def __call__(
-        self, request: _Request_contra, /, *, timeout: float, metadata: tuple[tuple[str, str]]
+        self, request: _Request_contra, /, *, timeout: float, metadata: _Metadata
     ) -> _Reply_co: ...
 
 
@@ -75,6 +84,8 @@ class MetadataClient:
         self._authority = authority
         self._monotonic_s = monotonic_s
         self._unix_s = unix_s
+        self._correction_s = 0.0
+        """Is added to the time in signatures, so that a wrong clock does not cut this node off."""
         self._lock = threading.Lock()
         self._members = list(dict.fromkeys(members))[:_MEMBERS_MAX]
         self._preferred = self._members[0]
@@ -165,7 +176,8 @@ class MetadataClient:
             if call is not None and call.code() in _ENDED_BY_US:
                 return
             found = from_rpc_error(error, member)
-            self._turn_from(member, found)
+            if not self._corrects_clock(found):
+                self._turn_from(member, found)
             raise found from error
         finally:
             _cancel(stream)
@@ -207,10 +219,10 @@ class MetadataClient:
                     return reply
                 # gRPC can report success without a message if the channel is closed meanwhile.
                 found = Unavailable(f"metadata member {member} ended {name} without a response")
-            if not isinstance(found, _ASK_ANOTHER):
+            if not isinstance(found, _ASK_ANOTHER) and not self._corrects_clock(found):
                 raise naming_origin(found, self._secret)
             attempts.record(member, found)
-            redirected = self._turn_from(member, found)
+            redirected = isinstance(found, _ASK_ANOTHER) and self._turn_from(member, found)
             left_s = ends_at_s - self._monotonic_s()
             if is_unknown_issuer(found.message):
                 untrusted.add(member)
@@ -229,6 +241,12 @@ class MetadataClient:
             if (cancelled or self._closed).wait(resume_s - self._monotonic_s()):
                 raise Unavailable(f"{name} was cancelled: this node is shutting down") from found
             backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
+
+    def _corrects_clock(self, error: HoldfastError) -> bool:
+        """Returns whether `error` refuses this node's time. Later calls use the member's."""
+        if (cluster_s := verifier_time_s(error)) is not None:
+            self._correction_s = cluster_s - self._unix_s()
+        return cluster_s is not None
 
     def _turn_from(self, member: str, error: HoldfastError) -> bool:
         """Chooses whom to ask next; True if the member named a leader that was not asked yet."""
@@ -264,10 +282,13 @@ class MetadataClient:
         credentials = grpc.ssl_channel_credentials(self._authority)
         return grpc.secure_channel(member, credentials, options=_CHANNEL_OPTIONS)
 
-    def _credential(self, method: str, request: Message) -> tuple[tuple[str, str]]:
+    def _credential(self, method: str, request: Message) -> _Metadata:
         digest = body_digest(request.SerializeToString(deterministic=True))
         nonce = secrets.token_bytes(NONCE_BYTES)
-        return ((SIGNATURE_KEY, sign(self._secret, method, digest, int(self._unix_s()), nonce)),)
+        now_s = self._unix_s()
+        signed_at_s = int(max(0, now_s + self._correction_s))
+        signature = sign(self._secret, method, digest, signed_at_s, nonce)
+        return (SIGNATURE_KEY, signature), (CLOCK_HEADER, str(int(now_s * 1000)))
 
 
 def _cancel(stream: object) -> None:

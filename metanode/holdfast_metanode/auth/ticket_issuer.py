@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from holdfast_kvstore.policies import TIMES
@@ -21,9 +23,13 @@ member's clock may be ahead of the leader's; a node that did not know it would r
 
 
 class TicketIssuer:
-    """`life_s`: from issue to end of every ticket."""
+    """`life_s`: from issue to end of every ticket. `check_time` raises while the clock cannot be
+    trusted, because a ticket cannot be revoked."""
 
-    def __init__(self, clock: Clock, life_s: int) -> None:
+    def __init__(
+        self, clock: Clock, life_s: int, check_time: Callable[[], None] = lambda: None
+    ) -> None:
+        self._check_time = check_time
         self._clock = clock
         self._life_s = life_s
         self._keys: dict[bytes, Ed25519PrivateKey] = {}
@@ -95,6 +101,7 @@ class TicketIssuer:
         until_ms: int | None = None,
         **numbers: int,
     ) -> meta.Ticket:
+        self._check_time()
         now_ms = self._clock.unix_ms()
         now_s = now_ms // 1000
         life_s = self._life_s

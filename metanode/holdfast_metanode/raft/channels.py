@@ -101,13 +101,16 @@ class Channels:
             address, self._tls.current().channel_credentials(), options=OPTIONS
         )
 
-    def signed(self, method: str, body: bytes | None) -> tuple[tuple[str, str], ...]:
-        """Metadata of one call. `body`: serialised request, None for a stream."""
+    def signed(
+        self, method: str, body: bytes | None, at_s: int | None = None
+    ) -> tuple[tuple[str, str], ...]:
+        """Metadata of one call. `body`: serialised request, None for a stream. `at_s`: the Unix
+        time to sign with, if not the present."""
         credential = sign(
             self._secret,
             method,
             b"" if body is None else body_digest(body),
-            self._clock.unix_ms() // 1000,
+            self._clock.unix_ms() // 1000 if at_s is None else at_s,
             os.urandom(NONCE_BYTES),
         )
         return ((_SIGNATURE, credential),)

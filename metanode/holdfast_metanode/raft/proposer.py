@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from holdfast_kvstore.errors import HoldfastError, Unavailable, from_wire
 from holdfast_metanode.audit.call import attach_act
-from holdfast_metanode.clock import Clock
+from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.commands.registry import check_level, level_of
 from holdfast_metanode.raft.host import RaftHost
@@ -25,6 +25,17 @@ from holdfast_metanode.state.recovery import check_resumed
 from holdfast_proto import command_pb2 as records
 
 _LOOK_S = 0.01
+_TIMELESS = (
+    "forget_member",
+    "join_node",
+    "moves_done",
+    "raise_level",
+    "register_member",
+    "remove_node",
+    "set_node_state",
+    "set_placement",
+)
+"""Operations that start no lease and no age, and so may be logged while the time is in doubt."""
 
 
 class Proposer:
@@ -35,7 +46,7 @@ class Proposer:
     """
 
     def __init__(
-        self, host: RaftHost, machine: StateMachine, clock: Clock, deadline_ms: int
+        self, host: RaftHost, machine: StateMachine, clock: ClusterClock, deadline_ms: int
     ) -> None:
         self._host = host
         self._machine = machine
@@ -63,10 +74,12 @@ class Proposer:
         command.version = level_of(command)
         if command.version > self._level_seen:
             await self._check_level(command)
+        if command.WhichOneof("operation") not in _TIMELESS:
+            self._clock.require_certain()
         attach_act(command)
         command.client_id = client_id
         command.sequence = sequence
-        command.stamped_at_ms = self._clock.unix_ms()
+        command.stamped_at_ms = 0 if self._clock.is_in_doubt else self._clock.unix_ms()
         data = command.SerializeToString()
         answer = await self._ask(
             lambda done: Proposal(data, self._deadline(), done), outcome_unknown

@@ -26,7 +26,7 @@ from holdfast_kvstore.errors import (
     Unauthenticated,
 )
 from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, split_token
-from holdfast_kvstore.secret import ReplayCache, Secret, body_digest, verify
+from holdfast_kvstore.secret import ReplayCache, Secret, body_digest, signed_time_s, verify
 from holdfast_kvstore.sites import LINK_TOKEN
 from holdfast_kvstore.spaces import check_name_length
 from holdfast_metanode.audit import events as audit
@@ -34,7 +34,7 @@ from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.audit.call import CALL, AuditCall
 from holdfast_metanode.audit.rules import AuditRule, rule_of
 from holdfast_metanode.audit.text import cleaned
-from holdfast_metanode.clock import Clock
+from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.services.failures import end_with, fault
 from holdfast_metanode.services.refusals import claim, count_event
@@ -70,13 +70,13 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc,unused-i
     """Checks credentials, audits, and turns errors into statuses."""
 
     def __init__(
-        self, secret: Secret, clock: Clock, machine: StateMachine, refusals: Aggregator
+        self, secret: Secret, clock: ClusterClock, machine: StateMachine, refusals: Aggregator
     ) -> None:
         self._secret = secret
         self._clock = clock
         self._machine = machine
         self._refusals = refusals
-        self._replays = ReplayCache()
+        self._replays = ReplayCache(monotonic_s=lambda: clock.monotonic_ms() // 1000)
 
     async def intercept_service(
         self,
@@ -124,6 +124,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc,unused-i
         if not isinstance(credential, str):
             raise Unauthenticated(f"call has no credential in the metadata {SIGNATURE}")
         digest = b"" if body is None else body_digest(body)
+        now_s = self._clock.plausible_ms(signed_time_s(credential) * 1000) // 1000
         verify(self._secret, credential, call.method, digest, now_s, self._replays)
 
     def is_gateway(self, token: object) -> bool:

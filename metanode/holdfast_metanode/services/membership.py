@@ -10,10 +10,12 @@ from holdfast_kvstore.addresses import TLS_SCHEME
 from holdfast_kvstore.cluster_map import ClusterMap, NodeState
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, WrongCluster
 from holdfast_kvstore.qos.shares import DemandTable
+from holdfast_kvstore.secret import CLOCK_HEADER, signed_time_s
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.updates import NodeUpdates
 from holdfast_metanode.services.admin import whole_weight
+from holdfast_metanode.services.interceptor import SIGNATURE
 from holdfast_metanode.services.refusals import count_reported
 from holdfast_metanode.state import levels, recovery
 from holdfast_metanode.state.view import StateView
@@ -24,6 +26,7 @@ from holdfast_proto.meta_pb2_grpc import MembershipServicer
 from holdfast_proto.recovery_pb2 import NodeKnowledge, RecoveryRecord
 
 _PUSH_INTERVAL_S = 0.02
+_TIME_DIGITS_MAX = 15
 
 
 class MembershipService(MembershipServicer):
@@ -42,6 +45,8 @@ class MembershipService(MembershipServicer):
         member.require_leader()
         with member.machine.view() as view:
             cluster = view.cluster()
+            if request.cluster_id == cluster.cluster_id:
+                self._hear_clock(view, request.id, context, request.boot_id)
             _check_reported(view)
         cluster_id, level = cluster.cluster_id, cluster.level
         if request.cluster_id and request.cluster_id != cluster_id:
@@ -74,6 +79,20 @@ class MembershipService(MembershipServicer):
             epoch=result.node.epoch,
         )
 
+    def _hear_clock(self, view: StateView, node_id: int, context: Any, boot_id: str = "") -> None:
+        """A node of an earlier release tells its time only by its signature, in whole seconds."""
+        try:
+            node = view.map().node(node_id)
+        except NotFound:
+            return
+        metadata = dict(iter(context.invocation_metadata()))
+        told = metadata.get(CLOCK_HEADER, "")
+        if told.isdecimal() and len(told) < _TIME_DIGITS_MAX:
+            unix_ms = int(told)
+        else:
+            unix_ms = signed_time_s(metadata[SIGNATURE]) * 1000 + 500
+        self._member.clock.hear(f"data node {node.id}", boot_id or node.boot_id, unix_ms)
+
     def _check_tls(self, address: str) -> None:
         has_tls = address.startswith(TLS_SCHEME)
         if self._member.config.nodes.require_tls and not has_tls:
@@ -92,6 +111,7 @@ class MembershipService(MembershipServicer):
         member = self._member
         member.require_leader()
         with member.machine.view() as view:
+            self._hear_clock(view, request.id, context)
             _check_reported(view)
             cluster_map = view.map()
             count_reported(member.refusals, view, request.refusals, AuditRecord(node=request.id))

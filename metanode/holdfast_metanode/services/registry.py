@@ -20,6 +20,7 @@ from holdfast_metanode.services.audit import (
     TenantAuditService,
 )
 from holdfast_metanode.services.backups import BackupsService
+from holdfast_metanode.services.clocks import ClocksService
 from holdfast_metanode.services.gateway import GatewayService
 from holdfast_metanode.services.membership import MembershipService
 from holdfast_metanode.services.namespace import NamespaceService
@@ -33,6 +34,8 @@ from holdfast_metanode.services.triggers import TriggersService
 from holdfast_proto import (
     audit_pb2,
     audit_pb2_grpc,
+    clock_pb2,
+    clock_pb2_grpc,
     gateway_pb2,
     gateway_pb2_grpc,
     namespace_pb2,
@@ -55,6 +58,7 @@ _SERVICERS: dict[str, tuple[Callable[[MemberContext], object], Callable[[Any, An
     "Membership": (MembershipService, stubs.add_MembershipServicer_to_server),
     "Raft": (RaftService, stubs.add_RaftServicer_to_server),
     "Backups": (BackupsService, recovery_pb2_grpc.add_BackupsServicer_to_server),
+    "Clocks": (ClocksService, clock_pb2_grpc.add_ClocksServicer_to_server),
     "Namespace": (NamespaceService, namespace_pb2_grpc.add_NamespaceServicer_to_server),
     "Streams": (StreamsService, streams_pb2_grpc.add_StreamsServicer_to_server),
     "Triggers": (TriggersService, triggers_pb2_grpc.add_TriggersServicer_to_server),
@@ -68,6 +72,7 @@ _SERVICERS: dict[str, tuple[Callable[[MemberContext], object], Callable[[Any, An
 }
 _DESCRIPTORS = {
     **audit_pb2.DESCRIPTOR.services_by_name,
+    **clock_pb2.DESCRIPTOR.services_by_name,
     **recovery_pb2.DESCRIPTOR.services_by_name,
     **meta.DESCRIPTOR.services_by_name,
     **sites_pb2.DESCRIPTOR.services_by_name,

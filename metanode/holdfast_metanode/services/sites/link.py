@@ -95,6 +95,9 @@ class SiteLinkService(SiteLinkServicer):
                 for load in (await reported_loads(self._member)).values()
             ]
             request.chunk_bytes_max = min(filter(None, limits), default=0)
+        if kind == "merge_directory":  # The gateway may have read the time while it was in doubt.
+            asked = request.merge_directory
+            asked.asked_at_ms = min(asked.asked_at_ms, self._member.clock.unix_ms())
         request.grace_ms = self._member.config.volumes.gc_grace_s * 1000
         return await propose(self._member, request)
 

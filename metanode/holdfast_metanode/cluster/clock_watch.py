@@ -1,0 +1,116 @@
+"""Compares this member's clock with the others', and reports those that disagree."""
+
+from __future__ import annotations
+
+import asyncio
+
+import grpc.aio
+
+from holdfast_kvstore.cluster_map import NodeState
+from holdfast_kvstore.secret import verifier_time_s
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.state import levels
+from holdfast_proto import clock_pb2 as pb
+from holdfast_proto.clock_pb2_grpc import ClocksStub
+
+_METHOD = "/holdfast.v1.Clocks/ReadClock"
+_CALL_DEADLINE_S = 1.0
+"""Also bounds the error of a reading."""
+_INTERVAL_S, _DOUBT_INTERVAL_S = 0.5, 0.1
+_REPORTED_SKEW_MS = 5_000
+_NAMED_MAX = 5
+_CONFIRM = "run `holdfast clock confirm` on a machine whose clock is right"
+
+
+class ClockWatch:
+    """A follower takes the leader's time. Without it, and as the leader, a member counts votes."""
+
+    def __init__(self, member: MemberContext, channels: Channels) -> None:
+        self._member = member
+        self._channels = channels
+        with member.machine.view() as view:
+            is_upgrade = view.bootstrapped() and view.cluster().level < levels.RECOVERY
+        if is_upgrade and not member.clock.is_set:
+            # The other members may be of a release that cannot tell its time.
+            member.clock.follow(member.clock.machine.unix_ms())
+        self._review({})
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        member = self._member
+        while True:
+            with member.machine.view() as view:
+                others = {each.id for each in view.members()}
+            others = others or {each.id for each in member.config.cluster.initial_members}
+            others.discard(member.config.member.id)
+            offsets = await asyncio.gather(*map(self._ask, others))
+            self._review({it: ms for it, ms in zip(others, offsets, strict=True) if ms is not None})
+            self._report()
+            await asyncio.sleep(_DOUBT_INTERVAL_S if member.clock.is_in_doubt else _INTERVAL_S)
+
+    async def _ask(self, member_id: int) -> int | None:
+        """Notes a member's time of day. Returns its cluster time less this boot clock, if known."""
+        clock, signed_at_s = self._member.clock, None
+        if (address := self._member.peer_addresses.address_of(member_id)) is None:
+            return None
+        for _ in range(2):  # A member that refuses this one's time says which it accepts.
+            metadata = self._channels.signed(_METHOD, b"", signed_at_s)
+            began_ms = clock.machine.boot_ms()
+            try:
+                async with self._channels.open_async(address) as channel:
+                    reading: pb.ClockReading = await ClocksStub(channel).ReadClock(
+                        pb.ReadClockRequest(), metadata=metadata, timeout=_CALL_DEADLINE_S
+                    )
+            except grpc.aio.AioRpcError as error:
+                if (signed_at_s := verifier_time_s(error_of(error))) is None:
+                    return None
+                continue
+            delay_ms = (clock.machine.boot_ms() - began_ms) // 2
+            if delay_ms > _CALL_DEADLINE_S * 1000:  # This process stood still.
+                return None
+            clock.hear(f"metadata node {member_id}", reading.boot_id, reading.machine_ms + delay_ms)
+            return reading.cluster_ms - began_ms - delay_ms if reading.cluster_ms else None
+        return None
+
+    def _review(self, offsets_ms: dict[int, int]) -> None:
+        member, clock = self._member, self._member.clock
+        with member.machine.view() as view:
+            clock.note_state(view.counters().now_ms)
+            nodes = view.map().nodes if view.bootstrapped() else ()
+        offset_ms = offsets_ms.get(member.host.role_status.leader or 0)
+        if offset_ms is None and not clock.is_set:
+            offset_ms = min(offsets_ms.values(), default=None)
+        if offset_ms is not None:
+            clock.follow(clock.machine.boot_ms() + offset_ms)
+        else:
+            present = sum(node.state is not NodeState.OUT for node in nodes)
+            clock.review(len(member.peer_addresses.addresses()) + present)
+
+    def _report(self) -> None:
+        clock, problems = self._member.clock, self._member.problems
+        skews = sorted(it for it in clock.skews_ms().items() if abs(it[1]) > _REPORTED_SKEW_MS)
+        if skews:
+            named = [
+                f"{name} is {abs(ms) // 1000} s {'ahead' if ms > 0 else 'behind'}"
+                for name, ms in skews[:_NAMED_MAX]
+            ]
+            named += [f"and {len(skews) - _NAMED_MAX} more"] if skews[_NAMED_MAX:] else []
+            found = f"some clocks differ from the cluster's time ({', '.join(named)})"
+            problems.report("clock_skew", found, "synchronize them with NTP")
+        else:
+            problems.clear("clock_skew")
+        if clock.is_in_doubt:
+            found = "changes are refused until enough clocks agree on the time"
+            advice = f"start the other nodes and correct their clocks, or {_CONFIRM}"
+            problems.report("clock_doubt", found, advice, is_urgent=True)
+        else:
+            problems.clear("clock_doubt")
+        if ahead_ms := clock.state_ahead_ms:
+            found = (
+                f"the metadata's time is {ahead_ms // 1000} s ahead of the clocks, so nothing is "
+                "deleted and new keys may count as expired"
+            )
+            problems.report("clock_ahead", found, _CONFIRM, is_urgent=True)
+        else:
+            problems.clear("clock_ahead")

@@ -1,0 +1,148 @@
+"""Real daemons whose time of day is shifted, one process at a time."""
+
+import os
+import time
+from contextlib import suppress
+
+import pytest
+
+import holdfast
+from holdfast.local_cluster.waiting import wait_for
+from tests.metanode.test_process_backups import cluster, run
+from tests.patience import PATIENT
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+HOUR_S = 3600
+MONTH_S = 720 * HOUR_S
+DATA = os.urandom(4 << 20)
+SHIFTED_CLOCK = """
+import os, sys, time
+real, path = time.time_ns, os.path.join(os.path.dirname(__file__), "shift")
+time.time_ns = lambda: real() + int(os.readlink(path)) * 10**9
+# gRPC computes deadlines in Python, and compares them with the real clock in C.
+is_grpc = lambda: sys._getframe(2).f_globals.get("__name__", "").startswith("grpc")
+time.time = lambda: (real() if is_grpc() else time.time_ns()) / 1e9
+"""
+
+
+class MovableClock:
+    """The time of day of one daemon, from its next `start` on."""
+
+    def __init__(self, daemon, seconds=0):
+        self.daemon, self.folder = daemon, daemon.config_path.parent / "shifted"
+        self.folder.mkdir()
+        (self.folder / "sitecustomize.py").write_text(SHIFTED_CLOCK)
+        self.shift(seconds)
+
+    def shift(self, seconds):
+        (self.folder / "next").symlink_to(str(seconds))
+        (self.folder / "next").replace(self.folder / "shift")
+
+    def start(self, *, after_reboot=False):
+        self.daemon.stop()
+        if after_reboot:
+            (self.daemon.config_path.parent / "state/clock.json").unlink()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("PYTHONPATH", str(self.folder))
+            self.daemon.start()
+        return self
+
+
+def wait_for_problems(local, *checks, naming=""):
+    def are_reported():
+        with suppress(holdfast.Unavailable, holdfast.DeadlineExceeded):
+            problems = [it for it in local.admin.status().problems if it.check.startswith("clock")]
+            is_named = naming in " ".join(it.found for it in problems)
+            return is_named and {it.check for it in problems} == set(checks)
+
+    wait_for(f"the problems {checks} with {naming!r}", are_reported, 60)
+
+
+def ahead_s(volume):
+    return volume.put("now", b"x").mtime_ns / 1e9 - time.time()
+
+
+def wait_for_collection(local):
+    def is_freed():
+        nodes = local.admin.list_nodes().nodes
+        return sum(node.load.durable_used_bytes for node in nodes) < len(DATA) / 2
+
+    wait_for("the collection", is_freed, 60)
+
+
+def read_with(local, key):
+    with holdfast.connect(local.address, key=key.token, timeouts=PATIENT) as limited:
+        return limited.volume("data").get("now")
+
+
+def check_short_lived_key(local, client):
+    key = client.keys.create(expires_in=900)
+    with holdfast.connect(local.address, key=key.token, timeouts=PATIENT) as limited:
+        limited.volume("data").put("by-key", DATA[:100_000])
+    assert client.volume("data").get("by-key") == DATA[:100_000]
+
+
+def test_one_wrong_clock_is_reported_and_changes_nothing():
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True)
+        member, node = MovableClock(local.members[0]), MovableClock(local.data_nodes[0])
+        old = client.keys.create(expires_in=900)
+        for clock, name, seconds in [
+            (member, "this metadata node", MONTH_S),
+            (member, "this metadata node", -MONTH_S),
+            (node, "data node 1", MONTH_S),
+            (node, "data node 1", -MONTH_S),
+        ]:
+            clock.shift(seconds)
+            clock.start()
+            wait_for_problems(local, "clock_skew", naming=f"{name} is 259")
+            local.wait_for_nodes(1)
+            assert abs(ahead_s(volume)) < HOUR_S
+            check_short_lived_key(local, client)
+            assert read_with(local, old) == b"x"
+            clock.shift(0)
+            wait_for_problems(local)
+
+
+def test_a_follower_that_boots_with_a_wrong_clock_leads_with_the_right_time():
+    with cluster(metadata_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True)
+        index = next(at for at, it in enumerate(local.members) if it is not local.leader())
+        clock = MovableClock(local.members[index], MONTH_S).start(after_reboot=True)
+        wait_for_problems(local, "clock_skew", naming=f"metadata node {index + 1} is 259")
+        local.wait_for_members()
+        local.admin.transfer_leader(index + 1)
+        wait_for_problems(local, "clock_skew", naming="this metadata node is 259")
+        assert abs(ahead_s(volume)) < HOUR_S
+        clock.shift(-MONTH_S)
+        wait_for_problems(local, "clock_skew", naming="behind")
+        assert abs(ahead_s(volume)) < HOUR_S
+        check_short_lived_key(local, client)
+
+
+def test_a_month_passes_if_all_clocks_say_so_and_an_operator_can_take_it_back():
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True)
+        key = client.keys.create(expires_in=HOUR_S)
+        volume.put("garbage", DATA)
+        clocks = [MovableClock(it, MONTH_S) for it in (*local.members, *local.data_nodes)]
+        local.data_nodes[0].stop()
+        clocks[0].start(after_reboot=True)
+        with pytest.raises(holdfast.Unauthenticated, match="expired"):
+            read_with(local, key)
+        clocks[1].start()
+        assert abs(ahead_s(volume) - MONTH_S) < HOUR_S
+
+        local.data_nodes[0].stop()
+        for clock in clocks:
+            clock.shift(0)
+            clock.start()
+        wait_for_problems(local, "clock_ahead")
+        volume.delete("garbage")
+        assert "clock confirm" in run(local, "status", status=6)
+        assert "was set back by 259" in run(local, "clock", "confirm", "--yes")
+        wait_for_problems(local)
+        assert abs(ahead_s(volume)) < HOUR_S
+        check_short_lived_key(local, client)
+        wait_for_collection(local)
