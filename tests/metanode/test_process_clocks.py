@@ -105,6 +105,18 @@ def test_one_wrong_clock_is_reported_and_changes_nothing():
             wait_for_problems(local)
 
 
+def test_a_running_data_node_keeps_a_member_from_taking_a_wrong_time_after_a_reboot():
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True)
+        local.members[0].stop()
+        node = local.data_nodes[0]
+        wait_for("the silence", lambda: "accepted PeerTicket" in node.log_tail(), 60)
+        clock = MovableClock(local.members[0], MONTH_S).start(after_reboot=True)
+        wait_for_problems(local, "clock_doubt", "clock_skew", naming="data node 1")
+        clock.shift(0)
+        assert abs(ahead_s(volume)) < HOUR_S
+
+
 def test_a_follower_that_boots_with_a_wrong_clock_leads_with_the_right_time():
     with cluster(metadata_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
         volume = client.volume("data", create=True)

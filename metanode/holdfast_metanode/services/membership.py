@@ -204,6 +204,9 @@ class MembershipService(MembershipServicer):
     @not_audited
     async def PeerTicket(self, request: meta.PeerTicketRequest, context: Any) -> meta.Ticket:
         with self._member.machine.view() as view:
+            # After a silence a node needs this ticket for its first heartbeat, and the ticket
+            # may need the node's vote on the time.
+            self._hear_clock(view, request.id, context)
             node, cluster = view.map().node(request.id), view.cluster()
         if node.incarnation != request.incarnation:
             raise FailedPrecondition(
