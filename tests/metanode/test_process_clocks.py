@@ -112,7 +112,10 @@ def test_a_running_data_node_keeps_a_member_from_taking_a_wrong_time_after_a_reb
         node = local.data_nodes[0]
         wait_for("the silence", lambda: "accepted PeerTicket" in node.log_tail(), 60)
         clock = MovableClock(local.members[0], MONTH_S).start(after_reboot=True)
-        wait_for_problems(local, "clock_doubt", "clock_skew", naming="data node 1")
+        # The member has no time but its own, so it refuses the operator's signature for `status`.
+        log = local.members[0].log_path
+        wait_for("the vote", lambda: "data node 1 is 259" in log.read_text(), 60)
+        assert "a problem has ended" not in log.read_text().rpartition('"listening"')[2]
         clock.shift(0)
         assert abs(ahead_s(volume)) < HOUR_S
 
