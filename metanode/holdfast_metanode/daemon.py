@@ -29,6 +29,7 @@ from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.cluster.append_notifier import AppendNotifier
+from holdfast_metanode.cluster.clock_watch import ClockWatch
 from holdfast_metanode.cluster.comparison import Comparison, report_damage
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.demand_exchange import DemandExchange
@@ -37,13 +38,17 @@ from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.cluster.repair import RepairNeededError, note_peers, open_state
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
+from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.controller.audit_writer import AuditWriter
+from holdfast_metanode.controller.backup_schedule import BackupSchedule
 from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.controller.event_publisher import EventPublisher
+from holdfast_metanode.controller.flash_marks import log_flash_marks
 from holdfast_metanode.controller.lease_expiry import expire_leases
 from holdfast_metanode.controller.reconciler import Reconciler
+from holdfast_metanode.controller.scan.scanner import Scanner
 from holdfast_metanode.controller.site_heartbeat import log_heartbeats
 from holdfast_metanode.data_key import open_log, unlock
 from holdfast_metanode.metrics import MemberCollector
@@ -84,7 +89,9 @@ class Metanode:
 
     def __init__(self, config: MetanodeConfig, repaired: str = "") -> None:
         self._config = config
-        self._clock = SystemClock()
+        self._clock = ClusterClock(
+            SystemClock(), config.member.data / "clock.json", config.volumes.gc_grace_s * 1000
+        )
         self._secret = load_secret(config.cluster.secret)
         self._tls = None if config.tls is None else TlsFiles.follow(config.tls)
         self._node_ca = _follow_node_ca(config)
@@ -227,6 +234,7 @@ class Metanode:
         self._health = add_services(self._server, member)
         self._learn_members()
         self._notifier.refresh()
+        self._spawn(ClockWatch(member, self._channels).run())
         await self._server.start()
         self._thread.start()
         join_client = JoinClient(self._channels, self._config.member.id, self.address)
@@ -235,6 +243,9 @@ class Metanode:
         self._audit_writer = AuditWriter(member, self._channels)
         self._spawn(self._audit_writer.run())
         self._spawn(collector.run())
+        self._spawn(Scanner(member).run())
+        self._spawn(BackupSchedule(member).run())
+        self._spawn(log_flash_marks(member))
         self._spawn(publisher.run())
         self._spawn(expire_leases(member))
         self._spawn(log_heartbeats(member))
@@ -284,7 +295,7 @@ class Metanode:
             appends=self._appends,
             detector=detector,
             leadership=Leadership(lambda: self._host.role_status, self._clock, detector),
-            tickets=TicketIssuer(self._clock, config.ticket_life_s),
+            tickets=TicketIssuer(self._clock, config.ticket_life_s, self._clock.require_certain),
             scheduler=OperationScheduler(self._clock, config.qos.operations_in_flight),
             refusals=self._refusals,
             node_ca=self._node_ca,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable
 
 from google.protobuf.message import Message
@@ -23,7 +24,7 @@ from holdfast_kvstore.checks import check_integer, check_lookup_name, check_text
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.qos import check_qos
 from holdfast_kvstore.secret import Secret, load_secret, naming_origin
-from holdfast_proto import activity_pb2
+from holdfast_proto import activity_pb2, clock_pb2
 from holdfast_proto import meta_pb2 as pb
 
 DEADLINE_S = TIMES.metadata_deadline_ms / 1000
@@ -292,6 +293,15 @@ class AdminClient:
             accepts_last: Return the result of the last scan, if there is one, and begin none.
         """
         return scan(self._call, timeout_s, accepts_last=accepts_last)
+
+    def confirm_time(self, unix_ms: int | None = None) -> clock_pb2.ConfirmTimeReply:
+        """Vouches for a time, by default this machine's. It needs the cluster secret.
+
+        Raises FailedPrecondition unless that is the cluster's time or the leader's time of day.
+        """
+        unix_ms = time.time_ns() // 1_000_000 if unix_ms is None else unix_ms
+        check_integer("unix_ms", unix_ms, 0, _UINT64_MAX)
+        return self._call(methods.CONFIRM_TIME, clock_pb2.ConfirmTimeRequest(unix_ms=unix_ms))
 
     def rotate_signing_key(self) -> pb.RotateSigningKeyReply:
         """Generates a new ticket signing key. The previous one is trusted until the next rotation.

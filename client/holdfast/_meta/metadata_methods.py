@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 from google.protobuf.message import Message
 
 from holdfast_proto import activity_pb2 as activity
-from holdfast_proto import audit_pb2, gateway_pb2, recovery_pb2, residency_pb2, sites_pb2
+from holdfast_proto import audit_pb2, clock_pb2, gateway_pb2, recovery_pb2, residency_pb2, sites_pb2
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as streams
@@ -36,6 +36,8 @@ TENANT_ACTIVITY = Method(_PREFIX + "Tenancy/ReadActivity", activity.ActivityRepl
 LIST_GATEWAYS = Method(_PREFIX + "Tenancy/ListGateways", gateway_pb2.GatewayList)
 GET_MAP = Method(_PREFIX + "Tenancy/GetMap", pb.MapReply)
 WATCH_MAP = Method(_PREFIX + "Tenancy/WatchMap", pb.MapReply)
+
+CONFIRM_TIME = Method(_PREFIX + "Clocks/ConfirmTime", clock_pb2.ConfirmTimeReply)
 
 WRITE_FILES = Method(_PREFIX + "Namespace/Write", ns.BatchResults)
 READ_FILES = Method(_PREFIX + "Namespace/Read", ns.BatchResults)

@@ -12,6 +12,7 @@ from holdfast.cli.commands import (
     audit,
     backup,
     bench,
+    clock,
     completion,
     copy,
     daemons,
@@ -142,6 +143,7 @@ app.add_typer(space.app, name="space")
 app.add_typer(node.app, name="node")
 app.add_typer(member.app, name="member")
 app.add_typer(backup.app, name="backup")
+app.add_typer(clock.app, name="clock")
 app.add_typer(kv.app, name="kv")
 app.add_typer(gateway.app, name="gateway")
 app.add_typer(bench.app, name="bench")

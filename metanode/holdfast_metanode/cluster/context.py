@@ -9,7 +9,6 @@ from holdfast_kvstore.errors import NotLeader
 from holdfast_kvstore.secret import Secret
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
-from holdfast_metanode.clock import Clock
 from holdfast_metanode.cluster.activity import ActivityHistory
 from holdfast_metanode.cluster.append_notifier import AppendNotifier
 from holdfast_metanode.cluster.failure_detector import FailureDetector
@@ -19,6 +18,7 @@ from holdfast_metanode.cluster.node_reports import NodeReports
 from holdfast_metanode.cluster.problems import Problems
 from holdfast_metanode.cluster.scan_results import ScanResults
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
+from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.qos.scheduler import OperationScheduler
@@ -36,7 +36,7 @@ class MemberContext:
     """The parts of one running member, made by the daemon."""
 
     config: MetanodeConfig
-    clock: Clock
+    clock: ClusterClock
     secret: Secret
     store: Store
     machine: StateMachine

@@ -119,6 +119,8 @@ class StateMachine:
     def _apply_one(self, writer: Writer, command: records.Command) -> bytes:
         counters = records.CountersRecord.FromString(writer.get(tables.COUNTERS) or b"")
         now_ms = max(command.stamped_at_ms, counters.now_ms)
+        if command.HasField("rewind_time"):
+            now_ms = command.stamped_at_ms
         sessions = Sessions(writer, now_ms)
         try:
             if command.client_id:

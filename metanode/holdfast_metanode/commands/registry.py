@@ -11,6 +11,7 @@ from holdfast_metanode.commands.cluster import (
     forget_member,
     raise_level,
     register_member,
+    rewind_time,
     set_signing_key,
 )
 from holdfast_metanode.commands.files import batch
@@ -83,6 +84,7 @@ _DECLARED: tuple[Operation[Any], ...] = (
     remove_node.apply,
     revoke_access_key.apply,
     revoke_old_keys.apply,
+    rewind_time.apply,
     rollback_volume.apply,
     rotate_key.apply,
     set_audit_retention.apply,

@@ -57,6 +57,8 @@ class AuditWriter:
         member = self._member
         if not member.host.role_status.leads or not member.has_level(levels.VOLUMES):
             return
+        if not member.clock.may_delete:
+            return
         is_full = member.is_store_full()
         with member.machine.view() as view:
             is_due = read_state(view.reader).is_store_full != is_full or has_expired_records(

@@ -55,7 +55,8 @@ class BackupSchedule:
             self._report_age(backups, has_data=bool(has_data))
             self._report_space(backups)
             is_paused = recovery.is_recovering or member.clock.monotonic_ms() < self._retry_at_ms
-            if (directory := self._settings.directory) is None or is_paused:
+            directory = self._settings.directory
+            if directory is None or is_paused or not member.clock.may_delete:
                 continue
             try:
                 await self._step(directory, cluster, [it for it in backups if it.member])

@@ -76,6 +76,8 @@ class Collector:
             await asyncio.sleep(_BUSY_S if is_busy else _IDLE_S)
 
     def _may_collect(self) -> bool:
+        if not self._member.clock.may_delete:
+            return False
         with self._member.machine.view() as view:
             return self._member.host.role_status.leads and not is_recovering(view.reader)
 

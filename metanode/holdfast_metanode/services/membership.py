@@ -18,6 +18,7 @@ from holdfast_metanode.services.admin import whole_weight
 from holdfast_metanode.services.interceptor import SIGNATURE
 from holdfast_metanode.services.refusals import count_reported
 from holdfast_metanode.state import levels, recovery
+from holdfast_metanode.state.flash_marks import mark_of
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -69,6 +70,8 @@ class MembershipService(MembershipServicer):
         )
         result = await member.proposer.propose(command, request.client_id, request.sequence)
         node_id = result.node.id
+        with member.machine.view() as view:
+            flash_mark = mark_of(view.reader, node_id, request.incarnation)
         load = meta.NodeLoad(capacity_bytes=request.capacity_bytes)
         member.detector.expect(node_id, request.incarnation, load, member.clock.monotonic_ms())
         return meta.JoinReply(
@@ -77,6 +80,7 @@ class MembershipService(MembershipServicer):
             heartbeat_interval_ms=member.config.nodes.heartbeat_interval_ms,
             member_addresses=member.peer_addresses.addresses(),
             epoch=result.node.epoch,
+            flash_mark=flash_mark,
         )
 
     def _hear_clock(self, view: StateView, node_id: int, context: Any, boot_id: str = "") -> None:

@@ -8,6 +8,7 @@ import numpy as np
 
 from holdfast_kvstore.cluster_map import HOLE, ClusterMap
 from holdfast_kvstore.map_codec import decode_map
+from holdfast_metanode.commands.sites.returns import skip_versions
 from holdfast_metanode.state import alone, backups, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
@@ -91,6 +92,7 @@ def _skip_identifiers(change: Change, restores: int, state_of_ms: int) -> None:
         ends = (topics.partition_of(writer, topic, it).end_offset for it in range(topic.partitions))
         topic.offset_floor = max(topic.offset_floor, *ends) + gap
         topics.put_topic(writer, topic)
+    skip_versions(writer, gap)
     table = backups.backup_table(writer)
     table.serial += restores * _BACKUPS_GAP
     for backup in table.backups:  # The restored backup was copied before it was sealed.

@@ -83,7 +83,7 @@ class Scanner:
                 rest_s, again_s = min(rest_s, again_s), min(rest_s, 2 * again_s)
             due_s = time.monotonic() + rest_s
             if len(self._orphans):
-                due_s = min(due_s, max(self._orphans_due_s, time.monotonic() + 1))
+                due_s = min(due_s, max(self._orphans_due_s, time.monotonic() + _SETTLE_S))
 
     def _cluster_state(self) -> tuple[int, ...] | None:
         """Returns numbers that change when data may have been lost; None if no scan may run."""
@@ -118,7 +118,7 @@ class Scanner:
 
     async def _find(self, number: int) -> ScanResult:
         member, started_at_ms = self._member, self._member.clock.unix_ms()
-        may_delete = time.monotonic() >= self._orphans_due_s
+        may_delete = time.monotonic() >= self._orphans_due_s and member.clock.may_delete
         await member.proposer.read_point()
         found = await self._in_thread(lambda: Comparison(member, self._pages).run())
         result = ScanResult(number, found.summary)
@@ -202,6 +202,8 @@ class Scanner:
         if is_old.any() and not may_delete:
             self._orphans = orphans[is_old]
             return
+        if is_old.any():
+            self._member.store.verify()  # A damaged page must not make chunks seem orphaned.
         self._orphans = orphans[~is_old]
         self._orphans_due_s = time.monotonic() + self._member.config.volumes.gc_grace_s
         for number in np.unique(orphans["space"][is_old]).tolist():

@@ -81,7 +81,11 @@ class SiteLinkService(SiteLinkServicer):
         with self._member.machine.view() as view:
             request.volume = records.stored_id(records.local_site(view.reader), request.volume)
             if kind == "resume_import":
-                return pb.SiteReply(replica=_replica_state(view.reader, request.volume))
+                return pb.SiteReply(
+                    replica=_replica_state(view.reader, request.volume),
+                    slices=self._member.scans.take_lost(request.volume),
+                    spaces=records.get_shared(view.reader, request.volume)[0].spaces,
+                )
             needs_pool = kind == "begin_import" and (
                 not records.get_shared(view.reader, request.volume)[0].spaces
             )
@@ -99,6 +103,7 @@ class SiteLinkService(SiteLinkServicer):
             asked = request.merge_directory
             asked.asked_at_ms = min(asked.asked_at_ms, self._member.clock.unix_ms())
         request.grace_ms = self._member.config.volumes.gc_grace_s * 1000
+        self._member.scans.note_fetched(request.volume, request.complete_slices.slices)
         return await propose(self._member, request)
 
     async def _join(self, request: pb.SiteCall) -> pb.SiteReply:
