@@ -123,11 +123,11 @@ build/release.stamp: | install
 	@touch $@
 
 # SEED= (random), MINUTES= of faults (3), CHAOS= options, as "--faults kill disk" or "--out FILE".
-# ONLY= cluster or sites. By default both run, one after the other; with CHAOS=, only the cluster.
-chaos_modules := $(or $(ONLY),$(if $(CHAOS),cluster,cluster sites))
+# ONLY= cluster, sites or recovery. By default all run in turn; with CHAOS=, only the cluster.
+chaos_modules := $(or $(ONLY),$(if $(CHAOS),cluster,cluster sites recovery))
 chaos_modules := $(patsubst %.cluster,%,$(chaos_modules:%=tests.chaos.%))
 .PHONY: chaos
-chaos: install  ## a cluster, then three sites, under faults (ONLY= SEED= MINUTES= CHAOS= SECURE=1)
+chaos: install  ## a cluster, three sites and disaster recovery under faults (ONLY= SEED= MINUTES= CHAOS= SECURE=1)
 	@for module in $(chaos_modules); do $(PYTHON) -m $$module $(if $(SEED),--seed $(SEED)) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(CHAOS); done
 
