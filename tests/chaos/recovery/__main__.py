@@ -26,7 +26,7 @@ from bench.sites.group import SiteGroup
 from tests.chaos.history import Violation
 from tests.chaos.recovery import harmless, losses
 from tests.chaos.recovery.clock import ShiftedClock
-from tests.chaos.recovery.scene import AWAY, HOME, RuleBroken, Scene
+from tests.chaos.recovery.scene import AWAY, HOME, BrokenRuleError, Scene
 from tests.rounds import SECURE
 
 Fault = Callable[[Scene, Random], None]
@@ -53,12 +53,18 @@ def play(scene: Scene, random: Random, counts: Counter[str]) -> None:
     image, backup = harmless.DiskImage(scene, random), losses.Backup(scene)
     faults = random.sample(list(_SHUFFLED.items()), len(_SHUFFLED))
     faults += [("old_image", image.put_back), ("restore", backup.restore)]
-    for name, fault in (*faults, ("lost_disks", losses.lose_disks)):
+
+    def inject(name: str, fault: Fault) -> None:
         scene.user.work(random)
         scene.note(f"fault: {name}")
         fault(scene, Random(random.getrandbits(64)))
         counts[name] += 1
         scene.verify()
+
+    for name, fault in faults:
+        inject(name, fault)
+        scene.verify_blocks()
+    inject("lost_disks", losses.lose_disks)
     scene.note("delete everything, and wait for its space")
     losses.check_space(scene)
     scene.note("read the promoted replicas")
@@ -75,7 +81,7 @@ def run_round(random: Random, counts: Counter[str], logs: Path) -> list[Violatio
         try:
             group = stack.enter_context(SiteGroup(_LAYOUTS, directory=folder))
             play(Scene(group, clock, folder, stack), random, counts)
-        except RuleBroken as broken:
+        except BrokenRuleError as broken:
             return broken.violations
         except holdfast.HoldfastError:
             return [Violation("wrong_error", traceback.format_exc())]

@@ -18,9 +18,8 @@ from tests.patience import PATIENT
 
 _YOUNG = "young"
 """A replicated volume that the backup lacks."""
-_DISKS_LOST = 2
-_FILES_AT_RISK = 40
-"""Each is lost with a probability of about one half, so some are lost and some are not."""
+_FILES_AT_RISK = 90
+"""Each is lost with a probability of at least one sixth, so some always are."""
 
 
 class Backup:
@@ -115,12 +114,13 @@ class Backup:
 def lose_disks(scene: Scene, random: Random) -> None:
     """The scan must name exactly what cannot be read, and the alarm must end with its deletion."""
     user, home = scene.user, scene.home
-    for _ in range(_FILES_AT_RISK):
-        user.put(CODED, user.new_name("file"), random.randbytes(5_000))
-    user.work(random)
+    nodes = random.sample(home.data_nodes, random.choice((2, 3)))
+    files = {user.new_name("file"): random.randbytes(5_000) for _ in range(_FILES_AT_RISK)}
+    user.volumes[REPLICATED].batch.put(files)
+    user.model.trees[REPLICATED] |= files
     scene.wait_for_redundancy(home)
     require(not _is_alarmed(home), "wrongly_named", "status reports lost data before any loss")
-    replace_disks(scene, random.sample(home.data_nodes, _DISKS_LOST))
+    replace_disks(scene, nodes)
     scene.heal(home)
 
     def unsettled() -> object:
@@ -131,6 +131,8 @@ def lose_disks(scene: Scene, random: Random) -> None:
     named = named_items(home.admin.scan(timeout_s=HEAL_DEADLINE_S).lost, user.model)
     scene.note(f"{len(named)} of {len(user.model.contents())} files and records are named as lost")
     scene.verify(named)
+    coded = sorted(item for item in named if item[0].partition("@")[0] == CODED)
+    require(len(nodes) > 2 or not coded, "lost_file", f"two lost disks destroyed {coded}")
     require(named, "no_progress", "the lost disks destroyed nothing")
     require(_is_alarmed(home), "unnamed_loss", "status has no urgent problem `lost_data`")
     user.delete(named)

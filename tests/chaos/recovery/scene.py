@@ -24,13 +24,12 @@ from tests.patience import PATIENT
 
 HOME, AWAY = "eu", "us"
 BLOCKS = SpaceSpec("mirror:3", 3)
-"""Survives every fault of a round, so it must lose nothing."""
 KEYS = tuple(f"key-{number}" for number in range(32))
 _HASTY = holdfast.Timeouts(metadata_s=1.5, file_s=1.5)
 _FINDINGS_MAX = 20
 
 
-class RuleBroken(Exception):
+class BrokenRuleError(Exception):
     """Ends a round, because the model no longer describes the cluster."""
 
     def __init__(self, findings: Sequence[Finding]) -> None:
@@ -40,7 +39,7 @@ class RuleBroken(Exception):
 
 def report(findings: Iterable[Finding]) -> None:
     if found := list(itertools.islice(findings, _FINDINGS_MAX)):
-        raise RuleBroken(found)
+        raise BrokenRuleError(found)
 
 
 def require(condition: object, rule: str, message: str) -> None:
@@ -126,6 +125,5 @@ class Scene:
         report((it.rule, f"{it.key}: {it.message}") for it in broken)
 
     def verify(self, named: Set[Item] = frozenset()) -> None:
-        """Reads all that the home holds."""
+        """Reads all files, snapshots and records of the home."""
         report(compare(self.user.model, self.user.read_everything(), named))
-        self.verify_blocks()

@@ -11,7 +11,7 @@ from tests.chaos.file_changes import random_change
 from tests.chaos.recovery.model import Contents, Identifier, Item, Model
 
 REPLICATED, CODED = "mirrored", "coded"
-VOLUMES = {REPLICATED: "mirror:2", CODED: "ec:2+1"}
+VOLUMES = {REPLICATED: "mirror:2", CODED: "ec:2+2"}
 TOPIC = "log"
 LIFETIME_S = 3_000
 """Of records, keys and the backup: longer than a round, and shorter than any jump of a clock."""
@@ -31,7 +31,7 @@ class User:
             TOPIC,
             create=True,
             partitions=_PARTITIONS,
-            redundancy=VOLUMES[CODED],
+            redundancy=VOLUMES[REPLICATED],
             retention_ms=LIFETIME_S * 1000,
         )
 
@@ -101,11 +101,11 @@ class User:
         return found
 
     def _read_record(self, partition: int, offset: int) -> Contents:
-        item = f"{TOPIC}/{partition}", offset
+        log, records = f"{TOPIC}/{partition}", self.topic.read(partition, offset, offset + 1)
         try:
-            return {item: it.value for it in self.topic.read(partition, offset, offset + 1)}
+            return {(log, it.offset or 0): it.value for it in records}
         except holdfast.Corrupt:
-            return {item: None}
+            return {(log, offset): None}
 
     def identifiers(self) -> set[Identifier]:
         """Those of the volumes' change logs, and the offsets of the records."""
