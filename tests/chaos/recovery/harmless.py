@@ -74,38 +74,45 @@ def jump_clock(scene: Scene, random: Random, *, of_member: bool, sign: int) -> N
 
 
 def flip_bit(scene: Scene, random: Random) -> None:
-    """Damages an inline file in a stopped member's store, and then makes that member serve it."""
+    """Damages an inline file in a stopped member's store, and then reads it from that member."""
     home, path = scene.home, scene.user.new_name("inline")
-    member, content = random.choice(home.members), random.randbytes(_INLINE_BYTES)
-    bit = random.randrange(8 * _INLINE_BYTES // 4, 8 * _INLINE_BYTES * 3 // 4)
+    index, content = random.randrange(len(home.members)), random.randbytes(_INLINE_BYTES)
+    member, address = home.members[index], home.address.split(",")[index]
+    offset, bit = random.randrange(_INLINE_BYTES // 4, _INLINE_BYTES * 3 // 4), random.randrange(8)
+    older = wait_for("the member's store", partial(_rows, member), HEAL_DEADLINE_S)
     suffix = INODE + scene.user.put(CODED, path, content).inode.to_bytes(8, "big")
-    wait_for("the file's row", partial(_rows, member, suffix), HEAL_DEADLINE_S)
+
+    def new_row() -> bytes | None:
+        """Values may be encrypted, so the file's row is found by its key and size."""
+        keys = [key for key, value in _rows(member).items() if len(value) >= _INLINE_BYTES]
+        return next((key for key in keys if key.endswith(suffix) and key not in older), None)
+
+    key = wait_for("the file's row", new_row, HEAL_DEADLINE_S)
     member.stop()
-    damaged = {}
+    scene.note(f"flip bit {bit} of byte {offset} of a row of {member.name}")
     with lmdb.open(_store(member), map_size=1 << 30) as store, store.begin(write=True) as writing:
-        for key, value in _rows_in(writing, suffix).items():
-            damaged[key] = (int.from_bytes(value, "little") ^ 1 << bit).to_bytes(
-                len(value), "little"
-            )
-            writing.put(key, damaged[key])
-    require(damaged, "no_progress", f"the store of {member.name} lacks the file's row")
-    scene.note(f"flip bit {bit} of a row of {member.name}")
+        damaged = bytearray(writing.get(key, b""))
+        damaged[offset] ^= 1 << bit
+        writing.put(key, bytes(damaged))
     member.start()
     scene.heal(home)
-    volume = scene.hasty.volume(CODED)
 
-    def damage() -> str:
+    def read() -> None:
+        with holdfast.connect(address, tenant=home.tenant, key=home.key, timeouts=PATIENT) as it:
+            found = it.volume(CODED).get(path)
+        require(found == content, "wrong_bytes", f"{member.name} serves the flipped bit of {path}")
+
+    def damage() -> object:
         member.check_running()
         with suppress(holdfast.HoldfastError):
-            home.admin.transfer_leader(home.members.index(member) + 1)
+            home.admin.transfer_leader(index + 1)
         with suppress(holdfast.Corrupt):
-            require(volume.get(path) == content, "wrong_bytes", f"{path} has the flipped bit")
-        rows = _rows(member, suffix)
-        is_repaired = rows and not rows.items() & damaged.items()
-        return "" if is_repaired else f"{member.name} still has the damaged row"
+            read()
+        return _rows(member).get(key) in (None, damaged) and f"{member.name} is still damaged"
 
     scene.until("not_repaired", damage)
     _make_leader(scene, member)
+    read()
 
 
 def _make_leader(scene: Scene, member: holdfast.DaemonProcess) -> None:
@@ -124,19 +131,13 @@ def _store(member: holdfast.DaemonProcess) -> str:
     return os.fspath(max(stores, key=lambda path: path.stat().st_mtime).parent)
 
 
-def _rows(member: holdfast.DaemonProcess, suffix: bytes) -> dict[bytes, bytes]:
+def _rows(member: holdfast.DaemonProcess) -> dict[bytes, bytes]:
     """Returns nothing while a member that repairs itself replaces its store."""
     try:
         with lmdb.open(_store(member), readonly=True) as store, store.begin() as reading:
-            return _rows_in(reading, suffix)
+            return dict(reading.cursor().iternext())
     except (lmdb.Error, FileNotFoundError, ValueError):
         return {}
-
-
-def _rows_in(transaction: lmdb.Transaction[bytes], suffix: bytes) -> dict[bytes, bytes]:
-    """Values may be encrypted, so the file's row is found by its key and size."""
-    rows = transaction.cursor()
-    return {key: it for key, it in rows if key.endswith(suffix) and len(it) >= _INLINE_BYTES}
 
 
 def lose_replica_disk(scene: Scene, random: Random) -> None:
