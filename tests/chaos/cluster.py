@@ -28,8 +28,7 @@ METADATA_HOSTS = ("meta-1", "meta-2", "meta-3")
 DATA_HOSTS = tuple(f"data-{number}" for number in range(1, 10))
 DATA_NODES_AT_START = 7
 """One more than the widest space has owners, so that a node can drain or be marked out."""
-FLASH_MIB = 192
-"""Leaves room for the garbage that accumulates while nodes are away."""
+FLASH_MIB = 128
 DOWN_AFTER_S = 2
 OUT_AFTER_S = 15
 GC_GRACE_S = 8

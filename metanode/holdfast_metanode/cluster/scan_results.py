@@ -47,9 +47,13 @@ class ScanResults:
         self.awaited = self.begun + 1
         return self.awaited
 
+    def lost_of(self, volume_id: int) -> dict[bytes, SliceInfo]:
+        """Returns the slices that a replica has lost and not fetched again."""
+        return self.last.lost_of_replicas.get(volume_id, {}) if self.last else {}
+
     def take_lost(self, volume_id: int) -> list[SliceInfo]:
         """Returns some slices that a replica has lost, and others at the next call."""
-        lost = self.last.lost_of_replicas.get(volume_id, {}) if self.last else {}
+        lost = self.lost_of(volume_id)
         taken = list(islice(lost.values(), _SLICES_PER_CALL))
         for info in taken:
             lost[info.id] = lost.pop(info.id)
@@ -57,7 +61,7 @@ class ScanResults:
 
     def note_fetched(self, volume_id: int, slices: Iterable[SliceInfo]) -> None:
         """Notes that the chunks of slices have been copied from a replica's home."""
-        lost = self.last.lost_of_replicas.get(volume_id, {}) if self.last else {}
+        lost = self.lost_of(volume_id)
         for info in slices:
             self.is_outdated |= lost.pop(info.id, None) is not None
 

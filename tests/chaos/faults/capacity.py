@@ -9,7 +9,7 @@ from tests.chaos.client import BATCH_MAX
 from tests.chaos.cluster import FLASH_MIB
 from tests.chaos.world import FILLER, World
 
-_FILL_DEADLINE_S = 60.0
+_FILL_DEADLINE_S = 30.0
 _FREE_DEADLINE_S = 90.0
 _FAILED_BATCHES_MAX = 4
 

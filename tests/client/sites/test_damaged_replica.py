@@ -35,6 +35,7 @@ def test_lost_chunks_are_named_and_fetched_from_the_home_again():
 
             wait_for("the rest", lambda: lost() == [("data", "lost at both sites", True)], 90)
             wait_for("the problem", lambda: "has lost chunks" in at_us().problem, 30)
+            assert "has lost chunks" in away.sharing("data").status().copy_at("us").problem
             volume.delete("lost at both sites")
             wait_for("its end", lambda: not lost() and not at_us().problem, 90)
             eu.gateways["site"].kill()

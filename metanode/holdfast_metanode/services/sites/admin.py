@@ -122,7 +122,8 @@ class SiteAdminService(SiteAdminServicer):
         with self._member.machine.view() as view:
             for volume, _ in records.shared_volumes(view.reader):
                 name = f"{view.tenant_of_number(volume.tenant_number).name}/{volume.name}"
-                found.volumes[name].CopyFrom(sharing_status(view.reader, volume, now_ms))
+                status = sharing_status(view.reader, volume, now_ms, self._member.scans)
+                found.volumes[name].CopyFrom(status)
         return found
 
     @audited("tenant", "volume")

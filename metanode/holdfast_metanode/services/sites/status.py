@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.sites import REPLICA_DAMAGED
+from holdfast_metanode.cluster.scan_results import ScanResults
 from holdfast_metanode.state.namespace.change_log import changed_at_ms, count_changes, next_position
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import why_not_served
@@ -11,7 +13,9 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 
-def sharing_status(reader: Reader, volume: ns.VolumeRecord, now_ms: int) -> pb.SharingStatus:
+def sharing_status(
+    reader: Reader, volume: ns.VolumeRecord, now_ms: int, scans: ScanResults
+) -> pb.SharingStatus:
     """The home reports on every other site, and another site on itself."""
     name = records.local_site(reader).info.name
     shared = records.find_shared(reader, volume.id) or pb.SharedVolume(

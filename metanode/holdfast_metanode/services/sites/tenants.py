@@ -168,7 +168,8 @@ class SitesService(SitesServicer):
             volume = catalog.find_volume(view.reader, caller.tenant_number, name)
             if volume is None:
                 raise NotFound(f"volume {name!r} does not exist", reason="no_volume")
-            return sharing_status(view.reader, volume, self._member.clock.unix_ms())
+            now_ms = self._member.clock.unix_ms()
+            return sharing_status(view.reader, volume, now_ms, self._member.scans)
 
 
 def _open(reader: Reader, caller: Caller, number: int) -> tuple[ns.VolumeRecord, pb.SharedVolume]:
