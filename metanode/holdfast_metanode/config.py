@@ -206,6 +206,9 @@ class ScanSection(ConfigSection):
     one."""
     busy_percent: int = Field(default=10, ge=1, le=100)
     """Share of the time in which a background scan works."""
+    chunks_in_memory: int = Field(default=1 << 24, ge=1, le=1 << 32)
+    """Chunks that are compared at a time, at about 40 bytes each. The slice table is read once for
+    each such part of the cluster."""
 
 
 class TlsSection(ConfigSection):

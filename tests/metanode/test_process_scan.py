@@ -57,9 +57,15 @@ def test_exactly_the_unreadable_files_are_named_until_they_are_deleted():
         assert f"{2 * len(lost)} files are lost" in run(local, "doctor", status=6)
 
         # The loss is in the replicated state, so a new leader reports it before its first scan.
+        with local.members[0].config_path.open("a") as config:
+            config.write("\n[scan]\nchunks_in_memory = 4\n")
         local.members[0].restart()
         local.wait_for_members()
         assert local.admin.status().scan.lost_files == 2 * len(lost)
+        local.wait_for_nodes(3)
+        in_parts = json.loads(run(local, "scan", "--last", "--json", status=6))
+        assert (in_parts["chunks"], in_parts["orphaned_bytes"]) == (len(FILES), 0)
+        assert sorted(map(str, in_parts["lost"])) == sorted(map(str, report["lost"]))
 
         volume.batch.delete(sorted(lost))
         volume.delete_snapshot("monday")

@@ -80,7 +80,7 @@ class Chunks:
         and the scan deletes what they still keep.
         """
         spec, keys = space.spec, chunk_keys(*zip(*slices, strict=True))
-        ids = block_ids(self._map.cluster_id, spec.tenant_number, spec.number, keys)
+        ids = block_ids(self._map.cluster_id, spec.tenant_number, spec.number, keys.data)
         statuses = self._client(space).delete_blocks(spec.number, ids, None, _DELETE_MS)[0]
         done, first = [], 0
         for slice_id, chunks in slices:

@@ -29,8 +29,6 @@ COUNTED = np.dtype(
     [("head", "<u8"), ("tail", "<u8"), ("space", "<u4"), ("stamp", "V10"), ("parts", "u1")]
 )
 """A block as `Census.step` returns it."""
-HEADS_MAX = 1 << 24
-"""Chunks in one range of groups, which take some 400 MB at the peak."""
 _ORPHANS_MAX = 1 << 20
 """Further orphans are counted, and left to a later scan."""
 _SUSPECT_SLICES_MAX = 1 << 20
@@ -65,8 +63,8 @@ class Differences:
 class Comparison:
     """One comparison, by the cluster map and the pools of its beginning. It blocks its thread."""
 
-    def __init__(self, member: MemberContext, pages: Pages, heads_max: int = HEADS_MAX) -> None:
-        self._member, self._pages, self._heads_max = member, pages, heads_max
+    def __init__(self, member: MemberContext, pages: Pages) -> None:
+        self._member, self._pages = member, pages
         self._pools: dict[tuple[int, str], list[SpaceSpec]] = {}
         with member.machine.view() as view:
             self._map = view.map()
@@ -106,7 +104,7 @@ class Comparison:
             known.append(chunks.heads[is_inside])
             required.append(chunks.heads[is_inside & chunks.is_required])
             count += len(known[-1])
-            while count > self._heads_max and len(groups) > 1:
+            while count > self._member.config.scan.chunks_in_memory and len(groups) > 1:
                 groups = groups[: len(groups) // 2]
                 known, required = (
                     [heads[self._is_inside(heads, groups)] for heads in each]
@@ -133,7 +131,7 @@ class Comparison:
             for number, slices in by_space.items():
                 spec, (ids, counts, is_used) = self._found.spaces[number], zip(*slices, strict=True)
                 keys = chunk_keys(ids, counts)
-                packed = block_ids(self._map.cluster_id, spec.tenant_number, number, keys)
+                packed = block_ids(self._map.cluster_id, spec.tenant_number, number, keys.data)
                 heads = np.frombuffer(packed, "<u8")[::2]
                 yield _Chunks(spec, keys, heads, np.repeat(is_used, counts))
 

@@ -29,6 +29,8 @@ def sharing_status(
         known = ns.VolumeRecord(gaps=replica.staged.gaps or replica.head.gaps)
         own.lag_changes = count_changes(known, own.position, replica.home_position)
         own.as_of_ms, own.problem = replica.head.as_of_ms, shared.problems.get(name, "")
+        if scans.lost_of(volume.id):
+            own.problem = own.problem or REPLICA_DAMAGED
         return status
     status.problem = why_not_served(reader, shared, now_ms)
     status.wait_ms = max(0, shared.serves_from_ms - now_ms)
