@@ -175,12 +175,14 @@ class DataNode:
         is_new: bool,
     ) -> None:
         """Starts the background work and the heartbeats."""
-        flash, known_mark = self._config.flash, membership.known_flash_mark
+        flash, joined = self._config.flash, membership.joined
         restored, own_mark = flash.path is not None, node.flash_mark()
-        is_old_image = own_mark is not None and own_mark < known_mark
+        is_old_image = own_mark is not None and (
+            own_mark < joined.flash_mark or joined.flash_was_replaced
+        )
         recovered_file = directory.recovered_file if restored else None
         trust = Trust(node, recovered_file, is_new=is_new, is_old_image=is_old_image)
-        marks = FlashMarkWorker(node, known_mark, accepts_old_image=flash.accept_old_image)
+        marks = FlashMarkWorker(node, joined.flash_mark, accepts_old_image=flash.accept_old_image)
         workers = self._make_workers(node, view, membership, directory, trust)
         self._start_workers(parts, view, [*workers, marks] if restored else workers)
         # At the end, from here upwards: heartbeats end, nobody is sent here any more, background
@@ -190,7 +192,7 @@ class DataNode:
         parts.callback(membership.stop, _THREAD_STOP_S)
         catch_up, old_image = CatchUp(node, view, membership.peer_ticket), None
         if is_old_image and not flash.accept_old_image:
-            old_image = OldImage(node, view, membership.peer_ticket, known_mark)
+            old_image = OldImage(node, view, membership.peer_ticket, joined)
 
         def before_return() -> None:
             if old_image is not None:

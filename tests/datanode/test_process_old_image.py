@@ -10,6 +10,7 @@ import pytest
 
 from holdfast.local_cluster.waiting import wait_for
 from tests.metanode.test_process_backups import cluster
+from tests.metanode.test_process_scan import lose_disks
 from tests.patience import PATIENT
 from tests.support.monitored_cluster import scrape
 
@@ -27,7 +28,8 @@ def tombstones(node):
     return scrape(ready["metrics_address"])("holdfast_datanode_flash_tombstones")
 
 
-def test_deleted_blocks_stay_deleted_although_their_tombstones_are_gone(tmp_path):
+@pytest.mark.parametrize("was_replaced", [False, True])
+def test_deleted_blocks_stay_deleted_although_their_tombstones_are_gone(tmp_path, was_replaced):
     with cluster(data_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
         for each in local.data_nodes:
             with each.config_path.open("a") as config:
@@ -46,6 +48,12 @@ def test_deleted_blocks_stay_deleted_although_their_tombstones_are_gone(tmp_path
         node.pause()
         copy(flash, tmp_path / "image")
         node.resume()
+        if was_replaced:
+            wait_for("the mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark, 30)
+            commands = local.admin.status().commands_applied
+            assert mirror.put(LATER[:1], region.blocks(4096, [0])).all_kept
+            wait_for("its command", lambda: local.admin.status().commands_applied > commands, 30)
+            lose_disks(local, [node])
         wait_for("a later put", lambda: mirror.put(LATER, region.blocks()).all_kept, 60)
         mirror.delete(DELETED)
         assert all(map(tombstones, local.data_nodes))

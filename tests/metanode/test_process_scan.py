@@ -67,6 +67,13 @@ def test_exactly_the_unreadable_files_are_named_until_they_are_deleted():
         assert (in_parts["chunks"], in_parts["orphaned_bytes"]) == (len(FILES), 0)
         assert sorted(map(str, in_parts["lost"])) == sorted(map(str, report["lost"]))
 
+        for node in local.data_nodes[:2]:
+            node.stop()
+        assert len(local.admin.scan().lost) == 2 * len(lost)
+        for node in local.data_nodes[:2]:
+            node.start()
+        local.wait_for_nodes(3)
+
         volume.batch.delete(sorted(lost))
         volume.delete_snapshot("monday")
         wait_for("the rebuild", lambda: not local.admin.scan().summary.degraded_chunks, 90)
@@ -87,6 +94,7 @@ def test_versions_uploads_and_records_are_named_too():
         upload = volume.create_upload("big")
         upload.put_part(1, FILES["f1"])
         topic = client.topic("events", create=True)
+        topic.produce(b"inline")
         topic.produce(RECORD)
         volume.objects.put("report", b"tiny")
         lose_disks(local, local.data_nodes)
@@ -95,8 +103,12 @@ def test_versions_uploads_and_records_are_named_too():
         assert {(it.path, it.version, it.upload, it.topic, it.end_offset) for it in lost} == {
             ("report", old.version, "", "", 0),
             ("big", "", upload.id, "", 0),
-            ("", "", "", "events", 1),
+            ("", "", "", "events", 2),
         }
+        records = topic.read(0)
+        assert next(records).value == b"inline"
+        with pytest.raises(holdfast.Corrupt):
+            next(records)
 
 
 def test_a_node_that_is_down_degrades_data_and_loses_none():

@@ -103,9 +103,16 @@ def _ask(
 
 
 def _read(
-    namespace: Namespace, items: Sequence[pb.FetchReply.Item], lease: Lease
+    namespace: Namespace,
+    items: Sequence[pb.FetchReply.Item],
+    lease: Lease,
+    *,
+    is_retry: bool = False,
 ) -> list[memoryview | HoldfastError]:
-    """Returns the segments of each item, end to end. Items share the gets of their chunks."""
+    """Returns the segments of each item, end to end. Items share the gets of their chunks.
+
+    An item is cut short before a lost segment, so that the records in front of it can be read.
+    """
     view = memoryview(bytearray(sum(each.bytes for item in items for each in item.segments)))
     ranges: dict[tuple[int, ...], list[Range]] = defaultdict(list)
     found: list[memoryview | HoldfastError] = []
@@ -123,10 +130,16 @@ def _read(
     try:
         for spaces, each in ranges.items():
             with Memory(view) as memory:
-                Reader(namespace, ns.VolumeRecord(spaces=spaces)).read(each, memory)
+                Reader(namespace, ns.VolumeRecord(spaces=spaces)).read(
+                    each, memory, is_retry=is_retry
+                )
     except HoldfastError as error:
         if len(items) > 1 and isinstance(error, Corrupt):  # finds the damaged ones
-            return [_read(namespace, [item], lease)[0] for item in items]
+            return [_read(namespace, [item], lease, is_retry=True)[0] for item in items]
+        if len(segments := items[0].segments) > 1 and isinstance(error, Corrupt):
+            del segments[len(segments) // 2 :]
+            items[0].searched_offset = min(items[0].searched_offset, segments[-1].end_offset)
+            return _read(namespace, items, lease, is_retry=True)
         return [error if item.segments else it for item, it in zip(items, found, strict=True)]
     return found
 

@@ -101,8 +101,8 @@ class Membership:
         """Heartbeats that may still omit the usage of tenants and spaces."""
         self._accepts_deltas = True
         self._joined_epoch = 0
-        self.known_flash_mark = 0
-        """The last mark of this flash that the cluster had at the join."""
+        self.joined = meta_pb2.JoinReply()
+        """The reply to the last join."""
         self._on_heard: OnHeard = lambda *_: None
         self._denials = Denials(list)
 
@@ -202,7 +202,7 @@ class Membership:
             self._identity = joined
         self._description = description
         self._joined_epoch = reply.epoch
-        self.known_flash_mark = reply.flash_mark
+        self.joined = reply
         self._metadata.learn_members(reply.member_addresses)
         if reply.heartbeat_interval_ms:
             self._interval_s = reply.heartbeat_interval_ms / 1000

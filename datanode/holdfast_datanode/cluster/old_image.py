@@ -24,10 +24,13 @@ class OldImage:
     """Until `settle` has succeeded, the node sends no heartbeat and accepts no ticket."""
 
     def __init__(
-        self, node: Node, view: View, fetch_ticket: Callable[[], meta_pb2.Ticket], mark: int
+        self,
+        node: Node,
+        view: View,
+        fetch_ticket: Callable[[], meta_pb2.Ticket],
+        joined: meta_pb2.JoinReply,
     ) -> None:
-        """mark: what the cluster knows of this flash, which is above the flash's own mark."""
-        self._node, self._view, self._fetch_ticket, self._mark = node, view, fetch_ticket, mark
+        self._node, self._view, self._fetch_ticket, self._joined = node, view, fetch_ticket, joined
         self._is_settled = False
         self._retry_at_s = 0.0
         self._why = "the cluster map has not been received yet"
@@ -37,6 +40,12 @@ class OldImage:
         """Drops the blocks that the cluster has deleted. Raises Unavailable to be called again."""
         if self._is_settled:
             return
+        if self._joined.others_were_replaced:
+            raise Unavailable(
+                "the flash was replaced and has come back. Other nodes have lost their flash too, "
+                "so it may have the last copies of lost blocks, and also deleted ones: set "
+                "flash.accept_old_image to keep them all, or start with an empty flash"
+            )
         if (map_ := self._view.map) is None or time.monotonic() < self._retry_at_s:
             raise Unavailable(self._why)
         groups = np.ones(map_.group_count, np.bool_)
@@ -44,7 +53,8 @@ class OldImage:
         dropped, unconfirmed, undecided = survey.purge_old_image(self._fetch_ticket().bytes)
         if dropped:
             _log.info("dropped blocks that were deleted after the image was taken", blocks=dropped)
-        if undecided or not self._node.raise_flash_mark(self._mark + 1, _DEADLINE_MS):
+        mark = max(self._joined.flash_mark, self._node.flash_mark() or 0) + 1
+        if undecided or not self._node.raise_flash_mark(mark, _DEADLINE_MS):
             self._retry_at_s = time.monotonic() + _RETRY_S
             self._why = (
                 f"the flash is an old image, and {undecided} of its blocks need the confirmation "

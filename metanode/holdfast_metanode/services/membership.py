@@ -18,7 +18,7 @@ from holdfast_metanode.services.admin import whole_weight
 from holdfast_metanode.services.interceptor import SIGNATURE
 from holdfast_metanode.services.refusals import count_reported
 from holdfast_metanode.state import levels, recovery
-from holdfast_metanode.state.flash_marks import mark_of
+from holdfast_metanode.state.flash_marks import describe_flash
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -70,18 +70,18 @@ class MembershipService(MembershipServicer):
         )
         result = await member.proposer.propose(command, request.client_id, request.sequence)
         node_id = result.node.id
-        with member.machine.view() as view:
-            flash_mark = mark_of(view.reader, node_id, request.incarnation)
         load = meta.NodeLoad(capacity_bytes=request.capacity_bytes)
         member.detector.expect(node_id, request.incarnation, load, member.clock.monotonic_ms())
-        return meta.JoinReply(
+        reply = meta.JoinReply(
             id=node_id,
             cluster_id=cluster_id,
             heartbeat_interval_ms=member.config.nodes.heartbeat_interval_ms,
             member_addresses=member.peer_addresses.addresses(),
             epoch=result.node.epoch,
-            flash_mark=flash_mark,
         )
+        with member.machine.view() as view:
+            describe_flash(view.reader, request.incarnation, reply)
+        return reply
 
     def _hear_clock(self, view: StateView, node_id: int, context: Any, boot_id: str = "") -> None:
         """A node of an earlier release tells its time only by its signature, in whole seconds."""

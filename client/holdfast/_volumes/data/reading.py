@@ -130,8 +130,8 @@ class Reader:
             outcome = self._namespace.read_all([operation])[0]
         return InvalidArgument(f"{shortened(path)} leads through too many symbolic links")
 
-    def read_bytes(self, file: Layout, start: int, end: int) -> bytes:
-        """Returns a range that lies within the file."""
+    def read_bytes(self, file: Layout, start: int, end: int, *, is_retry: bool = False) -> bytes:
+        """Returns a range that lies within the file. See `read`."""
         inline = file.entry.inode.inline
         if start >= end or (not file.extents and end <= len(inline)):
             return inline[start:end]
@@ -140,16 +140,13 @@ class Reader:
         result.seek(end - start - 1)
         result.write(b"\0")
         with result.getbuffer() as buffer, Memory(buffer) as memory:
-            self.read([Range(file, start, end, 0)], memory)
+            self.read([Range(file, start, end, 0)], memory, is_retry=is_retry)
         return result.getvalue()
 
     def read_each(self, wanted: Sequence[tuple[Layout, int, int]]) -> list[bytes | HoldfastError]:
         """Reads (file, start, end) together, and returns the bytes of each, or why it failed."""
         if len(wanted) == 1:
-            try:
-                return [self.read_bytes(*wanted[0])]
-            except HoldfastError as error:
-                return [error]
+            return [self._read_one(wanted[0], is_retry=False)]
         ranges, total = [], 0
         for file, start, end in wanted:
             ranges.append(Range(file, start, end, total))
@@ -160,17 +157,28 @@ class Reader:
             except HoldfastError as error:
                 if error.retryable:
                     return [error] * len(wanted)
-                return [self.read_each([each])[0] for each in wanted]  # finds the damaged ones
+                return [self._read_one(each, is_retry=True) for each in wanted]  # finds the damage
             return [bytes(memory.view[at : at + end - start]) for _, start, end, at in ranges]
 
-    def read(self, ranges: Sequence[Range], memory: Memory) -> None:
-        """Fills `memory`. Whole large chunks go straight into it."""
+    def _read_one(self, part: tuple[Layout, int, int], *, is_retry: bool) -> bytes | HoldfastError:
+        try:
+            return self.read_bytes(*part, is_retry=is_retry)
+        except HoldfastError as error:
+            return error
+
+    def read(self, ranges: Sequence[Range], memory: Memory, *, is_retry: bool = False) -> None:
+        """Fills `memory`. Whole large chunks go straight into it.
+
+        A retry takes a miss as final, because the first attempt has waited for a newer map.
+        """
         for each in ranges:
             _fill_gaps(each, memory.view)
         leases = [each.file.lease for each in ranges if each.file.lease is not None]
         if not leases:
             return
         with Transfer(self._namespace, self._volume.spaces, leases[0], is_put=False) as transfer:
+            if is_retry:
+                transfer.definite_s = 0.0
             staging = _Staging(transfer, memory.view)
             for file, start, end, target in ranges:
                 for extent in layout.clip(file.extents, start, end):

@@ -68,6 +68,8 @@ class Transfer:
         self._calls: deque[_Call] = deque()
         timeouts = namespace.session.timeouts
         self._stall_s = timeouts.file_s
+        self.definite_s = _DEFINITE_S
+        """For how long a miss or a refusal is retried."""
         self._call_s = min(self._stall_s, max(timeouts.put_s, timeouts.get_s, _CALL_S_MIN))
 
     def add(self, size_class: int, keys: Sequence[bytes], region: Region, offset: int) -> None:
@@ -124,7 +126,7 @@ class Transfer:
             statuses = {Status(raw[index]) for index in failed}
             if len(failed) < len(raw):
                 progressed_at_s, pause_s = monotonic(), _PAUSE_S_MIN
-            limit_s = _DEFINITE_S if statuses <= _DEFINITE else self._stall_s
+            limit_s = self.definite_s if statuses <= _DEFINITE else self._stall_s
             if monotonic() - progressed_at_s > limit_s:
                 raise self._error(statuses, len(failed))
             Event().wait(pause_s)
@@ -176,7 +178,8 @@ class Transfer:
         details = f" ({'; '.join(errors[:3])})" if errors else ""
         if Status.FULL in statuses:
             return StorageFull(
-                f"the data nodes have no free flash capacity{details}: delete files or add nodes"
+                f"the data nodes have no free flash capacity{details}: delete files, add nodes, or "
+                "release the backup that `holdfast status` names"
             )
         if Status.REFUSED in statuses and not self._is_put:
             return Unavailable(f"data nodes refused to serve {count} chunks{details}")

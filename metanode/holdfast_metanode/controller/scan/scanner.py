@@ -131,6 +131,14 @@ class Scanner:
         )
         with member.machine.view() as view:
             stored = stored_summary(view.reader) or ScanSummary()
+        before = self._scans.last or ScanResult(0, stored)
+        if (
+            found.summary.unavailable_chunks
+            and found.summary.lost_files < before.summary.lost_files
+        ):
+            # A loss cannot be confirmed again while its owners are away.
+            result.lost, found.summary.lost_files = before.lost, before.summary.lost_files
+            found.summary.lost_chunks = before.summary.lost_chunks
         if stored.lost_files != found.summary.lost_files and member.has_level(levels.RECOVERY):
             step = RecoveryCommand(note_scan=found.summary)
             await member.proposer.propose(records.Command(recovery=step))

@@ -10,17 +10,17 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
 use crate::support::{
-    CLUSTER, Memory, SIGNER, SIGNER_ID, SPACE, TENANT, call, config, entry, eventually, keys_of,
-    random_bytes, sized, ticket,
+    CLUSTER, Memory, SIGNER, SIGNER_ID, SPACE, TENANT, call, config, entry, eventually, finish,
+    keys_of, random_bytes, sized, ticket,
 };
-use holdfast_client::{Client, ClusterMap, NodeEntry, OperationKind, SpaceOwners};
+use holdfast_client::{Client, ClusterMap, Keys, NodeEntry, OperationKind, Request, SpaceOwners};
 use holdfast_engine::{Engine, EngineConfig};
 use holdfast_erasure::Scheme;
 use holdfast_flash::disk::CrashImage;
 use holdfast_flash::{FlashConfig, FlashStore};
 use holdfast_node::{Clock, Identity, Node, NodeConfig};
 use holdfast_tiers::TieredStore;
-use holdfast_wire::{KeyStatus, Ticket, TicketKind};
+use holdfast_wire::{KeyStatus, SpaceKey, Stamp, Ticket, TicketKind};
 
 const NODES: usize = 7;
 const OWNERS: usize = 6;
@@ -271,4 +271,45 @@ fn what_was_stored_outlives_power_failures() {
     for seed in first..first + number("HOLDFAST_ROUNDS").unwrap_or(sized(1, 3)) {
         round(seed);
     }
+}
+
+fn delete(client: &Client, keys: Keys<'_>) -> Vec<KeyStatus> {
+    let request = Request {
+        kind: OperationKind::Delete,
+        space: SPACE,
+        keys,
+        segments: None,
+        first_position: 0,
+        duration_ms: 0,
+        deadline_ms: DEADLINE_MS,
+        notify: false,
+    };
+    finish(&client.start(request).expect("started"))
+}
+
+#[test]
+fn a_delete_by_id_spares_newer_blocks_and_needs_no_quorum_for_garbage() {
+    use KeyStatus::{Hit, Miss, Refused, Stored};
+    let mut cluster = Cluster::new(1);
+    let (client, keys) = (cluster.client(), keys_of(2, 1));
+    let memory = Memory::of(random_bytes(2 * BLOCK, 1));
+    let segments = memory.segments(2, BLOCK);
+    let put = call(
+        &client,
+        OperationKind::Put,
+        &keys,
+        Some(&segments),
+        DEADLINE_MS,
+    );
+    assert_eq!(put, [Stored; 2]);
+    let ids = SpaceKey::new(&CLUSTER, TENANT, SPACE).block_ids(keys.as_flattened(), 32);
+    let epoch = cluster.epoch as u32;
+    let seen = [1, Stamp::COUNTER_MAX].map(|counter| Stamp { epoch, counter });
+    assert_eq!(delete(&client, Keys::Seen(&ids, &seen)), [Refused, Hit]);
+    let found = call(&client, OperationKind::Exists, &keys, None, DEADLINE_MS);
+    assert_eq!(found, [Hit, Miss]);
+    for at in 2..NODES {
+        cluster.fail(at, 1);
+    }
+    assert_eq!(delete(&cluster.client(), Keys::Garbage(&ids[..1])), [Hit]);
 }
