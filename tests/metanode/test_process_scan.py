@@ -86,7 +86,7 @@ def test_exactly_the_unreadable_files_are_named_until_they_are_deleted():
         assert "data: healthy" in run(local, "status")
 
 
-def test_versions_uploads_and_records_are_named_too():
+def test_versions_uploads_and_records_are_named_too(tmp_path):
     with cluster() as local, local.connect(timeouts=PATIENT) as client:
         volume = client.volume("data", create=True)
         volume.objects.configure(versioning="enabled")
@@ -97,9 +97,15 @@ def test_versions_uploads_and_records_are_named_too():
         topic.produce(b"inline")
         topic.produce(RECORD)
         volume.objects.put("report", b"tiny")
+        other = client.volume("other", create=True)
+        other.put("held", FILES["f3"])
+        local.admin.backups.create(tmp_path / "backup")
+        other.delete("held")
         lose_disks(local, local.data_nodes)
         volume.put("new", FILES["f2"])
         lost = local.admin.scan().lost
+        assert local.admin.status().scan.lost_held_chunks == 1
+        assert "backup_damaged" in problems(local)
         assert {(it.path, it.version, it.upload, it.topic, it.end_offset) for it in lost} == {
             ("report", old.version, "", "", 0),
             ("big", "", upload.id, "", 0),
@@ -130,6 +136,10 @@ def test_the_chunks_of_later_writes_are_freed_after_a_restore_has_been_finished(
             volume.batch.put(FILES)
             local.admin.backups.create(tmp_path / "backup")
             volume.put("later", random.Random(0).randbytes(16 << 20))
+            kept = client.space(
+                "new", block_bytes=1 << 20, storage_class="durable", create=True, force=True
+            )
+            assert kept.put([b"block"], kept.allocate(1 << 20).blocks()).all_kept
         restore(local, tmp_path / "backup")
         first = local.admin.scan().summary
 
@@ -139,7 +149,9 @@ def test_the_chunks_of_later_writes_are_freed_after_a_restore_has_been_finished(
             return found.started_at_ms > first.ended_at_ms + 7_000
 
         wait_for("two grace periods", scan_after_grace, 60)
-        assert "16.0 MiB of orphaned chunks" in run(local, "backup", "finish", "--yes")
+        said = run(local, "backup", "finish", "--yes")
+        assert "16.0 MiB of orphaned chunks" in said
+        assert "1.0 MiB belong to spaces" in said
         wait_for("the freed flash", lambda: sum(used(local)) < 4 << 20, 90)
         with local.connect(timeouts=PATIENT) as client:
             check_files(client.volume("data"))

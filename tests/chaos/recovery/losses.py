@@ -153,7 +153,11 @@ def check_space(scene: Scene) -> None:
 
     def in_use() -> object:
         admin.scan(timeout_s=HEAL_DEADLINE_S)
-        loads = {node.host: node.load.durable_used_bytes for node in admin.list_nodes().nodes}
+        nodes = admin.list_nodes().nodes
+        # A former owner applies deletes at its next comparison, which a new map starts at once.
+        admin.set_node_weight(nodes[0].id, int(nodes[0].weight) ^ 1)
+        scene.hold(1)
+        loads = {node.host: node.load.durable_used_bytes for node in nodes}
         return any(loads.values()) and f"everything is deleted, and bytes are in use: {loads}"
 
     scene.until("space_leaked", in_use)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from random import Random
 
 import holdfast
@@ -15,6 +17,7 @@ VOLUMES = {REPLICATED: "mirror:2", CODED: "ec:2+2"}
 TOPIC = "log"
 LIFETIME_S = 3_000
 """Of records, keys and the backup: longer than a round, and shorter than any jump of a clock."""
+_READERS = 8
 _PARTITIONS = 4
 _RECORD_SIZES = (20, 2_000, 40_000)
 _CHANGES = 4
@@ -91,14 +94,20 @@ class User:
 
     def read_everything(self) -> Contents:
         found = read_volumes(self.cluster, self.cluster.volumes())
-        for partition in range(_PARTITIONS):
-            log = f"{TOPIC}/{partition}"
-            try:
-                found |= {(log, it.offset or 0): it.value for it in self.topic.read(partition)}
-            except holdfast.Corrupt:
-                for offset in [int(at) for name, at in self.model.records if name == log]:
-                    found |= self._read_record(partition, offset)
+        with ThreadPoolExecutor(_PARTITIONS) as pool:
+            for records in pool.map(self._read_partition, range(_PARTITIONS)):
+                found |= records
         return found
+
+    def _read_partition(self, partition: int) -> Contents:
+        log = f"{TOPIC}/{partition}"
+        try:
+            return {(log, it.offset or 0): it.value for it in self.topic.read(partition)}
+        except holdfast.Corrupt:  # Each read of lost data retries for a while, so they overlap.
+            offsets = [int(at) for name, at in self.model.records if name == log]
+            with ThreadPoolExecutor(_READERS) as pool:
+                parts = list(pool.map(partial(self._read_record, partition), offsets))
+            return {item: value for part in parts for item, value in part.items()}
 
     def _read_record(self, partition: int, offset: int) -> Contents:
         log, records = f"{TOPIC}/{partition}", self.topic.read(partition, offset, offset + 1)
@@ -117,17 +126,19 @@ class User:
         return found
 
 
-def read_volumes(cluster: holdfast.Cluster, names: Iterable[str]) -> dict[Item, bytes | None]:
+def read_volumes(cluster: holdfast.Cluster, names: Sequence[str]) -> dict[Item, bytes | None]:
     """Reads every file of the volumes and of their snapshots."""
-    found: dict[Item, bytes | None] = {}
-    for name in names:
-        for view in (name, *(it.name for it in cluster.volume(name).snapshots())):
-            volume = cluster.volume(view)
-            paths = [entry.path for entry in volume.list(recursive=True)]
-            for path, got in zip(
-                paths, volume.batch.get(paths, return_exceptions=True), strict=True
-            ):
-                if isinstance(got, Exception) and not isinstance(got, holdfast.Corrupt):
-                    raise got
-                found[view, path] = None if isinstance(got, Exception) else got
+    views = [it.name for name in names for it in cluster.volume(name).snapshots()]
+    with ThreadPoolExecutor(_READERS) as pool:
+        parts = list(pool.map(partial(_read_volume, cluster), [*names, *views]))
+    return {item: value for part in parts for item, value in part.items()}
+
+
+def _read_volume(cluster: holdfast.Cluster, name: str) -> dict[Item, bytes | None]:
+    volume, found = cluster.volume(name), {}
+    paths = [entry.path for entry in volume.list(recursive=True)]
+    for path, got in zip(paths, volume.batch.get(paths, return_exceptions=True), strict=True):
+        if isinstance(got, Exception) and not isinstance(got, holdfast.Corrupt):
+            raise got
+        found[name, path] = None if isinstance(got, Exception) else got
     return found

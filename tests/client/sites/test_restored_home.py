@@ -84,3 +84,22 @@ def test_replicas_that_the_backup_does_not_know_are_kept(tmp_path):
                 assert away.volume(name).get("later") == b"x" * 50_000
             with pytest.raises(holdfast.NotFound):
                 away.volume("withdrawn")
+
+
+def test_a_home_that_has_forgotten_its_move_is_reported(tmp_path):
+    with SiteGroup(dict.fromkeys(("eu", "us"), holdfast.LocalLayout(**LAYOUT)), delay_s=0) as group:
+        eu, us = group.clusters["eu"], group.clusters["us"]
+        with us.connect(timeouts=PATIENT) as first_home:
+            first_home.volume("data", create=True)
+            sharing = first_home.sharing("data")
+            sharing.share("eu", replica=True)
+            wait_for("the replica", lambda: sharing.status().copy_at("eu").has_replica, 60)
+            eu.admin.backups.create(tmp_path / "backup")
+            sharing.move_home("eu")
+            wait_for("the end of the move", lambda: sharing.status().copy_at("us").is_current, 60)
+            restore(eu, tmp_path / "backup")
+            wait_for(
+                "the report",
+                lambda: "not the home yet" in sharing.status().copy_at("us").problem,
+                90,
+            )

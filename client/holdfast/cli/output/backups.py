@@ -24,9 +24,10 @@ def recovery_lines(found: pb.StatusReply) -> list[str]:
     if found.recovery.awaits_nodes:
         lines.append("the cluster does not serve until its data nodes have reported")
     if found.backups:
-        held = human_bytes(sum(backup.held_bytes for backup in found.backups))
+        held = sum(backup.held_bytes for backup in found.backups)
+        advice = f"; to free space, start with `holdfast backup release {found.backups[0].id}`"
         lines.append(
-            f"{counted(len(found.backups), 'backup')} kept, holding {held} of deleted data; to "
-            f"free space, start with `holdfast backup release {found.backups[0].id}`"
+            f"{counted(len(found.backups), 'backup')} kept, holding {human_bytes(held)} of deleted "
+            f"data{advice if held else ''}"
         )
     return lines

@@ -40,6 +40,13 @@ def show_scan(summary: ScanSummary, lost: Sequence[LostFile]) -> None:
             f"{human_bytes(summary.orphaned_bytes)} of orphaned chunks, of which this scan deleted "
             f"{human_bytes(summary.deleted_bytes)}"
         )
+    if summary.unknown_space_bytes:
+        say(
+            f"{human_bytes(summary.unknown_space_bytes)} belong to spaces, volumes or topics that "
+            "the restored metadata lacks, and are deleted when recovery mode ends"
+        )
+    if summary.lost_held_chunks:
+        say(f"{counted(summary.lost_held_chunks, 'chunk')} that only backups refer to: lost")
     if summary.absent_nodes:
         say(f"these data nodes did not respond: {', '.join(map(str, summary.absent_nodes))}")
 

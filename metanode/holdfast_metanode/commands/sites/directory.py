@@ -21,6 +21,10 @@ _KEPT = (
     "site gateway and promote the replica. To discard it, run `holdfast volume unshare --force` at "
     "the replica's site"
 )
+_HOMELESS = (
+    "the home was restored from a backup in which it was not the home yet, so no site serves the "
+    "volume. Stop the home's site gateway, and promote the replica"
+)
 
 
 def merge_directory(change: Change, command: pb.SiteCommand) -> None:
@@ -128,6 +132,13 @@ def _merge(
             return _KEPT
         shared.home_generation = asked.directory.generation
         shared.problems.clear()
+    has_forgotten_move = volume.is_away and site == old.home != new.home and new.epoch < old.epoch
+    if (
+        has_forgotten_move
+        and not shared.is_handing_over
+        and _was_restored(change, shared, asked.directory)
+    ):
+        shared.problems[local.info.name] = _HOMELESS
     # A promoted replica may have passed the home on since, so it need not name itself.
     has_moved_on = new.epoch > old.epoch and new.home != local.info.name
     may_claim = site in (*old.replicas, shared.guard, *shared.unconfirmed)

@@ -126,7 +126,7 @@ class Comparison:
                 record = records.SliceRecord.FromString(value)
                 pool = self._pools.get((record.tenant_number, record.redundancy), ())
                 if record.size_class < len(pool):
-                    each = (slice_id, record.chunks, record.references > 0)
+                    each = (slice_id, record.chunks, bool(record.references or record.held_by))
                     by_space[pool[record.size_class].number].append(each)
             for number, slices in by_space.items():
                 spec, (ids, counts, is_used) = self._found.spaces[number], zip(*slices, strict=True)
@@ -199,7 +199,8 @@ def stored_bytes(spaces: dict[int, SpaceSpec], blocks: Counted) -> int:
     """Returns the size of all copies and shards of blocks."""
     total = 0
     for number in np.unique(blocks["space"]).tolist():
-        spec, parts = spaces[number], blocks["parts"][blocks["space"] == number]
+        # A block without parts on its holders has one on another node.
+        spec, parts = spaces[number], blocks["parts"][blocks["space"] == number].clip(1)
         total += int(parts.sum()) * spec.redundancy.chunk_bytes(spec.block_bytes)
     return total
 

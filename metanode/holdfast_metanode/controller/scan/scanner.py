@@ -34,6 +34,7 @@ from holdfast_metanode.controller.scan.pages import Pages
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.state.view import StateView
 from holdfast_native import KeyStatus, NativeError
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import RecoveryCommand, ScanSummary
@@ -131,6 +132,8 @@ class Scanner:
         )
         with member.machine.view() as view:
             stored = stored_summary(view.reader) or ScanSummary()
+            if recovery_of(view.reader).is_recovering:
+                found.summary.unknown_space_bytes = self._unknown_space_bytes(view)
         before = self._scans.last or ScanResult(0, stored)
         if (
             found.summary.unavailable_chunks
@@ -143,6 +146,16 @@ class Scanner:
             step = RecoveryCommand(note_scan=found.summary)
             await member.proposer.propose(records.Command(recovery=step))
         return result
+
+    def _unknown_space_bytes(self, view: StateView) -> int:
+        heard = (self._member.detector.heard_from(node.id) for node in view.map().nodes)
+        return sum(
+            space.flash_bytes
+            for each in heard
+            if each is not None and each.usage is not None
+            for space in each.usage.spaces
+            if view.reader.get(tables.u32_key(tables.SPACES, space.space_number)) is None
+        )
 
     async def _in_thread(self, work: Callable[[], _Result]) -> _Result:
         self._working_since_s = time.monotonic()
@@ -190,9 +203,11 @@ class Scanner:
         with self._member.machine.view() as view:
             for key, status in zip(keys, statuses, strict=True):
                 record = find_slice(view.reader, key[:SLICE_ID_BYTES])
-                if record is None or not record.references:
+                if record is None or not (record.references or record.held_by):
                     continue
-                if status == KeyStatus.MISS:
+                if status == KeyStatus.MISS and not record.references:
+                    found.summary.lost_held_chunks += 1
+                elif status == KeyStatus.MISS:
                     found.summary.lost_chunks += 1
                     lost[key[:SLICE_ID_BYTES]] |= 1 << int.from_bytes(key[SLICE_ID_BYTES:])
                 elif status == KeyStatus.HIT:
@@ -242,6 +257,13 @@ class Scanner:
             problems.report("lost_data", f"{files} lost", advice, is_urgent=True)
         else:
             problems.clear("lost_data")
+        if found.lost_held_chunks:
+            text = (
+                f"{found.lost_held_chunks} chunks of deleted files that backups refer to are lost"
+            )
+            problems.report("backup_damaged", text, "take a new backup, and release the old ones")
+        else:
+            problems.clear("backup_damaged")
         if short := found.degraded_chunks + found.unavailable_chunks:
             text = f"{short} of {found.chunks} chunks lack copies or shards"
             if found.unavailable_chunks:

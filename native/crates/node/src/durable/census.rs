@@ -4,13 +4,13 @@ use std::io;
 
 use holdfast_quorum::Poll;
 use holdfast_transport::{Stream, TlsClient};
-use holdfast_wire::{RecordKey, Stamp, TICKET_BYTES};
+use holdfast_wire::{Record, RecordKey, Stamp, TICKET_BYTES};
 
 use super::survey::Pass;
 use crate::repair::peer_connection::Origin;
 use crate::{Clock, NodeError, SurveyRequest};
 
-/// A block of which some holder has a part that no delete has superseded.
+/// A block of which some node has a part that no delete has superseded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CountedBlock {
     /// Its space and id.
@@ -96,7 +96,11 @@ impl Census {
             let group = key.group(request.group_count());
             let holders = &self.pass.poll(request, (group, rules), row);
             let poll = Poll { rules, holders };
-            let newest = poll.newest();
+            // A node that is no holder any more may keep a part of which the holders know nothing.
+            let records = row.iter().map(|(_, listed)| listed.record);
+            let left = records.max_by_key(Record::rank).unwrap_or_default();
+            let newest = Some(poll.newest()).filter(|it| it.content.is_some());
+            let newest = newest.unwrap_or(left);
             Some(CountedBlock {
                 key,
                 stamp: newest.stamp,
