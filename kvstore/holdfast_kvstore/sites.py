@@ -21,6 +21,7 @@ LEASE_MS = 4_000
 FENCE_MS_MIN, FENCE_MS_MAX = 5_000, 86_400_000
 ABSENCE_MS = 10_000
 """A home that was down for longer must hear from its replicas. A promotion takes longer still."""
+TWO_HOMES = "it was restored from a backup, and serves an old state of the volume as its own"
 REPLICA_DAMAGED = "the replica has lost chunks, which it fetches from the home again"
 IMPORT_GRACE_MS = 600_000
 """For how long a slice that is copied from another site is kept without a renewal."""

@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
-from tests.metanode.test_process_backups import cluster
+from tests.metanode.test_process_backups import FILES, check_files, cluster
 from tests.metanode.test_process_scan import lose_disks
 from tests.patience import PATIENT
 from tests.support.monitored_cluster import scrape
@@ -75,3 +75,27 @@ def test_deleted_blocks_stay_deleted_although_their_tombstones_are_gone(tmp_path
             each.stop()
         wait_for("the blocks", lambda: all(mirror.exists(KEPT + LATER)), 60)
         assert not any(mirror.exists(DELETED))
+
+
+def test_an_old_image_brings_lost_files_back(tmp_path):
+    with cluster(data_nodes=2) as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True, redundancy="mirror:2")
+        volume.batch.put(FILES)
+        node = local.data_nodes[0]
+        flash = node.config_path.parent / "flash"
+        wait_for("the mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark, 30)
+        node.stop()
+        copy(flash, tmp_path / "image")
+        node.start()
+        local.wait_for_nodes(2)
+        wait_for("a new mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark > 1, 30)
+        lose_disks(local, local.data_nodes)
+        volume.put("later", FILES["f1"])
+        wait_for("no degraded file", lambda: not local.admin.scan().summary.degraded_chunks, 60)
+        assert len(local.admin.scan().lost) == len(FILES)
+        node.stop()
+        shutil.move(tmp_path / "image", flash)
+        node.start()
+        local.wait_for_nodes(2)
+        wait_for("the files", lambda: not local.admin.scan().lost, 60)
+        check_files(volume)

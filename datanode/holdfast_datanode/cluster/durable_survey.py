@@ -21,9 +21,19 @@ def owned_groups(map_: ClusterMap, node_id: int) -> Groups:
 
 
 def durable_survey(
-    node: Node, view: View, map_: ClusterMap, groups: Groups, torn_after_s: int, deadline_ms: int
+    node: Node,
+    view: View,
+    map_: ClusterMap,
+    groups: Groups,
+    torn_after_s: int,
+    deadline_ms: int,
+    *,
+    spares_chunks: bool = False,
 ) -> DurableSurvey:
-    """A pass over `groups` by `map_`, in which each peer has `deadline_ms` for each page."""
+    """A pass over `groups` by `map_`, in which each peer has `deadline_ms` for each page.
+
+    With `spares_chunks`, it leaves out the chunks of files and topics.
+    """
     return DurableSurvey(
         node,
         nodes=[(each.id, each.tcp_address, each.is_asked) for each in map_.nodes],
@@ -31,7 +41,7 @@ def durable_survey(
         owners=map_.owners.data,
         previous=map_.previous.data,
         groups=bitmap(groups),
-        spaces=view.spaces,
+        spaces=view.durable_blocks if spares_chunks else view.spaces,
         data_chunks=view.cut,
         write_quorums=view.durable,
         torn_after_ms=torn_after_s * 1000,

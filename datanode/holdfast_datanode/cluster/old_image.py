@@ -21,7 +21,10 @@ _RETRY_S = 2.0
 
 
 class OldImage:
-    """Until `settle` has succeeded, the node sends no heartbeat and accepts no ticket."""
+    """Until `settle` has succeeded, the node sends no heartbeat and accepts no ticket.
+
+    The chunks of files and topics all stay. Nobody reads a deleted one, and the scan removes it.
+    """
 
     def __init__(
         self,
@@ -40,16 +43,19 @@ class OldImage:
         """Drops the blocks that the cluster has deleted. Raises Unavailable to be called again."""
         if self._is_settled:
             return
-        if self._joined.others_were_replaced:
+        if (map_ := self._view.map) is None or time.monotonic() < self._retry_at_s:
+            raise Unavailable(self._why)
+        held = self._node.stats().get("spaces", {}).keys() & self._view.durable_blocks.keys()
+        if self._joined.others_were_replaced and held:
             raise Unavailable(
                 "the flash was replaced and has come back. Other nodes have lost their flash too, "
                 "so it may have the last copies of lost blocks, and also deleted ones: set "
                 "flash.accept_old_image to keep them all, or start with an empty flash"
             )
-        if (map_ := self._view.map) is None or time.monotonic() < self._retry_at_s:
-            raise Unavailable(self._why)
         groups = np.ones(map_.group_count, np.bool_)
-        survey = durable_survey(self._node, self._view, map_, groups, 0, _DEADLINE_MS)
+        survey = durable_survey(
+            self._node, self._view, map_, groups, 0, _DEADLINE_MS, spares_chunks=True
+        )
         dropped, unconfirmed, undecided = survey.purge_old_image(self._fetch_ticket().bytes)
         if dropped:
             _log.info("dropped blocks that were deleted after the image was taken", blocks=dropped)

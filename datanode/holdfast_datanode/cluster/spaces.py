@@ -29,6 +29,8 @@ class Spaces:
     """The number of data shards of each erasure-coded space."""
     durable: dict[int, int] = field(default_factory=dict)
     """The write quorum of each durable space."""
+    pooled: set[int] = field(default_factory=set)
+    """The spaces that hold the chunks of files and topics."""
 
     def updated(self, view: meta_pb2.NodeView) -> Spaces:
         """Returns the spaces after a view, which may be a delta from the present ones."""
@@ -36,6 +38,7 @@ class Spaces:
             return self
         old = self if view.base_version else Spaces()
         new = Spaces(dict(old.redundancies), dict(old.terms), dict(old.cut), dict(old.durable))
+        new.pooled.update(old.pooled.difference(view.spaces_deleted))
         for number in view.spaces_deleted:
             for mapping in (new.redundancies, new.terms, new.cut, new.durable):
                 mapping.pop(number, None)
@@ -78,3 +81,5 @@ class Spaces:
             self.cut[number] = redundancy.data
         if durable:
             self.durable[number] = info.write_quorum or redundancy.owners
+        if info.holds_slices:
+            self.pooled.add(number)

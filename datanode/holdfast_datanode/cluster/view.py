@@ -123,6 +123,12 @@ class View:
         """The write quorum of each durable space, by number."""
         return self._spaces.durable
 
+    @property
+    def durable_blocks(self) -> Mapping[int, SpaceTerms]:
+        """The durable spaces whose keys are chosen by users, and so are unknown to the metadata."""
+        spaces = self._spaces
+        return {number: spaces.terms[number] for number in spaces.durable.keys() - spaces.pooled}
+
     @contextmanager
     def held(self) -> Iterator[Assignment | None]:
         """What the map asks of this node, and goes on asking until the context ends."""

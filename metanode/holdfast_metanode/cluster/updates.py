@@ -10,9 +10,10 @@ from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from holdfast_kvstore.map_delta import diff_maps
+from holdfast_kvstore.spaces import DURABLE, SpaceSpec
 from holdfast_kvstore.tickets import key_id
 from holdfast_metanode.state import tables
-from holdfast_metanode.state.decoded_rows import DecodedRows, decoded_spaces
+from holdfast_metanode.state.decoded_rows import DecodedRows
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import StateView, served_space, tenant_qos
 from holdfast_proto import command_pb2 as records
@@ -62,7 +63,7 @@ class NodeUpdates:
     """The map, the spaces and the tenants, for data nodes."""
 
     def __init__(self) -> None:
-        self._spaces = decoded_spaces(served_space)
+        self._spaces = DecodedRows(tables.SPACES, _served_space)
         self._tenants = DecodedRows(tables.TENANTS, _served_tenant)
         self._snapshots: dict[int, _Snapshot] = {}
         self._replies: dict[int, meta.NodeView] = {}
@@ -143,3 +144,10 @@ def _served_tenant(data: bytes) -> meta.TenantInfo:
         limit_bytes=tenant.limit_bytes,
         qos=tenant_qos(tenant),
     )
+
+
+def _served_space(data: bytes) -> meta.SpaceInfo:
+    record = records.SpaceRecord.FromString(data)
+    info = served_space(SpaceSpec.decode(record.spec))
+    info.holds_slices = record.hidden and info.storage_class == DURABLE
+    return info

@@ -103,3 +103,29 @@ def test_a_home_that_has_forgotten_its_move_is_reported(tmp_path):
                 lambda: "not the home yet" in sharing.status().copy_at("us").problem,
                 90,
             )
+
+
+def test_a_restored_volume_whose_home_has_moved_away_is_reported(tmp_path):
+    with SiteGroup(dict.fromkeys(("eu", "us"), holdfast.LocalLayout(**LAYOUT)), delay_s=0) as group:
+        eu = group.clusters["eu"]
+        with eu.connect(timeouts=PATIENT) as home:
+            home.volume("data", create=True)
+            eu.admin.backups.create(tmp_path / "backup")
+            sharing = home.sharing("data")
+            sharing.share("us", replica=True)
+            wait_for("the replica", lambda: sharing.status().copy_at("us").has_replica, 60)
+            sharing.move_home("us")
+            home.volume("data").put("later", b"x")
+        restore(eu, tmp_path / "backup")
+
+        def is_reported():
+            return any(
+                it.check == "two_homes" and it.is_urgent for it in eu.admin.status().problems
+            )
+
+        wait_for("the report", is_reported, 90)
+        with eu.connect(timeouts=PATIENT) as restored:
+            restored.delete_volume("data")
+            wait_for("the newer volume", lambda: "data" in restored.volumes(), 90)
+            assert restored.volume("data").get("later") == b"x"
+        wait_for("the end of the report", lambda: not is_reported(), 90)

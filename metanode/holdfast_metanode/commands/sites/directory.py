@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument
+from holdfast_kvstore.sites import TWO_HOMES
 from holdfast_metanode.commands.sites import copies, homes, returns
 from holdfast_metanode.commands.sites.policies import bind_diverged
 from holdfast_metanode.commands.sites.sharing import save, set_diverged
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.sites import diverged, records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -113,6 +115,14 @@ def _merge(
         )
     volume_id = records.stored_id(local, entry.id)
     if records.find_shared(reader, volume_id) is None:
+        own = catalog.volume_of_id(reader, volume_id)
+        if (
+            new.home != local.info.name
+            and own
+            and (own.tenant_number, own.name) == (tenant_number, entry.name)
+            and recovery_of(reader).generation
+        ):
+            return TWO_HOMES
         if new.home == site and local.info.name in new.sites:
             _, added = records.get_shared(reader, copies.add_volume(change, tenant_number, entry))
             if _was_restored(change, added, asked.directory):
