@@ -182,14 +182,19 @@ class Comparison:
     def _note_short(self, short: Heads, parts: npt.NDArray[np.uint8]) -> None:
         """Reads the table again, because a file may have been deleted meanwhile."""
         summary, suspects = self._found.summary, self._found.suspects
+        # A read quorum may miss a chunk that is corrupt there, and intact on an absent node.
+        slots = [at for at, node in enumerate(self._map.nodes) if node.id in summary.absent_nodes]
+        awaits_node = np.isin(np.hstack([self._map.owners, self._map.previous]), slots).any(axis=1)
         for chunks in self._walk():
             at, is_short = _find(short, chunks.heads)
             is_short &= chunks.is_required
             is_suspect = is_short & (parts[at] < chunks.spec.redundancy.data)
             summary.degraded_chunks += int((is_short & ~is_suspect).sum())
-            for key in map(bytes, chunks.keys[is_suspect]):
+            heads = chunks.heads[is_suspect].tolist()
+            for key, head in zip(map(bytes, chunks.keys[is_suspect]), heads, strict=True):
                 name = (chunks.spec.number, key[:SLICE_ID_BYTES])
-                if name in suspects or len(suspects) < _SUSPECT_SLICES_MAX:
+                has_room = name in suspects or len(suspects) < _SUSPECT_SLICES_MAX
+                if has_room and not awaits_node[head * self._map.group_count >> 64]:
                     suspects[name] |= 1 << int.from_bytes(key[SLICE_ID_BYTES:])
                 else:
                     summary.unavailable_chunks += 1

@@ -1,8 +1,9 @@
 """Schedules the leader's scans, confirms what they find, and deletes orphaned chunks.
 
-A chunk is *lost* once a read quorum has said that it does not exist. It is an *orphan* if no slice
-record accounts for it. An orphan is deleted only if two scans, a grace period apart, found it with
-the same stamp, the store is intact, and the cluster is not in recovery mode.
+A chunk is *lost* once all nodes of its group have responded, and a read confirms that it is gone.
+It is an *orphan* if no slice record accounts for it. An orphan is deleted only if two scans, a
+grace period apart, found it with the same stamp, the store is intact, and the cluster is not in
+recovery mode.
 """
 
 from __future__ import annotations
