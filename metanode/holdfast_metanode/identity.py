@@ -107,7 +107,7 @@ def _close_to_others(folder: Path) -> None:
     """Takes from others what an earlier build, or whoever made the folder, let them read."""
     # The folder first: once it is closed, nobody gets at the files any more.
     _tighten(folder)
-    for name in (IDENTITY_FILE, "raft", "state"):
+    for name in (IDENTITY_FILE, "clock.json", "raft", "state"):
         _tighten(folder / name)
         for parent, folders, files in os.walk(folder / name):
             for found in (*folders, *files):

@@ -48,7 +48,7 @@ METRICS = (
     Metric("data_nodes", "gauge", "Data nodes by state", labels=("state",)),
     Metric("certificate_days_left", "gauge", "Days until tls.certificate expires"),
     Metric("log_syncs", "counter", "Syncs of the Raft log"),
-    Metric("problem", "gauge", "1 for each problem that `status` shows", labels=("check",)),
+    Metric("problem", "gauge", "1 while `status` shows a problem of this check", labels=("check",)),
     # Requests
     Metric(
         "requests",
@@ -133,7 +133,7 @@ class MemberCollector(Collector):
             **self._garbage,
             **self._requests.values(),
             "log_syncs": member.host.log_syncs,
-            "problem": {(problem.check,): 1 for problem in member.problems.current()},
+            "problem": {(check,): it for check, it in member.problems.by_check().items()},
             "leader_known": role_status.leader is not None,
             "is_leader": role_status.leads,
             "term": role_status.term,

@@ -79,7 +79,7 @@ def test_members_repair_themselves():
     with holdfast.LocalCluster(layout) as local:
         fill(local, verify_interval_s=2)
         first, second, third = local.members
-        assert not problems(local)
+        assert problems(local).keys() <= {"backup"}  # This cluster takes none.
 
         lead(local, 1)
         flip(files(first, "live")[0], RIGHT)

@@ -67,7 +67,7 @@ class Logs(MachineRig):
             has_level=lambda level: True,
             is_store_full=lambda: is_store_full,
             machine=self.machine,
-            clock=SimpleNamespace(unix_ms=lambda: self.now_ms),
+            clock=SimpleNamespace(unix_ms=lambda: self.now_ms, may_delete=True),
             proposer=SimpleNamespace(propose=propose),
         )
         asyncio.run(AuditWriter(member, None).maintain())
