@@ -11,7 +11,7 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.repair import RepairNeededError, note_diverged
 from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.state.levels import LEVEL_MAX
-from holdfast_proto import meta_pb2 as meta
+from holdfast_proto import recovery_pb2
 from holdfast_proto.meta_pb2_grpc import RaftStub
 
 DAMAGED = "metadata_damaged"
@@ -27,14 +27,16 @@ _REPAIR_SHOWN_MS = 86_400_000
 _CHECK_HARDWARE = "check the disk and the memory of that machine"
 
 
-async def report_state(member: MemberContext, request: meta.StateQuery) -> meta.StateReport:
+async def report_state(
+    member: MemberContext, request: recovery_pb2.StateQuery
+) -> recovery_pb2.StateReport:
     """Returns no fingerprint to another release, which may lawfully store other bytes."""
     for _ in range(_CATCH_UP_POLLS_MAX):
         if member.host.role_status.applied >= request.index:
             break
         await asyncio.sleep(_POLL_S)
     fingerprints = dict(member.machine.fingerprints.copy())
-    return meta.StateReport(
+    return recovery_pb2.StateReport(
         fingerprint=fingerprints.get(request.index) if request.level_max == LEVEL_MAX else None,
         repair=next((it.found for it in member.problems.current() if it.check == REPAIRED), ""),
     )
@@ -74,7 +76,7 @@ class Comparison:
         member, own_id = self._member, self._member.config.member.id
         voters = member.host.status.configuration.voters
         index, own = member.machine.fingerprints[-1]
-        query = meta.StateQuery(index=index, level_max=LEVEL_MAX)
+        query = recovery_pb2.StateQuery(index=index, level_max=LEVEL_MAX)
         others = [voter for voter in voters if voter != own_id]
         reports = await asyncio.gather(*(self._ask(other, query) for other in others))
         if repairs := [report.repair for report in reports if report.repair]:
@@ -100,15 +102,17 @@ class Comparison:
                 is_urgent=True,
             )
 
-    async def _ask(self, member_id: int, query: meta.StateQuery) -> meta.StateReport:
+    async def _ask(
+        self, member_id: int, query: recovery_pb2.StateQuery
+    ) -> recovery_pb2.StateReport:
         if (address := self._member.peer_addresses.address_of(member_id)) is None:
-            return meta.StateReport()
+            return recovery_pb2.StateReport()
         metadata = self._channels.signed(_METHOD, query.SerializeToString())
         try:
             async with self._channels.open_async(address) as channel:
-                report: meta.StateReport = await RaftStub(channel).CompareState(
+                report: recovery_pb2.StateReport = await RaftStub(channel).CompareState(
                     query, metadata=metadata, timeout=_CALL_DEADLINE_S
                 )
         except grpc.aio.AioRpcError:  # It is down, or runs an earlier release.
-            return meta.StateReport()
+            return recovery_pb2.StateReport()
         return report

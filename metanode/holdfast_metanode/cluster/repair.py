@@ -28,6 +28,7 @@ from holdfast_metanode.store.applied import read_applied
 from holdfast_metanode.store.copies import sync
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
+from holdfast_proto import recovery_pb2
 from holdfast_proto.meta_pb2_grpc import RaftStub
 
 if TYPE_CHECKING:
@@ -145,7 +146,7 @@ class Replacement:
         self._data_key = data_key
         self._channels = channels
         self._peers = peers
-        self._request = meta.OfferCheckpointRequest(
+        self._request = recovery_pb2.OfferCheckpointRequest(
             cluster_id=cluster_id, member=config.member.id, index_min=index_min
         )
         self._store: LmdbStore | None = None

@@ -19,6 +19,7 @@ from holdfast_metanode.raft.transfer import descriptor_of
 from holdfast_metanode.services.node_info import member_statuses
 from holdfast_native import RaftMessage, RaftMessageError
 from holdfast_proto import meta_pb2 as meta
+from holdfast_proto import recovery_pb2
 from holdfast_proto.meta_pb2_grpc import RaftServicer
 
 _PROGRESS_INTERVAL_MS = 50
@@ -67,8 +68,8 @@ class RaftService(RaftServicer):
 
     @not_audited
     async def OfferCheckpoint(
-        self, request: meta.OfferCheckpointRequest, context: Any
-    ) -> meta.CheckpointOffer:
+        self, request: recovery_pb2.OfferCheckpointRequest, context: Any
+    ) -> recovery_pb2.CheckpointOffer:
         self._check_cluster(request.cluster_id)
         member = self._member
         known = member.host.status.configuration
@@ -78,10 +79,12 @@ class RaftService(RaftServicer):
         if newest is None or newest.index < request.index_min:
             member.host.submit(CheckpointWanted(request.index_min))
             raise Unavailable(f"there is no checkpoint from {request.index_min} on yet: try again")
-        return meta.CheckpointOffer(offered=descriptor_of(newest, member.config.member.id))
+        return recovery_pb2.CheckpointOffer(offered=descriptor_of(newest, member.config.member.id))
 
     @not_audited
-    async def CompareState(self, request: meta.StateQuery, context: Any) -> meta.StateReport:
+    async def CompareState(
+        self, request: recovery_pb2.StateQuery, context: Any
+    ) -> recovery_pb2.StateReport:
         return await report_state(self._member, request)
 
     @not_audited
