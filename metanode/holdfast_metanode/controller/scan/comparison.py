@@ -184,7 +184,8 @@ class Comparison:
         summary, suspects = self._found.summary, self._found.suspects
         # A read quorum may miss a chunk that is corrupt there, and intact on an absent node.
         slots = [at for at, node in enumerate(self._map.nodes) if node.id in summary.absent_nodes]
-        awaits_node = np.isin(np.hstack([self._map.owners, self._map.previous]), slots).any(axis=1)
+        holders = np.hstack([self._map.owners, self._map.previous])
+        awaits_node = np.asarray(np.isin(holders, slots).any(axis=1))
         for chunks in self._walk():
             at, is_short = _find(short, chunks.heads)
             is_short &= chunks.is_required
