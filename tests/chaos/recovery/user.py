@@ -6,6 +6,7 @@ import itertools
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import PurePath
 from random import Random
 
 import holdfast
@@ -117,9 +118,14 @@ class User:
             return {(log, offset): None}
 
     def identifiers(self) -> set[Identifier]:
-        """Those of the volumes' change logs, and the offsets of the records."""
+        """Those of the volumes' directories and change logs, and the offsets of the records."""
         found: set[Identifier] = {("offset", log, offset) for log, offset in self.model.records}
         for name, volume in self.volumes.items():
+            # A directory that a put creates on its way has no change of its own.
+            folders = {
+                f"{up}/" for at in self.model.trees[name] for up in PurePath(at).parents[:-1]
+            }
+            found |= {("inode", name, it.inode) for it in volume.batch.stat(sorted(folders))}
             for change in volume.changes():
                 issued = {"position": change.position, "inode": change.inode, "ETag": change.etag}
                 found |= {(kind, name, value) for kind, value in issued.items() if value}
