@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from pathlib import PurePath
 from random import Random
@@ -19,6 +20,7 @@ TOPIC = "log"
 LIFETIME_S = 3_000
 """Of records, keys and the backup: longer than a round, and shorter than any jump of a clock."""
 _READERS = 8
+_LEASES_MAX = 5
 _PARTITIONS = 4
 _RECORD_SIZES = (20, 2_000, 40_000)
 _CHANGES = 4
@@ -103,7 +105,7 @@ class User:
     def _read_partition(self, partition: int) -> Contents:
         log = f"{TOPIC}/{partition}"
         try:
-            return {(log, it.offset or 0): it.value for it in self.topic.read(partition)}
+            return _leased(partial(self._read_records, partition))
         except holdfast.Corrupt:  # Each read of lost data retries for a while, so they overlap.
             offsets = [int(at) for name, at in self.model.records if name == log]
             with ThreadPoolExecutor(_READERS) as pool:
@@ -111,11 +113,14 @@ class User:
             return {item: value for part in parts for item, value in part.items()}
 
     def _read_record(self, partition: int, offset: int) -> Contents:
-        log, records = f"{TOPIC}/{partition}", self.topic.read(partition, offset, offset + 1)
         try:
-            return {(log, it.offset or 0): it.value for it in records}
+            return _leased(partial(self._read_records, partition, offset, offset + 1))
         except holdfast.Corrupt:
-            return {(log, offset): None}
+            return {(f"{TOPIC}/{partition}", offset): None}
+
+    def _read_records(self, partition: int, *offsets: int) -> Contents:
+        records = self.topic.read(partition, *offsets)
+        return {(f"{TOPIC}/{partition}", it.offset or 0): it.value for it in records}
 
     def identifiers(self) -> set[Identifier]:
         """Those of the volumes' directories and change logs, and the offsets of the records."""
@@ -132,11 +137,21 @@ class User:
         return found
 
 
+def _leased(read: Callable[[], Contents]) -> Contents:
+    """Starts a read again whose short lease ran out while it waited for lost chunks."""
+    for _ in range(_LEASES_MAX - 1):
+        with suppress(holdfast.Expired):
+            return read()
+    return read()
+
+
 def read_volumes(cluster: holdfast.Cluster, names: Sequence[str]) -> dict[Item, bytes | None]:
     """Reads every file of the volumes and of their snapshots."""
     views = [it.name for name in names for it in cluster.volume(name).snapshots()]
     with ThreadPoolExecutor(_READERS) as pool:
-        parts = list(pool.map(partial(_read_volume, cluster), [*names, *views]))
+        parts = list(
+            pool.map(_leased, [partial(_read_volume, cluster, it) for it in (*names, *views)])
+        )
     return {item: value for part in parts for item, value in part.items()}
 
 
