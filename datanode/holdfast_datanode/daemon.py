@@ -138,7 +138,7 @@ class DataNode:
         incarnation = secrets.randbits(63) | 1
         known = membership.identity
         node, identity = self._start_node(parts, membership, directory, incarnation)
-        node.set_first_epoch(membership.joined_epoch)
+        node.set_first_epoch(membership.joined.epoch)
         view = View(
             identity.node,
             node,

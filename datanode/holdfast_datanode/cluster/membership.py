@@ -100,7 +100,6 @@ class Membership:
         self._usage_skips = 0
         """Heartbeats that may still omit the usage of tenants and spaces."""
         self._accepts_deltas = True
-        self._joined_epoch = 0
         self.joined = meta_pb2.JoinReply()
         """The reply to the last join."""
         self._on_heard: OnHeard = lambda *_: None
@@ -110,11 +109,6 @@ class Membership:
     def identity(self) -> Identity | None:
         """Who this node is; None before its first join."""
         return self._identity
-
-    @property
-    def joined_epoch(self) -> int:
-        """Epoch of the cluster map right after this process joined; 0 if the member did not say."""
-        return self._joined_epoch
 
     @property
     def heartbeats_failed(self) -> int:
@@ -201,7 +195,6 @@ class Membership:
             self._directory.store_identity(joined)
             self._identity = joined
         self._description = description
-        self._joined_epoch = reply.epoch
         self.joined = reply
         self._metadata.learn_members(reply.member_addresses)
         if reply.heartbeat_interval_ms:

@@ -31,7 +31,7 @@ _NAME = re.compile(r"holdfast-(?P<cluster>[0-9a-f]{8})-(?P<time>\d{8}T\d{6}Z)-\d
 
 
 class BackupSchedule:
-    """Each member writes to its own `backup.directory` while it leads, and always prunes it."""
+    """Each member writes to its own `backup.directory` while it leads. Followers prune too."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member, self._settings = member, member.config.backup
@@ -142,8 +142,6 @@ def _prune(directory: Path, cluster: str, before_ms: int) -> None:
     names = [path.name for path in directory.glob("*.hfb")]
     found = [it for it in map(_NAME.fullmatch, sorted(names)) if it and it["cluster"] == cluster]
     for name in found[:-1]:
-        if (
-            datetime.strptime(name["time"], _TIME).replace(tzinfo=UTC).timestamp()
-            < before_ms / 1000
-        ):
+        taken = datetime.strptime(name["time"], _TIME).replace(tzinfo=UTC)
+        if taken.timestamp() < before_ms / 1000:
             (directory / name[0]).unlink(missing_ok=True)
