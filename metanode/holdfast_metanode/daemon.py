@@ -50,6 +50,7 @@ from holdfast_metanode.controller.lease_expiry import expire_leases
 from holdfast_metanode.controller.reconciler import Reconciler
 from holdfast_metanode.controller.scan.scanner import Scanner
 from holdfast_metanode.controller.site_heartbeat import log_heartbeats
+from holdfast_metanode.controller.two_homes import report_two_homes
 from holdfast_metanode.data_key import open_log, unlock
 from holdfast_metanode.metrics import MemberCollector
 from holdfast_metanode.qos.scheduler import OperationScheduler
@@ -249,6 +250,7 @@ class Metanode:
         self._spawn(publisher.run())
         self._spawn(expire_leases(member))
         self._spawn(log_heartbeats(member))
+        self._spawn(report_two_homes(member))
         self._spawn(record_history(member))
         self._spawn(Registrar(join_client, member, self.address).run())
         self._spawn(DemandExchange(member, self._channels).run())

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import mmap
+import random
 import shutil
 import subprocess
 
@@ -99,3 +101,44 @@ def test_an_old_image_brings_lost_files_back(tmp_path):
         local.wait_for_nodes(2)
         wait_for("the files", lambda: not local.admin.scan().lost, 60)
         check_files(volume)
+
+
+def test_the_last_copy_of_a_block_that_rotted_elsewhere_is_not_purged(tmp_path):
+    with cluster(data_nodes=2) as local, local.connect(timeouts=PATIENT) as client:
+        options = {"block_bytes": 4096, "storage_class": "durable", "create": True}
+        space = client.space("mirror", redundancy="mirror:2", **options)
+        block, read = bytearray(random.Random(1).randbytes(4096)), bytearray(4096)
+        assert space.put([b"key"], space.register(block).blocks()).all_kept
+        target = space.register(read).blocks()
+        node, peer = local.data_nodes
+        flash = node.config_path.parent / "flash"
+        wait_for("the mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark, 30)
+        node.stop()
+        copy(flash, tmp_path / "image")
+        node.start()
+        local.wait_for_nodes(2)
+        wait_for("a new mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark > 1, 30)
+        peer.stop()
+        node.stop()
+        with (peer.config_path.parent / "flash").open("r+b") as file:
+            image = mmap.mmap(file.fileno(), 0)
+            image[image.find(block[2000:2032])] ^= 1
+            image.close()
+        peer.start()
+
+        def has_dropped_it():
+            assert not space.get([b"key"], target, deadline=2).hit_mask.any()
+            return local.admin.list_nodes().nodes[1].load.corrupt
+
+        wait_for("the corruption", has_dropped_it, 60)
+        commands = local.admin.status().commands_applied
+        wait_for("its command", lambda: local.admin.status().commands_applied > commands, 30)
+        shutil.move(tmp_path / "image", flash)
+        node.start()
+        wait_for("the refusal", lambda: "to corruption" in node.log_path.read_text(), 60)
+        node.stop()
+        config = node.config_path.read_text()
+        node.config_path.write_text(config.replace("[flash]", "[flash]\naccept_old_image = true"))
+        node.start()
+        wait_for("the block", lambda: all(space.get([b"key"], target).hit_mask), 60)
+        assert read == block

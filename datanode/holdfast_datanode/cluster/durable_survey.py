@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import numpy as np
 import numpy.typing as npt
 
 from holdfast_datanode.cluster.assignment import bitmap
 from holdfast_datanode.cluster.view import View
+from holdfast_datanode.native.interface import SpaceTerms
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_native import DurableSurvey, Node
 
@@ -28,11 +31,11 @@ def durable_survey(
     torn_after_s: int,
     deadline_ms: int,
     *,
-    spares_chunks: bool = False,
+    only: Mapping[int, SpaceTerms] | None = None,
 ) -> DurableSurvey:
     """A pass over `groups` by `map_`, in which each peer has `deadline_ms` for each page.
 
-    With `spares_chunks`, it leaves out the chunks of files and topics.
+    It covers all durable spaces, unless `only` names some.
     """
     return DurableSurvey(
         node,
@@ -41,7 +44,7 @@ def durable_survey(
         owners=map_.owners.data,
         previous=map_.previous.data,
         groups=bitmap(groups),
-        spaces=view.durable_blocks if spares_chunks else view.spaces,
+        spaces=view.spaces if only is None else only,
         data_chunks=view.cut,
         write_quorums=view.durable,
         torn_after_ms=torn_after_s * 1000,

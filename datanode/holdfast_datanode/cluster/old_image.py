@@ -45,21 +45,21 @@ class OldImage:
             return
         if (map_ := self._view.map) is None or time.monotonic() < self._retry_at_s:
             raise Unavailable(self._why)
-        held = self._node.stats().get("spaces", {}).keys() & self._view.durable_blocks.keys()
-        if self._joined.others_were_replaced and held:
+        spaces, joined = self._view.durable_kv_spaces, self._joined
+        held = self._node.stats().get("spaces", {}).keys() & spaces.keys()
+        if held and (joined.others_were_replaced or joined.others_had_corruption):
+            loss = "their flash" if joined.others_were_replaced else "blocks to corruption"
             raise Unavailable(
-                "the flash was replaced and has come back. Other nodes have lost their flash too, "
-                "so it may have the last copies of lost blocks, and also deleted ones: set "
-                "flash.accept_old_image to keep them all, or start with an empty flash"
+                f"the flash is an old image, and other nodes have lost {loss}. So it may have the "
+                "last copies of lost blocks, and also deleted ones: set flash.accept_old_image to "
+                "keep them all, or start with an empty flash"
             )
         groups = np.ones(map_.group_count, np.bool_)
-        survey = durable_survey(
-            self._node, self._view, map_, groups, 0, _DEADLINE_MS, spares_chunks=True
-        )
+        survey = durable_survey(self._node, self._view, map_, groups, 0, _DEADLINE_MS, only=spaces)
         dropped, unconfirmed, undecided = survey.purge_old_image(self._fetch_ticket().bytes)
         if dropped:
             _log.info("dropped blocks that were deleted after the image was taken", blocks=dropped)
-        mark = max(self._joined.flash_mark, self._node.flash_mark() or 0) + 1
+        mark = max(joined.flash_mark, self._node.flash_mark() or 0) + 1
         if undecided or not self._node.raise_flash_mark(mark, _DEADLINE_MS):
             self._retry_at_s = time.monotonic() + _RETRY_S
             self._why = (

@@ -124,7 +124,7 @@ class View:
         return self._spaces.durable
 
     @property
-    def durable_blocks(self) -> Mapping[int, SpaceTerms]:
+    def durable_kv_spaces(self) -> Mapping[int, SpaceTerms]:
         """The durable spaces whose keys are chosen by users, and so are unknown to the metadata."""
         spaces = self._spaces
         return {number: spaces.terms[number] for number in spaces.durable.keys() - spaces.pooled}

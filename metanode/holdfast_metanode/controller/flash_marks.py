@@ -8,7 +8,7 @@ from contextlib import suppress
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state import levels
-from holdfast_metanode.state.flash_marks import mark_of
+from holdfast_metanode.state.flash_marks import is_news
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import FlashMark, FlashMarks, RecoveryCommand
 
@@ -29,9 +29,14 @@ async def log_flash_marks(member: MemberContext) -> None:
 
 def _changed_marks(member: MemberContext) -> list[FlashMark]:
     with member.machine.view() as view:
-        return [
-            FlashMark(node=node.id, incarnation=heard.incarnation, mark=heard.load.flash_mark)
+        marks = (
+            FlashMark(
+                node=node.id,
+                incarnation=heard.incarnation,
+                mark=heard.load.flash_mark,
+                had_corruption=heard.load.corrupt > 0,
+            )
             for node in view.map().nodes
             if (heard := member.detector.heard_from(node.id)) and not heard.is_join
-            if heard.load.flash_mark != mark_of(view.reader, node.id, heard.incarnation)
-        ]
+        )
+        return [mark for mark in marks if is_news(view.reader, mark)]

@@ -13,19 +13,22 @@ from holdfast_proto.recovery_pb2 import FlashMark
 _REPLACED_MAX = 64
 
 
-def mark_of(reader: Reader, node: int, incarnation: int) -> int:
-    """Returns the mark of one flash store, or 0."""
-    stored = _stored(reader, node)
-    return stored.mark if stored.incarnation == incarnation else 0
-
-
 def describe_flash(reader: Reader, incarnation: int, reply: JoinReply) -> None:
-    """Tells a joining node what the cluster knows of its flash."""
-    reply.flash_mark = mark_of(reader, reply.id, incarnation)
-    if incarnation in _stored(reader, reply.id).replaced:
-        marks = (FlashMark.FromString(value) for _, value in reader.scan(tables.FLASH_MARKS))
-        reply.flash_was_replaced = True
-        reply.others_were_replaced = any(it.replaced for it in marks if it.node != reply.id)
+    """Tells a joining node what the cluster knows of its flash, and of the others' losses."""
+    own = _stored(reader, reply.id)
+    marks = (FlashMark.FromString(value) for _, value in reader.scan(tables.FLASH_MARKS))
+    others = [mark for mark in marks if mark.node != reply.id]
+    reply.flash_mark = own.mark if own.incarnation == incarnation else 0
+    reply.flash_was_replaced = incarnation in own.replaced
+    reply.others_were_replaced = reply.flash_was_replaced and any(it.replaced for it in others)
+    reply.others_had_corruption = any(it.had_corruption for it in others)
+
+
+def is_news(reader: Reader, mark: FlashMark) -> bool:
+    """Returns whether a node's report differs from what is stored."""
+    stored = _stored(reader, mark.node)
+    known = stored.mark if stored.incarnation == mark.incarnation else 0
+    return mark.mark != known or (mark.had_corruption and not stored.had_corruption)
 
 
 def _stored(reader: Reader, node: int) -> FlashMark:
@@ -38,6 +41,7 @@ def put_marks(writer: Writer, cluster_map: ClusterMap, marks: Iterable[FlashMark
         old = _stored(writer, mark.node)
         earlier = [it for it in (*old.replaced, old.incarnation) if it not in (0, mark.incarnation)]
         mark.replaced[:] = earlier[-_REPLACED_MAX:]
+        mark.had_corruption |= old.had_corruption
         writer.put(tables.u64_key(tables.FLASH_MARKS, mark.node), mark.SerializeToString())
     nodes = {node.id for node in cluster_map.nodes}
     for key, _ in list(writer.scan(tables.FLASH_MARKS)):

@@ -105,11 +105,12 @@ def test_a_home_that_has_forgotten_its_move_is_reported(tmp_path):
             )
 
 
-def test_a_restored_volume_whose_home_has_moved_away_is_reported(tmp_path):
+def test_a_restored_volume_whose_home_has_moved_away_becomes_read_only(tmp_path):
     with SiteGroup(dict.fromkeys(("eu", "us"), holdfast.LocalLayout(**LAYOUT)), delay_s=0) as group:
         eu = group.clusters["eu"]
         with eu.connect(timeouts=PATIENT) as home:
-            home.volume("data", create=True)
+            home.volume("data", create=True).put("old", b"o")
+            home.volume("other", create=True)
             eu.admin.backups.create(tmp_path / "backup")
             sharing = home.sharing("data")
             sharing.share("us", replica=True)
@@ -125,7 +126,11 @@ def test_a_restored_volume_whose_home_has_moved_away_is_reported(tmp_path):
 
         wait_for("the report", is_reported, 90)
         with eu.connect(timeouts=PATIENT) as restored:
-            restored.delete_volume("data")
+            with pytest.raises(holdfast.FailedPrecondition, match="site 'us' has a newer state"):
+                restored.volume("data").put("split", b"x")
+            assert restored.volume("data").get("old") == b"o"
+            restored.volume("other").put("new", b"x")
+            restored.delete_volume("data", force=True)
             wait_for("the newer volume", lambda: "data" in restored.volumes(), 90)
             assert restored.volume("data").get("later") == b"x"
         wait_for("the end of the report", lambda: not is_reported(), 90)

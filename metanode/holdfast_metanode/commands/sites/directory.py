@@ -120,7 +120,7 @@ def _merge(
             new.home != local.info.name
             and own
             and (own.tenant_number, own.name) == (tenant_number, entry.name)
-            and recovery_of(reader).generation
+            and own.created_at_ms <= recovery_of(reader).restored_at_ms
         ):
             return TWO_HOMES
         if new.home == site and local.info.name in new.sites:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.sites import ABSENCE_MS, not_now
+from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.sites import ABSENCE_MS, TWO_HOMES, not_now
+from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import namespace_pb2 as ns
@@ -43,6 +45,16 @@ def why_not_served(reader: Reader, shared: pb.SharedVolume, now_ms: int) -> str:
     return ""
 
 
+def newer_homes(reader: Reader) -> dict[int, str]:
+    """Returns, by volume id, the sites to which restored volumes had moved after their backup."""
+    return {
+        records.stored_id(records.local_site(reader), wire_id): peer.info.name
+        for peer in records.peers(reader)
+        for wire_id, refusal in peer.problems.items()
+        if refusal.reason == TWO_HOMES
+    }
+
+
 def check_served(reader: Reader, volume: ns.VolumeRecord, now_ms: int) -> None:
     """Raises `not_now` if a volume whose home is here is fenced."""
     if not volume.home:
@@ -57,8 +69,15 @@ def before_change(
     """Raises `not_now` unless a volume whose home is here may change.
 
     A change that reads can see must wait until no read lease is left, and this recalls them.
+    Raises FailedPrecondition for a restored volume that has a newer home.
     """
     if not volume.home:
+        is_restored = is_visible and volume.created_at_ms <= recovery_of(writer).restored_at_ms
+        if is_restored and (site := newer_homes(writer).get(volume.id)):
+            raise FailedPrecondition(
+                f"volume {volume.name!r} is read-only, because it was restored from a backup and "
+                f"site {site!r} has a newer state: delete it here to use that one"
+            )
         return
     check_served(writer, volume, now_ms)
     _, shared = records.get_shared(writer, volume.id)
