@@ -121,6 +121,9 @@ class ChangePage:
     """Pass it as `after` to get the next page."""
     more: bool
     """Whether the log already goes on behind `position`."""
+    restored_position: int = 0
+    """Where the log resumed after the latest restore from a backup, or 0. When this changes, writes
+    that the follower had not reached yet may have been undone, its own among them."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -212,7 +212,7 @@ class Volume(Files):
             )
             for c in result.changes
         ]
-        return ChangePage(changes, result.position, result.more)
+        return ChangePage(changes, result.position, result.more, result.restored_position)
 
     # ------------------------------------------------------------------------ multipart uploads
 

@@ -28,5 +28,5 @@ def check_resumed(reader: Reader) -> None:
     if recovery_of(reader).awaits_nodes:
         raise Unavailable(
             "the metadata was restored, and the cluster waits for its data nodes to report where "
-            "the data is: start them, or see `holdfast backup finish`"
+            "the data is and for their clocks to agree: start them, or see `holdfast status`"
         )

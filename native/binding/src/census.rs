@@ -2,13 +2,11 @@
 
 use std::collections::HashMap;
 
-use holdfast_node::{Peer, SurveyRequest};
-use holdfast_wire::TICKET_BYTES;
 use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyMapping};
 
-use crate::durable_survey::durable_spaces;
+use crate::durable_survey::{durable_spaces, survey_request};
 use crate::keys::sixteen;
 use crate::node::{exactly, node_error};
 use crate::tls::trusting;
@@ -39,24 +37,9 @@ impl Census {
         write_quorums: HashMap<u32, u8>,
         deadline_ms: u32,
     ) -> PyResult<Self> {
-        let peer = |(node, address, _)| Peer {
-            node,
-            address,
-            ticket: [0; TICKET_BYTES],
-        };
-        let request = SurveyRequest {
-            up: nodes.iter().map(|(_, _, up)| *up).collect(),
-            nodes: nodes.into_iter().map(peer).collect(),
-            width,
-            owners: owners.to_vec(spaces.py())?,
-            previous: previous.to_vec(spaces.py())?,
-            groups,
-            first_group: 0,
-            spaces: durable_spaces(spaces, &data_chunks, &write_quorums)?,
-            leftover_after_ms: 0,
-            torn_after_ms: 0,
-            deadline_ms,
-        };
+        let rows = (owners.to_vec(spaces.py())?, previous.to_vec(spaces.py())?);
+        let spaces = durable_spaces(spaces, &data_chunks, &write_quorums)?;
+        let request = survey_request(nodes, width, rows, groups, spaces, deadline_ms);
         let tls = match node_ca {
             [] => Default::default(),
             _ => trusting(node_ca)?,

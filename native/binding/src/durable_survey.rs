@@ -39,23 +39,10 @@ impl DurableSurvey {
         deadline_ms: u32,
     ) -> PyResult<Self> {
         let spaces = durable_spaces(spaces, &data_chunks, &write_quorums)?;
-        let peer = |(node, address, _)| Peer {
-            node,
-            address,
-            ticket: [0; TICKET_BYTES],
-        };
+        let rows = (owners.to_vec(node.py())?, previous.to_vec(node.py())?);
         let request = SurveyRequest {
-            up: nodes.iter().map(|(_, _, up)| *up).collect(),
-            nodes: nodes.into_iter().map(peer).collect(),
-            width,
-            owners: owners.to_vec(node.py())?,
-            previous: previous.to_vec(node.py())?,
-            groups,
-            first_group: 0,
-            spaces,
-            leftover_after_ms: 0,
             torn_after_ms,
-            deadline_ms,
+            ..survey_request(nodes, width, rows, groups, spaces, deadline_ms)
         };
         let node = node.unbind();
         Ok(Self { node, request })
@@ -98,6 +85,35 @@ impl DurableSurvey {
             peer.ticket = ticket;
         }
         Ok(())
+    }
+}
+
+/// A pass from the first group on, without tickets. `nodes` has ids, addresses and who is up.
+pub(crate) fn survey_request(
+    nodes: Vec<(u64, String, bool)>,
+    width: u32,
+    (owners, previous): (Vec<i32>, Vec<i32>),
+    groups: Vec<u8>,
+    spaces: HashMap<u32, SurveyedSpace>,
+    deadline_ms: u32,
+) -> SurveyRequest {
+    let peer = |(node, address, _)| Peer {
+        node,
+        address,
+        ticket: [0; TICKET_BYTES],
+    };
+    SurveyRequest {
+        up: nodes.iter().map(|(_, _, up)| *up).collect(),
+        nodes: nodes.into_iter().map(peer).collect(),
+        width,
+        owners,
+        previous,
+        groups,
+        first_group: 0,
+        spaces,
+        leftover_after_ms: 0,
+        torn_after_ms: 0,
+        deadline_ms,
     }
 }
 

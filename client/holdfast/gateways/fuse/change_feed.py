@@ -31,6 +31,7 @@ class ChangeFeed:
     def __init__(self, volume: Volume, position: int, tree: Tree, kernel: KernelCache) -> None:
         self._volume = volume
         self._position = position
+        self._restored_position = 0
         self._tree = tree
         self._kernel = kernel
         self._lock = Lock()
@@ -62,6 +63,9 @@ class ChangeFeed:
     def _read(self) -> None:
         while True:
             page = self._volume.changes_page(self._position)
+            if page.restored_position != self._restored_position:
+                self._restored_position = page.restored_position
+                self._doubt_everything()
             for change in page.changes:
                 with self._tree.lock:
                     self._apply(change)

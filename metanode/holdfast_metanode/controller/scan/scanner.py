@@ -41,7 +41,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import RecoveryCommand, ScanSummary
 
 _LOG = structlog.get_logger("controller")
-_LOOK_S = 0.1
+_LOOK_S = 0.25
 _SETTLE_S = 3.0
 """From a change of the cluster to its scan, so that returning nodes have caught up."""
 _AGAIN_S = 5.0

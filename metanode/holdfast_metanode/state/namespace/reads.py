@@ -163,6 +163,7 @@ class Reads:
                     inode=change.inode,
                 )
         result.more = count_changes(volume, result.position, volume.position) > 0
+        result.restored_position = volume.gaps[-1].until if volume.gaps else 0
 
     def _uploads(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         prefix = self._caller.require_path(operation.path, Action.LIST)
