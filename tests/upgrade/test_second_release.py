@@ -1,0 +1,91 @@
+"""Data folders of the release 9e920c5d open whole, and a plain copy of one restores."""
+
+import shutil
+import tarfile
+
+import pytest
+
+import holdfast
+from holdfast.local_cluster.directory import ClusterDirectory
+from holdfast.local_cluster.waiting import wait_for
+from tests.metanode.test_process_backups import run
+from tests.patience import PATIENT
+from tests.upgrade import second_release as stored
+from tests.upgrade.second_release import FILES, LATER, RECORDS
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+
+def unpack(root, form):
+    ClusterDirectory(root / form).create(stored.layout(form))
+    with tarfile.open(stored.ARCHIVE) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # From Python 3.11.4.
+        archive.extractall(root, [it for it in archive if it.name.startswith(form)])
+    return root / form
+
+
+def files_of(volume):
+    return {
+        it.path: volume.get(it.path)
+        for it in volume.list(recursive=True)
+        if not it.path.endswith("/")
+    }
+
+
+def check_whole(local):
+    with local.connect(timeouts=PATIENT) as cluster:
+        volume = cluster.volume("files")
+        assert files_of(volume) == LATER
+        assert files_of(cluster.volume("files@first")) == FILES
+        assert len(list(cluster.audit.records(volume="files"))) > len(FILES)
+        assert stored.count_events(cluster) == len(FILES) + 2
+        (upload,) = volume.uploads()
+        upload.complete()
+        assert volume.get("unfinished") == FILES["d/5000"]
+        wait_for("the trigger", lambda: stored.count_events(cluster) == len(FILES) + 3, 60)
+        objects = cluster.volume("versions").objects
+        versions = objects.list_page(versions=True).objects
+        for version, data in zip(versions, RECORDS[1::-1], strict=True):
+            with objects.open("key", version.version) as file:
+                assert file.read() == data
+        topic = cluster.topic("log")
+        assert [record.value for record in topic.read(0)] == [*RECORDS, b"unread"]
+        assert [it.value for it in topic.consumer(group="readers").poll(wait_s=30)] == [b"unread"]
+        (found,) = cluster.vector_index("library", "books").query([0, 1], top_k=1)
+        assert (found.key, found.metadata) == ("north", {"year": 1815})
+        space, block = cluster.space("kv"), bytearray(stored.BLOCK_BYTES)
+        with space.register(block) as region:
+            assert all(space.get([b"key"], region.blocks()).hit_mask)
+        assert block == stored.content("block", stored.BLOCK_BYTES)
+    token = (local.directory / "reader.token").read_text()
+    with holdfast.connect(local.address, tenant=local.tenant, key=token, timeouts=PATIENT) as other:
+        assert other.volume("copy").batch.get(list(FILES)) == list(FILES.values())
+    summary = local.admin.scan().summary
+    assert summary.chunks
+    assert not summary.lost_chunks
+    assert not local.admin.audit.verify().problems
+
+
+@pytest.mark.parametrize("form", stored.FORMS)
+def test_a_data_folder_opens_whole(tmp_path, form):
+    with holdfast.LocalCluster(stored.layout(form), unpack(tmp_path, form)) as local:
+        check_whole(local)
+
+
+def test_a_plain_copy_from_before_the_upgrade_restores(tmp_path):
+    folder = unpack(tmp_path, "plain")
+    state = folder / "meta-1" / "state"
+    shutil.copytree(state, tmp_path / "copy")
+    with holdfast.LocalCluster(stored.layout("plain"), folder) as local:
+        with local.connect(timeouts=PATIENT) as cluster:
+            cluster.volume("files").put("undone", FILES["d/5000"])
+        (member,) = local.members
+        member.kill()
+        shutil.rmtree(state)
+        shutil.move(tmp_path / "copy", state)
+        run(local, "member", "recover", "--config", member.config_path, "--force")
+        member.start()
+        local.wait_for_members()
+        wait_for("the reports", lambda: not local.admin.status().recovery.awaits_nodes, 90)
+        local.wait_for_nodes(len(local.data_nodes))
+        check_whole(local)
