@@ -159,6 +159,38 @@ def test_no_identifier_is_reused_even_by_a_second_restore_of_one_backup(tmp_path
         assert [it.value for it in topic.read(0, end=5)] == [b"kept"]
 
 
+def test_a_lost_topic_or_volume_that_is_created_again_leaves_no_silent_gap(tmp_path):
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+
+        def write(count):
+            with local.connect(timeouts=PATIENT) as fresh:
+                topic = fresh.topic("events", create=True, partitions=1)
+                volume = fresh.volume("data", create=True)
+                for number in range(count):
+                    _, offset = topic.produce(b"%d" % number)
+                    volume.put(f"f{number}", b"x")
+                return offset, volume.info().position
+
+        local.admin.backups.create(tmp_path / "first")
+        offset, position = write(2)
+        restore(local, tmp_path / "first")
+        write(3)
+        assert len(list(client.topic("events").read(0, start=offset + 1))) == 3
+        with pytest.raises(holdfast.Expired, match="restored from a backup"):
+            client.volume("data").changes_page(position)
+
+        # A follower of a volume that is idle between two restores has lost nothing.
+        idle = client.volume("idle", create=True, changes_kept=2)
+        position = idle.info().position
+        local.admin.backups.finish_recovery()
+        local.admin.backups.create(tmp_path / "second")
+        restore(local, tmp_path / "second")
+        idle.put("f0", b"x")
+        assert [it.path for it in idle.changes_page(position).changes] == ["f0"]
+        idle.batch.put({"f1": b"x", "f2": b"x", "f3": b"x"})
+        assert [it.path for it in idle.changes()] == ["f2", "f3"]
+
+
 def test_bad_files_and_a_running_member_are_refused(tmp_path):
     with cluster() as local:
         backup, bad = tmp_path / "backup", tmp_path / "bad"

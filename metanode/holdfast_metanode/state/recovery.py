@@ -7,6 +7,9 @@ from holdfast_metanode.state import tables
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto.recovery_pb2 import RecoveryRecord
 
+POSITIONS_GAP = 10**12
+"""What each restore skips of inodes, offsets and change positions, and so of versions and ETags."""
+
 
 def recovery_of(reader: Reader) -> RecoveryRecord:
     """Returns the record of the last restore, which is empty if there was none."""
@@ -21,6 +24,11 @@ def put_recovery(writer: Writer, record: RecoveryRecord) -> None:
 def is_recovering(reader: Reader) -> bool:
     """Returns whether the cluster is in recovery mode."""
     return recovery_of(reader).is_recovering
+
+
+def first_position(reader: Reader) -> int:
+    """Returns where a new topic or change log begins: a restore may have lost one of its name."""
+    return recovery_of(reader).generation * POSITIONS_GAP
 
 
 def check_resumed(reader: Reader) -> None:

@@ -25,3 +25,4 @@ def test_positions_are_counted_as_in_a_list_of_the_changes(is_restore):
             assert change_log.next_position(volume, position) == positions[index + 1]
     for gap in volume.gaps:
         assert change_log.is_lost_position(volume, gap.after + 1)
+        assert not change_log.is_lost_position(volume, gap.until)

@@ -24,8 +24,6 @@ from holdfast_proto.streams_pb2 import TopicRecord
 # same backup also stays clear of what was issued after the first.
 _NAMESPACE_IDS_GAP = 10**9
 """Smaller than the others, because sites keep their tag above bit 40 of an id."""
-_POSITIONS_GAP = 10**12
-"""For inodes, offsets and change positions, from which versions and ETags are derived."""
 _BACKUPS_GAP = 10**6
 _EPOCHS_GAP = 1 << 16
 """Clients may know maps that no data node has reported."""
@@ -78,7 +76,7 @@ def _adopt(change: Change, reported: ClusterMap) -> ClusterMap:
 
 
 def _skip_identifiers(change: Change, restores: int, state_of_ms: int) -> None:
-    writer, gap = change.writer, restores * _POSITIONS_GAP
+    writer, gap = change.writer, restores * recovery.POSITIONS_GAP
     last = int.from_bytes(writer.get(tables.NAMESPACE_ID_LAST) or b"", "big")
     writer.put(tables.NAMESPACE_ID_LAST, (last + restores * _NAMESPACE_IDS_GAP).to_bytes(8, "big"))
     for _, value in list(writer.scan(tables.VOLUMES)):

@@ -13,6 +13,7 @@ from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layers import next_id
+from holdfast_metanode.state.recovery import first_position
 from holdfast_metanode.state.streams import offsets, topics
 from holdfast_metanode.state.streams.log import TopicLog
 from holdfast_proto import command_pb2 as records
@@ -44,6 +45,7 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
         retention_ms=limits.RETENTION_MS_DEFAULT,
         retention_bytes=-1,
         max_batch_bytes=limits.BATCH_BYTES_DEFAULT,
+        offset_floor=first_position(writer),
     )
     _apply_settings(topic, request)
     pool = pools.open_pool(

@@ -10,7 +10,9 @@ from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.change_log import skip_positions
 from holdfast_metanode.state.namespace.layers import create_layer, next_id
+from holdfast_metanode.state.recovery import first_position
 from holdfast_metanode.state.sites.gate import before_change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -85,6 +87,8 @@ def store_volume(change: Change, volume: ns.VolumeRecord, parent_layer: int) -> 
     volume.id = next_id(writer)
     volume.layer = create_layer(writer, parent_layer)
     volume.private_rows = create_layer(writer)
+    if skipped := first_position(writer):
+        skip_positions(volume, skipped, change.now_ms)
     catalog.add_volume(writer, volume)
     usage = catalog.usage_of(writer, volume.tenant_number)
     usage.volumes += 1

@@ -52,9 +52,8 @@ class ChangeLog:
 
 def skip_positions(volume: ns.VolumeRecord, count: int, state_of_ms: int) -> None:
     """Leaves a gap after the newest change, so that no position of a lost change is used again."""
-    if not volume.gaps or volume.gaps[-1].until != volume.position:
-        volume.gaps.add(after=volume.position, state_of_ms=state_of_ms)
-    volume.gaps[-1].until = volume.position = volume.position + count
+    volume.gaps.add(after=volume.position, until=volume.position + count, state_of_ms=state_of_ms)
+    volume.position += count
 
 
 def is_lost_position(volume: ns.VolumeRecord, position: int) -> bool:
@@ -64,8 +63,10 @@ def is_lost_position(volume: ns.VolumeRecord, position: int) -> bool:
 
 def next_position(volume: ns.VolumeRecord, position: int) -> int:
     """Returns the position of the change that follows `position`."""
-    gap_ends = (gap.until for gap in volume.gaps if gap.after <= position < gap.until)
-    return next(gap_ends, position) + 1
+    for gap in volume.gaps:
+        if gap.after <= position < gap.until:
+            position = gap.until
+    return position + 1
 
 
 def count_changes(volume: ns.VolumeRecord, after: int, until: int) -> int:
