@@ -182,7 +182,12 @@ class DataNode:
         )
         recovered_file = directory.recovered_file if restored else None
         trust = Trust(node, recovered_file, is_new=is_new, is_old_image=is_old_image)
-        marks = FlashMarkWorker(node, joined.flash_mark, accepts_old_image=flash.accept_old_image)
+        marks = FlashMarkWorker(
+            node,
+            joined.flash_mark,
+            directory.corruption_file,
+            accepts_old_image=flash.accept_old_image,
+        )
         workers = self._make_workers(node, view, membership, directory, trust)
         self._start_workers(parts, view, [*workers, marks] if restored else workers)
         # At the end, from here upwards: heartbeats end, nobody is sent here any more, background
@@ -201,7 +206,8 @@ class DataNode:
 
         def load() -> dict[str, Any]:
             found = load_of(node.stats(), durable_only=flash.durable_only)
-            return found | {"flash_mark": marks.mark}
+            marks.note_corruption(found["corrupt"])
+            return found | {"flash_mark": marks.mark, "had_corruption": marks.had_corruption}
 
         membership.start(
             view,

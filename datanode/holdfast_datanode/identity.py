@@ -69,6 +69,11 @@ class DataDirectory:
         return self.path / "flash-recovered"
 
     @property
+    def corruption_file(self) -> Path:
+        """Empty; exists once the node has dropped a corrupt block."""
+        return self.path / "had-corruption"
+
+    @property
     def knowledge_file(self) -> Path:
         """The newest cluster map and counters that this node has heard of."""
         return self.path / "cluster-map"

@@ -7,6 +7,7 @@ time in this module is an offset from it, so that readings of different ages can
 from __future__ import annotations
 
 import json
+import zlib
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
@@ -61,8 +62,9 @@ class ClusterClock:
         self._has_agreed = False
         """Whether this process has seen most clocks agree with the cluster's time."""
         with suppress(OSError, ValueError, TypeError):
-            boot_id, offset_ms, deletes_from_ms = json.loads(path.read_text())
-            if boot_id == machine.boot_id:
+            *content, checksum = json.loads(path.read_text())
+            boot_id, offset_ms, deletes_from_ms = content
+            if boot_id == machine.boot_id and checksum == _checksum(content):
                 self._offset_ms, self._deletes_from_ms = int(offset_ms), int(deletes_from_ms)
 
     def monotonic_ms(self) -> int:
@@ -211,10 +213,14 @@ class ClusterClock:
         partial = self._path.with_suffix(".partial")
         content = [self.machine.boot_id, self._offset_ms, self._deletes_from_ms]
         try:
-            partial.write_text(json.dumps(content))
+            partial.write_text(json.dumps([*content, _checksum(content)]))
             partial.rename(self._path)
         except OSError as error:
             _LOG.warning("failed to store the cluster's time", error=str(error))
+
+
+def _checksum(content: object) -> int:
+    return zlib.crc32(json.dumps(content).encode())
 
 
 def _medians(readings: Iterable[_Reading]) -> tuple[int, int]:

@@ -36,7 +36,7 @@ from holdfast_metanode.cluster.demand_exchange import DemandExchange
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.cluster.leadership import Leadership
-from holdfast_metanode.cluster.repair import RepairNeededError, note_peers, open_state
+from holdfast_metanode.cluster.repair import REPAIRING, RepairNeededError, note_peers, open_state
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
 from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
@@ -214,7 +214,10 @@ class Metanode:
 
     def _on_damage(self) -> None:
         self._fatal(RepairNeededError(f"its live state was damaged: {self._store.damage}"))
-        raise Unavailable("this member's metadata store is damaged and being repaired: try again")
+        raise Unavailable(
+            "this member's metadata store is damaged and being repaired: try again",
+            reason=REPAIRING,
+        )
 
     def _fatal(self, error: BaseException) -> None:
         with suppress(RuntimeError):

@@ -11,7 +11,7 @@ import subprocess
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
-from tests.metanode.test_process_backups import FILES, check_files, cluster
+from tests.metanode.test_process_backups import FILES, check_files, cluster, restore
 from tests.metanode.test_process_scan import lose_disks
 from tests.patience import PATIENT
 from tests.support.monitored_cluster import scrape
@@ -118,6 +118,7 @@ def test_the_last_copy_of_a_block_that_rotted_elsewhere_is_not_purged(tmp_path):
         node.start()
         local.wait_for_nodes(2)
         wait_for("a new mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark > 1, 30)
+        local.admin.backups.create(tmp_path / "backup")
         peer.stop()
         node.stop()
         with (peer.config_path.parent / "flash").open("r+b") as file:
@@ -131,8 +132,11 @@ def test_the_last_copy_of_a_block_that_rotted_elsewhere_is_not_purged(tmp_path):
             return local.admin.list_nodes().nodes[1].load.corrupt
 
         wait_for("the corruption", has_dropped_it, 60)
-        commands = local.admin.status().commands_applied
-        wait_for("its command", lambda: local.admin.status().commands_applied > commands, 30)
+        peer.restart()
+        node.start()
+        restore(local, tmp_path / "backup")  # The metadata forgets the corruption.
+        node.stop()
+        wait_for("its report", lambda: local.admin.list_nodes().nodes[1].load.had_corruption, 30)
         shutil.move(tmp_path / "image", flash)
         node.start()
         wait_for("the refusal", lambda: "to corruption" in node.log_path.read_text(), 60)

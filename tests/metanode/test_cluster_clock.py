@@ -188,3 +188,12 @@ def test_a_damaged_file_counts_as_a_reboot(tmp_path, content):
     assert member.clock.is_in_doubt
     member.run(1)
     assert (member.error_ms, member.clock.is_in_doubt) == (0, False)
+
+
+def test_a_damaged_file_does_not_move_the_time(tmp_path):
+    member = Member(tmp_path, ["here"])
+    intact = member.path.read_bytes()
+    for place in range(len(intact)):
+        member.path.write_bytes(intact[:place] + bytes([intact[place] ^ 1]) + intact[place + 1 :])
+        member.restart()
+        assert member.error_ms == 0

@@ -8,7 +8,7 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.metanode.test_process_backups import cluster, run
+from tests.metanode.test_process_backups import cluster, restore, run
 from tests.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -161,3 +161,38 @@ def test_a_month_passes_if_all_clocks_say_so_and_an_operator_can_take_it_back():
         assert abs(ahead_s(volume)) < HOUR_S
         check_short_lived_key(local, client)
         wait_for_collection(local)
+
+
+def test_backups_and_the_revocation_of_keys_work_after_the_time_was_set_back(tmp_path):
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+        path = local.members[0].config_path
+        config = path.read_text()
+        path.write_text(f'{config}[backup]\ndirectory = "{tmp_path}"\ninterval_s = 2\nkeep_s = 400')
+        volume = client.volume("data", create=True)
+        clocks = [MovableClock(it, MONTH_S) for it in (*local.members, *local.data_nodes)]
+
+        def newest_ms():
+            return max((it.created_at_ms for it in local.admin.status().backups), default=0)
+
+        local.data_nodes[0].stop()
+        clocks[0].start(after_reboot=True)
+        clocks[1].start()
+        assert ahead_s(volume) > MONTH_S / 2
+        key = client.keys.create()
+        wait_for("a backup", lambda: len(list(tmp_path.glob("*.hfb"))), 60)
+        local.data_nodes[0].stop()
+        for clock in clocks:
+            clock.shift(0)
+            clock.start()
+        wait_for_problems(local, "clock_ahead")
+        run(local, "clock", "confirm", "--yes")
+        confirmed_ms = newest_ms()
+        wait_for("another backup", lambda: newest_ms() > confirmed_ms, 60)
+        assert read_with(local, key) == b"x"
+        path.write_text(config)
+        clocks[0].start()
+        local.admin.backups.create(tmp_path / "backup")
+        restore(local, tmp_path / "backup")
+        run(local, "backup", "revoke-keys", "--yes")
+        with pytest.raises(holdfast.Unauthenticated):
+            read_with(local, key)

@@ -118,7 +118,7 @@ def test_the_only_member_repairs_one_copy_and_refuses_a_row_damaged_in_both():
         fill(local, verify_interval_s=3600)
         (member,) = local.members
         flip(files(member, "live")[0], RIGHT)
-        assert wait_until("the file", lambda: read(local)) == RIGHT
+        assert read(local) == RIGHT
         assert "metadata_repaired" in problems(local)
 
         member.stop()
@@ -129,3 +129,4 @@ def test_the_only_member_repairs_one_copy_and_refuses_a_row_damaged_in_both():
         with pytest.raises(holdfast.HoldfastError, match="holdfast backup restore"):
             read(local)
         assert read(local, "other/3") == b"x"
+        assert list(state_of(member).rglob("damaged-live/data.mdb"))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from pathlib import Path
 from typing import ClassVar
 
 from holdfast_datanode.workers.worker import Worker
@@ -17,13 +19,25 @@ class FlashMarkWorker(Worker):
 
     name: ClassVar[str] = "mark"
 
-    def __init__(self, node: Node, known: int, *, accepts_old_image: bool) -> None:
+    def __init__(
+        self, node: Node, known: int, corruption_file: Path, *, accepts_old_image: bool
+    ) -> None:
         """known: the mark that the cluster has of this flash."""
         super().__init__()
         self._node, self._accepts_old_image = node, accepts_old_image
         self.mark = known
         """What heartbeats report. It is never ahead of stable storage, except on an old image."""
         self._marked: tuple[int, ...] = (0,) * len(_CHANGES)
+        self._corruption_file = corruption_file
+        self.had_corruption = corruption_file.exists()
+        """It is kept on this node too, because a restore of the metadata could forget it."""
+
+    def note_corruption(self, dropped_blocks: int) -> None:
+        """Takes the number of corrupt blocks that the node has dropped since it started."""
+        if dropped_blocks and not self.had_corruption:
+            self.had_corruption = True
+            with suppress(OSError):
+                self._corruption_file.touch()
 
     def work(self) -> float:
         """One look."""

@@ -27,7 +27,7 @@ _RETRY_MS = 60_000
 _UNSCHEDULED_AGE_S_MAX = 2 * 86_400
 _FULL_SHARE = 0.8
 _TIME = "%Y%m%dT%H%M%SZ"
-_NAME = re.compile(r"holdfast-(?P<cluster>[0-9a-f]{8})-(?P<time>\d{8}T\d{6}Z)-\d+\.hfb")
+_NAME = re.compile(r"holdfast-(?P<cluster>[0-9a-f]{8})-(?P<time>\d{8}T\d{6}Z)-(?P<id>\d+)\.hfb")
 
 
 class BackupSchedule:
@@ -140,8 +140,8 @@ class BackupSchedule:
 def _prune(directory: Path, cluster: str, before_ms: int) -> None:
     """Removes this cluster's scheduled backups from before a time, except for the newest file."""
     names = [path.name for path in directory.glob("*.hfb")]
-    found = [it for it in map(_NAME.fullmatch, sorted(names)) if it and it["cluster"] == cluster]
-    for name in found[:-1]:
+    found = [it for it in map(_NAME.fullmatch, names) if it and it["cluster"] == cluster]
+    for name in sorted(found, key=lambda it: int(it["id"]))[:-1]:
         taken = datetime.strptime(name["time"], _TIME).replace(tzinfo=UTC)
         if taken.timestamp() < before_ms / 1000:
             (directory / name[0]).unlink(missing_ok=True)

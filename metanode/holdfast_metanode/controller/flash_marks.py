@@ -34,7 +34,7 @@ def _changed_marks(member: MemberContext) -> list[FlashMark]:
                 node=node.id,
                 incarnation=heard.incarnation,
                 mark=heard.load.flash_mark,
-                had_corruption=heard.load.corrupt > 0,
+                had_corruption=heard.load.had_corruption,
             )
             for node in view.map().nodes
             if (heard := member.detector.heard_from(node.id)) and not heard.is_join

@@ -15,6 +15,7 @@ from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.repair import REPAIRING
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.services.callers import authenticate, authenticate_writer
@@ -81,6 +82,8 @@ class NamespaceService(NamespaceServicer):
                 try:
                     reads.run(operation, result)
                 except HoldfastError as error:
+                    if error.details.get("reason") == REPAIRING:
+                        raise  # Clients retry only a call that fails as a whole.
                     set_error(result, error)
                 nbytes += result.ByteSize()
                 if nbytes > _READ_BYTES_MAX or reads.work > _READ_WORK_MAX:

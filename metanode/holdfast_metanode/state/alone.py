@@ -64,6 +64,5 @@ def _enter_recovery(change: Change, now_ms: int) -> None:
     record = recovery.recovery_of(change.reader)
     if not record.awaits_nodes:  # Otherwise no data node has ever seen the present epoch.
         record.map_epoch, record.state_of_ms = change.epoch(), change.counters().now_ms
-    record.restored_at_ms = max(now_ms, change.counters().now_ms)
-    record.is_recovering = record.awaits_nodes = True
+    record.restored_at_ms, record.is_recovering, record.awaits_nodes = now_ms, True, True
     recovery.put_recovery(change.writer, record)

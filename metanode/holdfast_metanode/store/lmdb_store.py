@@ -35,6 +35,8 @@ from holdfast_metanode.store.view import View
 
 _LIVE = "live-"
 _INCOMING = "incoming-"
+_KEPT = "damaged-live"
+"""A damaged live environment, which may have rows that the damaged checkpoint lacks."""
 _BOOT = "BOOT"
 _CLOSED = "CLOSED"
 _DAMAGED = b"damaged"
@@ -95,7 +97,10 @@ class LmdbStore:
         self.discard_staged()
         self._live = self._find_live() or self._rebuild_live(tolerates_damage)
         for other in set(folder.glob(f"{_LIVE}*")) - {self._live.folder}:
-            shutil.rmtree(other)
+            if self.damage and not (folder / _KEPT).exists():
+                other.rename(folder / _KEPT)
+            else:
+                shutil.rmtree(other)
         self.empty_trash()
         if self._checkpoints.index is not None and not (self._checkpoints.newest or self.damage):
             self.repaired = f"its checkpoint {self._checkpoints.index} was damaged"

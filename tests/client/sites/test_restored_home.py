@@ -125,9 +125,15 @@ def test_a_restored_volume_whose_home_has_moved_away_becomes_read_only(tmp_path)
             )
 
         wait_for("the report", is_reported, 90)
-        with eu.connect(timeouts=PATIENT) as restored:
+        with eu.connect(timeouts=holdfast.Timeouts(metadata_s=15, get_s=30)) as restored:
             with pytest.raises(holdfast.FailedPrecondition, match="site 'us' has a newer state"):
                 restored.volume("data").put("split", b"x")
+            with suppress(holdfast.Unavailable):  # The other site refuses it.
+                restored.sharing("data").share("us")
+            with pytest.raises(holdfast.FailedPrecondition, match="site 'us' has a newer state"):
+                restored.volume("data").put("split", b"x")
+            assert is_reported()
+            restored.sharing("data").unshare("us", force=True)
             assert restored.volume("data").get("old") == b"o"
             restored.volume("other").put("new", b"x")
             restored.delete_volume("data", force=True)

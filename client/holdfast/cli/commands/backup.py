@@ -177,6 +177,6 @@ def revoke_keys(
     with connection_of(context).admin() as admin:
         restored = admin.backups.revoke_restored_keys()
         for tenant in admin.list_tenants():
-            if tenant.created_at_ms <= restored.state_of_ms:
+            if tenant.number <= restored.tenant_last:
                 say(f"{tenant.name} {admin.rotate_key(tenant.name).api_key}")
                 admin.revoke_old_keys(tenant.name)

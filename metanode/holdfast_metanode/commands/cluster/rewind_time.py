@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import backups, levels, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace.rows import LOCK_SESSION, rows_prefix
 from holdfast_metanode.state.namespace.slices import find_slice
@@ -25,6 +25,7 @@ def apply(change: Change, command: RewindTime) -> records.Result:
         _rewind_slices(change, back_ms)
         _rewind_locks(change, back_ms)
         _rewind_sites(change, back_ms)
+        _rewind_backups(change)
     return records.Result()
 
 
@@ -66,3 +67,14 @@ def _rewind_sites(change: Change, back_ms: int) -> None:
         shared.frozen_until_ms = _earlier(shared.frozen_until_ms, back_ms)
         shared.recalled_at_ms = _earlier(shared.recalled_at_ms, back_ms)
         sites.put_shared(change.writer, shared)
+
+
+def _rewind_backups(change: Change) -> None:
+    """A backup from the future would hold up the schedule, and hide that none is taken."""
+    table = backups.backup_table(change.reader)
+    for backup in table.backups:
+        ahead_ms = max(0, backup.created_at_ms - change.now_ms)
+        backup.created_at_ms -= ahead_ms
+        backup.expires_at_ms -= ahead_ms
+    if table.backups:
+        backups.put_backup_table(change.writer, table)

@@ -71,13 +71,12 @@ def _finish(change: Change) -> None:
 
 def _revoke_keys(change: Change) -> None:
     """A derived key is valid only while its parent exists, so it needs no revocation."""
-    record = recovery.recovery_of(change.reader)
-    if not record.generation:
+    if not recovery.recovery_of(change.reader).generation:
         raise FailedPrecondition("this cluster was never restored")
     for tenant in list(change.tenants()):
         for key_id in list(access.access_key_ids(change.reader, tenant.number)):
             key = access.find_access_key(change.reader, key_id)
-            if key and not key.info.parent and key.info.created_at_ms <= record.state_of_ms:
+            if key and not key.info.parent and key.is_restored:
                 access.delete_access_key(change.writer, tenant.number, key_id)
                 tenant.access_keys -= 1
         change.put_tenant(tenant)

@@ -45,6 +45,8 @@ def resume(change: Change, known: NodeKnowledge) -> None:
     counters.space_last = max(counters.space_last, known.space_last + alone.SPACES_SKIPPED)
     counters.node_last = max(counters.node_last, node_last + alone.NODES_SKIPPED)
     change.put_counters(counters)
+    record.tenant_last = counters.tenant_last
+    _mark_keys(change)
     epoch = max(change.epoch() + 1, placed.epoch)
     change.writer.put(tables.EPOCH, (epoch - 1).to_bytes(8, "big"))
     change.put_map(replace(placed, epoch=epoch))
@@ -52,6 +54,14 @@ def resume(change: Change, known: NodeKnowledge) -> None:
     record.generation += restores
     record.awaits_nodes = False
     recovery.put_recovery(change.writer, record)
+
+
+def _mark_keys(change: Change) -> None:
+    """Times cannot tell a restored key from a new one, because they may have been set back."""
+    for row, value in list(change.writer.scan(tables.ACCESS_KEYS)):
+        key = records.AccessKeyRecord.FromString(value)
+        key.is_restored = True
+        change.writer.put(row, key.SerializeToString())
 
 
 def _adopt(change: Change, reported: ClusterMap) -> ClusterMap:

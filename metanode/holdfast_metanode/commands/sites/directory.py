@@ -120,7 +120,7 @@ def _merge(
             new.home != local.info.name
             and own
             and (own.tenant_number, own.name) == (tenant_number, entry.name)
-            and own.created_at_ms <= recovery_of(reader).restored_at_ms
+            and recovery_of(reader).generation
         ):
             return TWO_HOMES
         if new.home == site and local.info.name in new.sites:
@@ -158,6 +158,8 @@ def _merge(
         if records.find_shared(reader, volume_id) is None:
             return ""
         volume, shared = records.get_shared(reader, volume_id)
+    elif has_moved_on and not volume.is_away and recovery_of(reader).generation:
+        return TWO_HOMES
     if not volume.is_away:
         _confirm(shared, site, new, asked)
     elif site == new.home == volume.home and new.epoch == shared.sharing.epoch:

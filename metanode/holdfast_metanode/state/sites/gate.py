@@ -63,21 +63,32 @@ def check_served(reader: Reader, volume: ns.VolumeRecord, now_ms: int) -> None:
         raise not_now(f"volume {volume.name!r} is not available: {why}")
 
 
+def check_one_home(reader: Reader, volume: ns.VolumeRecord) -> None:
+    """Raises FailedPrecondition for a restored volume that has a newer home."""
+    if recovery_of(reader).generation and (site := newer_homes(reader).get(volume.id)):
+        raise FailedPrecondition(
+            f"volume {volume.name!r} is read-only, because it was restored from a backup and site "
+            f"{site!r} has a newer state: delete it here to use that one"
+        )
+
+
 def before_change(
     writer: Writer, volume: ns.VolumeRecord, now_ms: int, *, is_visible: bool = True
 ) -> None:
-    """Raises `not_now` unless a volume whose home is here may change.
+    """Raises as `check_one_home` and `before_deletion` unless a volume may change."""
+    if is_visible:
+        check_one_home(writer, volume)
+    before_deletion(writer, volume, now_ms, is_visible=is_visible)
+
+
+def before_deletion(
+    writer: Writer, volume: ns.VolumeRecord, now_ms: int, *, is_visible: bool = True
+) -> None:
+    """Raises `not_now` while other sites keep a volume whose home is here from changing.
 
     A change that reads can see must wait until no read lease is left, and this recalls them.
-    Raises FailedPrecondition for a restored volume that has a newer home.
     """
     if not volume.home:
-        is_restored = is_visible and volume.created_at_ms <= recovery_of(writer).restored_at_ms
-        if is_restored and (site := newer_homes(writer).get(volume.id)):
-            raise FailedPrecondition(
-                f"volume {volume.name!r} is read-only, because it was restored from a backup and "
-                f"site {site!r} has a newer state: delete it here to use that one"
-            )
         return
     check_served(writer, volume, now_ms)
     _, shared = records.get_shared(writer, volume.id)
