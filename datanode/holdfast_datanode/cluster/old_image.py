@@ -50,9 +50,9 @@ class OldImage:
         if held and (joined.others_were_replaced or joined.others_had_corruption):
             loss = "their flash" if joined.others_were_replaced else "blocks to corruption"
             raise Unavailable(
-                f"the flash is an old image, and other nodes have lost {loss}. So it may have the "
-                "last copies of lost blocks, and also deleted ones: set flash.accept_old_image to "
-                "keep them all, or start with an empty flash"
+                f"the flash is an old image, and other nodes may have lost {loss}. So it may have "
+                "the last copies of lost blocks, and also deleted ones: set flash.accept_old_image "
+                "to keep them all, or start with an empty flash"
             )
         groups = np.ones(map_.group_count, np.bool_)
         survey = durable_survey(self._node, self._view, map_, groups, 0, _DEADLINE_MS, only=spaces)

@@ -30,7 +30,7 @@ class FlashMarkWorker(Worker):
         self._marked: tuple[int, ...] = (0,) * len(_CHANGES)
         self._corruption_file = corruption_file
         self.had_corruption = corruption_file.exists()
-        """It is kept on this node too, because a restore of the metadata could forget it."""
+        """It is kept on this node too, because the node may restart before it has reported it."""
 
     def note_corruption(self, dropped_blocks: int) -> None:
         """Takes the number of corrupt blocks that the node has dropped since it started."""

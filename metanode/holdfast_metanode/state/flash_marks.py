@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto.meta_pb2 import JoinReply
 from holdfast_proto.recovery_pb2 import FlashMark
@@ -21,7 +22,9 @@ def describe_flash(reader: Reader, incarnation: int, reply: JoinReply) -> None:
     reply.flash_mark = own.mark if own.incarnation == incarnation else 0
     reply.flash_was_replaced = incarnation in own.replaced
     reply.others_were_replaced = reply.flash_was_replaced and any(it.replaced for it in others)
-    reply.others_had_corruption = any(it.had_corruption for it in others)
+    # A restore forgets reports, and a node that is down cannot repeat its own.
+    was_restored = bool(recovery_of(reader).generation)
+    reply.others_had_corruption = was_restored or any(it.had_corruption for it in others)
 
 
 def is_news(reader: Reader, mark: FlashMark) -> bool:
