@@ -25,6 +25,19 @@ def copy(source, target):
     subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
 
 
+def take_old_image(local, image):
+    """Copies the first node's flash, lets its mark rise, and returns the path of the flash."""
+    node = local.data_nodes[0]
+    flash = node.config_path.parent / "flash"
+    wait_for("the mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark, 30)
+    node.stop()
+    copy(flash, image)
+    node.start()
+    local.wait_for_nodes(len(local.data_nodes))
+    wait_for("a new mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark > 1, 30)
+    return flash
+
+
 def tombstones(node):
     ready = json.loads(next(node.config_path.parent.rglob("ready.json")).read_text())
     return scrape(ready["metrics_address"])("holdfast_datanode_flash_tombstones")
@@ -84,13 +97,7 @@ def test_an_old_image_brings_lost_files_back(tmp_path):
         volume = client.volume("data", create=True, redundancy="mirror:2")
         volume.batch.put(FILES)
         node = local.data_nodes[0]
-        flash = node.config_path.parent / "flash"
-        wait_for("the mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark, 30)
-        node.stop()
-        copy(flash, tmp_path / "image")
-        node.start()
-        local.wait_for_nodes(2)
-        wait_for("a new mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark > 1, 30)
+        flash = take_old_image(local, tmp_path / "image")
         lose_disks(local, local.data_nodes)
         volume.put("later", FILES["f1"])
         wait_for("no degraded file", lambda: not local.admin.scan().summary.degraded_chunks, 60)
@@ -111,13 +118,7 @@ def test_the_last_copy_of_a_block_that_rotted_elsewhere_is_not_purged(tmp_path):
         assert space.put([b"key"], space.register(block).blocks()).all_kept
         target = space.register(read).blocks()
         node, peer = local.data_nodes
-        flash = node.config_path.parent / "flash"
-        wait_for("the mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark, 30)
-        node.stop()
-        copy(flash, tmp_path / "image")
-        node.start()
-        local.wait_for_nodes(2)
-        wait_for("a new mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark > 1, 30)
+        flash = take_old_image(local, tmp_path / "image")
         local.admin.backups.create(tmp_path / "backup")
         peer.stop()
         node.stop()

@@ -13,7 +13,7 @@ _NAMED_MAX = 20
 
 
 async def report_two_homes(member: MemberContext) -> None:
-    """Runs until it is cancelled. A peer cannot take an unshared volume: an operator decides."""
+    """Runs until it is cancelled. Only a replica may take a home over, so an operator decides."""
     while True:
         await asyncio.sleep(_INTERVAL_S)
         with member.machine.view() as view:

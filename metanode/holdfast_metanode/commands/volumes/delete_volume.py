@@ -14,7 +14,7 @@ from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.rows import Rows
 from holdfast_metanode.state.namespace.tree import ROOT, Tree
 from holdfast_metanode.state.sites import diverged
-from holdfast_metanode.state.sites.gate import before_deletion
+from holdfast_metanode.state.sites.gate import require_exclusive
 from holdfast_metanode.state.sites.records import get_shared
 from holdfast_metanode.state.sites.residency import why_not_movable
 from holdfast_metanode.store.interface import Writer
@@ -31,7 +31,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     volume = catalog.get_volume(writer, tenant_number, request.name)
     if volume.snapshot:
         owner = catalog.get_volume(writer, tenant_number, volume.name)
-        before_deletion(writer, owner, change.now_ms)
+        require_exclusive(writer, owner, change.now_ms)
         owner.snapshots -= 1
         catalog.put_volume(writer, owner)
         _remove(writer, volume)
@@ -73,7 +73,7 @@ def _end_sharing(change: Change, volume: ns.VolumeRecord) -> None:
         why = diverged.advice(volume.name, copy)
     if why:
         raise FailedPrecondition(f"volume {volume.name!r} cannot be deleted yet: {why}")
-    before_deletion(change.writer, volume, change.now_ms)
+    require_exclusive(change.writer, volume, change.now_ms)
     forget_sharing(change, volume, shared)
 
 

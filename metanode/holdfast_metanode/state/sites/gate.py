@@ -75,13 +75,13 @@ def check_one_home(reader: Reader, volume: ns.VolumeRecord) -> None:
 def before_change(
     writer: Writer, volume: ns.VolumeRecord, now_ms: int, *, is_visible: bool = True
 ) -> None:
-    """Raises as `check_one_home` and `before_deletion` unless a volume may change."""
+    """Raises as `check_one_home` and `require_exclusive` unless a volume may change."""
     if is_visible:
         check_one_home(writer, volume)
-    before_deletion(writer, volume, now_ms, is_visible=is_visible)
+    require_exclusive(writer, volume, now_ms, is_visible=is_visible)
 
 
-def before_deletion(
+def require_exclusive(
     writer: Writer, volume: ns.VolumeRecord, now_ms: int, *, is_visible: bool = True
 ) -> None:
     """Raises `not_now` while other sites keep a volume whose home is here from changing.
