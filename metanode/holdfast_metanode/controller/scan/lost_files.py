@@ -129,8 +129,13 @@ class LostFiles:
             segment = streams_pb2.Segment.FromString(value)
             if self._lost_extents(segment.extent):
                 file = LostFile(topic=topic.name, partition=int.from_bytes(key[:4]))
-                file.first_offset, file.end_offset = segment.start_offset, segment.end_offset
-                self._add(topic.tenant_number, file)
+                with self._pages.machine.view() as view:
+                    start = topics.partition_of(view.reader, topic, file.partition).start_offset
+                # The segments of deleted records stay until the next trim.
+                file.first_offset = max(segment.start_offset, start)
+                file.end_offset = segment.end_offset
+                if file.first_offset < file.end_offset:
+                    self._add(topic.tenant_number, file)
 
 
 def _bits(extent: Extent) -> int:
