@@ -13,13 +13,13 @@ import zipfile
 from pathlib import Path
 
 SOURCES = Path(__file__).resolve().parents[2] / "build" / "engines" / "vllm-sources"
-NEWEST = "0.35.0"
+TESTED = ("0.35.0", "0.36.0")
 
 
 def main() -> None:
-    """Fetches each version that the command line names, or the newest supported one."""
+    """Fetches each version that the command line names, or those that the tests need."""
     SOURCES.mkdir(parents=True, exist_ok=True)
-    for version in sys.argv[1:] or [NEWEST]:
+    for version in sys.argv[1:] or TESTED:
         if (SOURCES / version).exists():
             continue
         # Unpacked beside its place and then renamed, so that an interrupted run leaves no part.

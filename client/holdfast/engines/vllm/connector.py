@@ -31,7 +31,7 @@ from holdfast.engines.vllm.model.fingerprint_fields import engine_fields
 from holdfast.engines.vllm.model.layout import Layout, check_engine, layout_of
 from holdfast.engines.vllm.model.model_info import started_ns
 from holdfast.engines.vllm.model.shard import Shard
-from holdfast.engines.vllm.scheduler.events import stored_event
+from holdfast.engines.vllm.scheduler.events import Events
 from holdfast.engines.vllm.scheduler.record import BoundaryState
 from holdfast.engines.vllm.scheduler.scheduler_side import SchedulerSide
 from holdfast.engines.vllm.settings import VllmSettings
@@ -148,6 +148,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         self._counters = Counters()
         self._scheduler: SchedulerSide | None = None
         self._worker: WorkerSide | None = None
+        self._events: Events | None = None
         self._shards = HoldfastShards((), "")
         self._received = Received()
         self._hook = f"hook_seconds/{role.name.lower()}"
@@ -165,6 +166,8 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
                     vllm_config.parallel_config.world_size,
                     prefix_caching=vllm_config.cache_config.enable_prefix_caching,
                 )
+                if getattr(vllm_config.kv_events_config, "enable_kv_cache_events", False):
+                    self._events = Events(self._scheduler.spaces, self._layout, self._counters)
 
     def _read_layout(self) -> Layout | None:
         try:
@@ -327,13 +330,11 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return True
 
     def take_events(self) -> Iterable[Any]:
-        """KV events for the blocks stored since the last call, if the engine publishes events."""
-        if self._scheduler is None or self._layout is None:
+        """Returns the KV events since the last call, if the engine publishes events."""
+        if self._scheduler is None:
             return ()
-        stored, config = self._scheduler.take_stored(), self._vllm_config.kv_events_config
-        if config is None or not config.enable_kv_cache_events:
-            return ()
-        return [stored_event(request, blocks, self._layout) for request, blocks in stored]
+        stored = self._scheduler.take_stored()
+        return () if self._events is None else self._events.take(stored, self._scheduler.generation)
 
     # ------------------------------------------------------------------------ worker's side
 

@@ -24,6 +24,8 @@ class Layout:
     """Tokens of which hits are whole multiples."""
     hash_tokens: int
     """Tokens of one block hash."""
+    lookahead_tokens: int = 0
+    """Tokens after a block that its hash covers, because a drafter's KV depends on them."""
 
 
 def layout_of(vllm_config: Any, kv_cache_config: Any) -> Layout:

@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from vllm.distributed.kv_events import BlockStored
 from vllm.v1.core.kv_cache_utils import maybe_convert_block_hash
 
+from holdfast.engines._core.counters import Counters
 from holdfast.engines.vllm.model.layout import Layout
+from holdfast.engines.vllm.scheduler.spaces import Spaces
 from holdfast.engines.vllm.step import Blocks
 
 MEDIUM = "STORAGE"
+
+
+class Events:
+    """Tells routers which blocks this engine has stored."""
+
+    def __init__(self, spaces: Spaces, layout: Layout, counters: Counters) -> None:
+        self._layout = layout
+
+    def take(self, stored: Sequence[tuple[Any, Blocks]], generation: int) -> list[Any]:
+        """Returns the events to publish. stored: the blocks stored since the last call."""
+        return [stored_event(request, blocks, self._layout) for request, blocks in stored]
 
 
 def stored_event(request: Any, blocks: Blocks, layout: Layout) -> Any:

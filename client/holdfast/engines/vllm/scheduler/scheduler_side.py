@@ -245,6 +245,11 @@ class SchedulerSide:
         return stored
 
     @property
+    def generation(self) -> int:
+        """Rises whenever the engine stops using the keys that it has stored blocks under."""
+        return self._generation
+
+    @property
     def busy(self) -> bool:
         """Whether saves are under way, so that the engine must go on stepping to hear of them."""
         return self._holds.busy

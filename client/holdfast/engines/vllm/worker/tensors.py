@@ -11,12 +11,9 @@ import torch
 from holdfast import Region
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.space_handle import CLOSE_S
-from holdfast.engines.vllm.gpu.cuda_device import CudaDevice
-from holdfast.engines.vllm.gpu.device_memory import DeviceMemory
-from holdfast.engines.vllm.gpu.direct_pages import Allocation, DirectPages, check_gpu_direct
-from holdfast.engines.vllm.gpu.tiles import tiled_bytes, tiles_of
+from holdfast.engines.vllm.gpu.setup import device_memory_of
 from holdfast.engines.vllm.settings import VllmSettings
-from holdfast.engines.vllm.worker.kv_memory import HostMemory, KvMemory, Page, joined
+from holdfast.engines.vllm.worker.kv_memory import HostMemory, KvMemory, Page
 from holdfast.errors import Unsupported
 
 
@@ -62,52 +59,22 @@ class KvTensors:
 
     def memory(
         self,
-        groups: Mapping[int, Sequence[str]],
+        pages: Mapping[int, Sequence[Page]],
         settings: VllmSettings,
         counters: Counters,
         log: logging.Logger,
     ) -> KvMemory:
-        """Memory to move blocks of `groups` (layers by KV group) from and to.
+        """Memory to move blocks from and to. pages: by the number that a transfer names.
 
         Raises Unsupported, with what to do, for memory that cannot be reached.
         """
-        pages = {group: self.pages(names) for group, names in groups.items()}
         if not self.on_host:
-            return self._device_memory(pages, settings, counters, log)
+            return device_memory_of(self._storages, self._blocks, pages, settings, counters, log)
         regions = {
             number: Region.of_buffer(storage.numpy(), 1, CLOSE_S)
             for number, storage in enumerate(self._storages)
         }
         return HostMemory(regions, pages)
-
-    def _device_memory(
-        self,
-        pages: Mapping[int, Sequence[Page]],
-        settings: VllmSettings,
-        counters: Counters,
-        log: logging.Logger,
-    ) -> DeviceMemory:
-        places = {storage.device for storage in self._storages}
-        if len(places) != 1 or next(iter(places)).type != "cuda":
-            raise Unsupported(
-                f"the KV cache is on unsupported devices: {', '.join(sorted(map(str, places)))}"
-            )
-        index = next(iter(places)).index
-        addresses = [storage.data_ptr() for storage in self._storages]
-        tables = {group: tiles_of(joined(each), addresses) for group, each in pages.items()}
-        device = CudaDevice(index, lambda: torch.cuda.current_stream(index).cuda_stream, tables)
-        block_bytes = {group: tiled_bytes(tiles) for group, tiles in tables.items()}
-        direct = None
-        if settings.gpu_direct:
-            allocations = [Allocation(it.data_ptr(), it.numel(), it) for it in self._storages]
-            try:
-                check_gpu_direct(device, allocations, settings.rdma_device)
-                direct = DirectPages(allocations, pages)
-            except Unsupported as error:
-                log.warning(
-                    "gpu_direct is disabled, so blocks are copied through host memory: %s", error
-                )
-        return DeviceMemory(device, block_bytes, self._blocks, settings, counters, log, direct)
 
     def _page(self, name: str, tensor: Any) -> Page:
         if not isinstance(tensor, torch.Tensor):

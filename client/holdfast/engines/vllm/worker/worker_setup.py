@@ -38,7 +38,8 @@ def worker_of(
         for number, group in enumerate(kv_cache_config.kv_cache_groups)
         if (names := [name for name in group.layer_names if name in tensors])
     }
-    memory = tensors.memory(layers, settings, connection.counters, connection.log)
+    pages = {number: tensors.pages(names) for number, names in layers.items()}
+    memory = tensors.memory(pages, settings, connection.counters, connection.log)
     try:
         shards = _shards(vllm_config, kv_cache_config, layout, tensors, layers, memory)
     except Unsupported:
