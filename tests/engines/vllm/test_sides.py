@@ -242,9 +242,7 @@ def test_an_engine_that_wants_its_blocks_back_gets_them_at_once(
             worker.side.begin(engine.scheduler.step({}, lambda name: [], {}))
             worker.memory[:] = 255
         assert engine.run("b", prompt(6)) % HASH_TOKENS == 0
-        # A save gets Busy for as long as the cancelled one reserves its keys on the data node.
-        loaded = (engine.run(f"c{number}", prompt(6)) for number in range(1000))
-        assert 6 * HASH_TOKENS in loaded
+        assert engine.run("c", prompt(6)) == 6 * HASH_TOKENS
 
 
 def test_what_fills_at_the_end_of_a_request_is_stored_too(

@@ -24,7 +24,7 @@ from holdfast.engines.vllm.gpu.device_memory import DeviceMemory
 from holdfast.engines.vllm.gpu.tiles import tiles_of
 from holdfast.engines.vllm.model.shard import Shard
 from holdfast.engines.vllm.scheduler.groups import KvGroup
-from holdfast.engines.vllm.scheduler.record import BoundaryState
+from holdfast.engines.vllm.scheduler.record import BoundaryState, Hashing
 from holdfast.engines.vllm.scheduler.scheduler_side import SchedulerSide
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.step import Report, Step
@@ -197,7 +197,7 @@ class StandInEngine:
         align = max(group.block_tokens for group in groups)
         self.connection = Connection(self.settings, self.counters)
         self.scheduler = SchedulerSide(
-            self.settings, self.connection, self.groups, align, HASH_TOKENS, workers
+            self.settings, self.connection, self.groups, align, Hashing(HASH_TOKENS), workers
         )
         self.scheduler.bind(self.pool)
         ranks = [0] * workers if replicated else list(range(workers))

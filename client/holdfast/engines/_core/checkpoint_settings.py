@@ -23,3 +23,7 @@ class CheckpointSettings(EngineSettings):
     """Whether workers hash the weights in memory after a reset or a weight update, so that replicas
     share blocks again. If False, the engine shares nothing from then until it restarts.
     """
+    harmless_settings: tuple[str, ...] = ()
+    """Engine settings that Holdfast does not know and that the operator guarantees not to change
+    the KV cache. Name them as the warning at start-up does.
+    """

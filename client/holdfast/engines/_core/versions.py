@@ -12,6 +12,12 @@ from typing import Any
 from holdfast.engines._core.lazy_import import on_request
 
 
+def release_of(version: str) -> tuple[int, ...]:
+    """Returns the numbers that `version` begins with; none for a build that has no number."""
+    found = re.match(r"\d+(\.\d+)+", version)
+    return () if found is None else tuple(map(int, found.group().split(".")))
+
+
 @dataclass(frozen=True, slots=True)
 class Versions:
     """A range of releases. A bound covers every release that begins with its numbers."""
@@ -23,11 +29,10 @@ class Versions:
 
     def covers(self, version: str) -> bool:
         """Whether `version` is in the range; true for a build that has no number."""
-        found = re.match(r"\d+(\.\d+)+", version)
-        if found is None:
-            return True
-        release = tuple(map(int, found.group().split(".")))
-        return self.oldest <= release and release[: len(self.newest)] <= self.newest
+        release = release_of(version)
+        return not release or (
+            self.oldest <= release and release[: len(self.newest)] <= self.newest
+        )
 
     def on_request(self, package: str, name: str, module: str) -> Callable[[str], Any]:
         """As `on_request`, with an error or a warning that names the supported versions."""
@@ -53,6 +58,6 @@ class Versions:
         return checked
 
 
-VLLM = Versions("vLLM", (0, 32), (0, 35))
+VLLM = Versions("vLLM", (0, 32), (0, 36))
 LMCACHE = Versions("LMCache", (0, 5, 6), (0, 5, 7))
 SGLANG = Versions("SGLang", (0, 5, 23), (1, 0))

@@ -7,7 +7,7 @@ from threading import Lock, Thread
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._identity.fingerprint import Fields
-from holdfast.errors import ConfigInvalid, HoldfastError
+from holdfast.errors import ConfigInvalid, HoldfastError, Unsupported
 
 Known = Callable[["Fields | None"], object]
 _TO_SET = "; set weights to the checkpoint's folder, or identify the weights with weights_id"
@@ -47,7 +47,7 @@ class LazyFields:
                 "failed to compute the model's fingerprint, serving goes on without the "
                 "cluster: %s%s",
                 error,
-                "" if isinstance(error, ConfigInvalid) else _TO_SET,  # that says it by itself
+                "" if isinstance(error, ConfigInvalid | Unsupported) else _TO_SET,
                 exc_info=None if known else error,
             )
         with self._lock:

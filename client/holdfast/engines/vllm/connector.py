@@ -27,18 +27,26 @@ from vllm.platforms import current_platform
 from holdfast.engines._core.callers import caller_of
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
+from holdfast.engines.vllm.model.engine_settings import names_media_by_counter
 from holdfast.engines.vllm.model.fingerprint_fields import engine_fields
-from holdfast.engines.vllm.model.layout import Layout, check_engine, layout_of
+from holdfast.engines.vllm.model.layout import (
+    Layout,
+    check_engine,
+    layout_of,
+    recovers_from_sync_loads,
+)
 from holdfast.engines.vllm.model.model_info import started_ns
 from holdfast.engines.vllm.model.shard import Shard
 from holdfast.engines.vllm.scheduler.events import Events
-from holdfast.engines.vllm.scheduler.record import BoundaryState
+from holdfast.engines.vllm.scheduler.groups import is_plain
+from holdfast.engines.vllm.scheduler.record import BoundaryState, Hashing
 from holdfast.engines.vllm.scheduler.scheduler_side import SchedulerSide
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.stats import HoldfastPromMetrics, HoldfastStats
 from holdfast.engines.vllm.step import Report, Step
+from holdfast.engines.vllm.worker.shards import open_shards
 from holdfast.engines.vllm.worker.worker_side import Received, WorkerSide
-from holdfast.errors import Unsupported
+from holdfast.errors import ConfigInvalid, Unsupported
 
 _LOG = logging.getLogger("vllm.holdfast")
 H = TypeVar("H", bound=Callable[..., Any])
@@ -127,6 +135,19 @@ def _check_failure_policy(transfer_config: Any) -> None:
         )
 
 
+def _settings_of(vllm_config: Any, transfer_config: Any) -> VllmSettings:
+    settings = VllmSettings.of(transfer_config.kv_connector_extra_config or {})
+    size = vllm_config.parallel_config.tensor_parallel_size
+    if (settings.store_tp_size or size) % size:
+        raise ConfigInvalid(
+            f"store_tp_size is {settings.store_tp_size}, which is not a multiple of this engine's "
+            f"tensor-parallel size, {size}"
+        )
+    saves = settings.save and transfer_config.kv_role != "kv_consumer"
+    load = settings.load if recovers_from_sync_loads() else "async"
+    return settings.model_copy(update={"save": saves, "load": load})
+
+
 class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
     """Stores KV blocks in a Holdfast cluster. `VllmSettings` lists its settings.
 
@@ -136,10 +157,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     def __init__(self, vllm_config: Any, role: KVConnectorRole, kv_cache_config: Any) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
-        extra = self._kv_transfer_config.kv_connector_extra_config or {}
-        self._settings = VllmSettings.of(extra)
-        if self._kv_transfer_config.kv_role == "kv_consumer":
-            self._settings = self._settings.model_copy(update={"save": False})
+        self._settings = _settings_of(vllm_config, self._kv_transfer_config)
         outer = caller_of(MultiConnector)
         self._nested = outer is not None
         if role == KVConnectorRole.SCHEDULER:
@@ -153,29 +171,37 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         self._received = Received()
         self._hook = f"hook_seconds/{role.name.lower()}"
         self._connection: Connection | None = None
-        self._layout = self._read_layout()
-        if self._layout is not None:
-            self._connection = Connection(self._settings, self._counters, _LOG)
-            if role == KVConnectorRole.SCHEDULER:
-                self._scheduler = SchedulerSide(
-                    self._settings,
-                    self._connection,
-                    self._layout.groups,
-                    self._layout.align,
-                    self._layout.hash_tokens,
-                    vllm_config.parallel_config.world_size,
-                    prefix_caching=vllm_config.cache_config.enable_prefix_caching,
-                )
-                if getattr(vllm_config.kv_events_config, "enable_kv_cache_events", False):
-                    self._events = Events(self._scheduler.spaces, self._layout, self._counters)
-
-    def _read_layout(self) -> Layout | None:
+        self._layout: Layout | None = None
         try:
-            return layout_of(self._vllm_config, self._kv_cache_config)
+            self._layout = layout_of(vllm_config, kv_cache_config, self._settings)
         except Unsupported as error:
-            _LOG.error("serving goes on without Holdfast: %s", error)
-            self._counters.add("unsupported")
-            return None
+            self._shards = HoldfastShards((), str(error))
+            if role == KVConnectorRole.SCHEDULER:
+                self._refuse(str(error))
+            return
+        self._connection = Connection(self._settings, self._counters, _LOG)
+        if role == KVConnectorRole.SCHEDULER:
+            self._start_scheduler(self._layout, self._connection)
+
+    def _start_scheduler(self, layout: Layout, connection: Connection) -> None:
+        config = self._vllm_config
+        self._scheduler = SchedulerSide(
+            self._settings,
+            connection,
+            layout.groups,
+            layout.align,
+            Hashing(layout.hash_tokens, layout.lookahead_tokens, names_media_by_counter(config)),
+            config.parallel_config.world_size,
+            prefix_caching=config.cache_config.enable_prefix_caching,
+        )
+        if getattr(config.kv_events_config, "enable_kv_cache_events", False):
+            self._events = Events(self._scheduler.spaces, layout, self._counters)
+
+    def _refuse(self, reason: str) -> None:
+        """Turns offloading off. Only the scheduler side says so, however many workers agree."""
+        _LOG.warning("serving goes on without Holdfast: %s", reason)
+        self._counters.add("unsupported")
+        self._scheduler = None
 
     def _spent(self, nanoseconds: int) -> None:
         self._counters.add(self._hook, nanoseconds / 1e9)
@@ -249,17 +275,17 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
 
     def set_xfer_handshake_metadata_pp_aware(self, metadata: Any) -> None:
         """Receives the handshakes of all workers."""
+        if self._scheduler is None or self._layout is None:
+            return
         workers = _ask_workers() if self._nested else list(metadata.values())
-        for reported in workers:
-            if reported.reason:
-                _LOG.error("serving goes on without Holdfast: %s", reported.reason)
-                self._scheduler = None
-        if self._scheduler is not None and self._layout is not None:
-            shards = [shard for reported in workers for shard in reported.shards]
-            fields = partial(
-                engine_fields, self._vllm_config, self._layout, self._settings, self._started_ns
-            )
-            self._scheduler.spaces.gather(shards, fields)
+        if reason := next((each.reason for each in workers if each.reason), None):
+            self._refuse(reason)
+            return
+        shards = [shard for reported in workers for shard in reported.shards]
+        fields = partial(
+            engine_fields, self._vllm_config, self._layout, self._settings, self._started_ns
+        )
+        self._scheduler.spaces.gather(shards, fields)
 
     @_timed
     def on_new_request(self, request: Any) -> None:
@@ -347,7 +373,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         from holdfast.engines._identity.tensor_digest import worker_digest
         from holdfast.engines.vllm.model.adapter_loads import watch_adapters
         from holdfast.engines.vllm.model.weight_changes import watch_weights
-        from holdfast.engines.vllm.worker.worker_setup import worker_of
+        from holdfast.engines.vllm.worker.worker_setup import caches_of
 
         engine_worker = caller_of(WorkerBase)
         loras = getattr(getattr(engine_worker, "model_runner", None), "lora_manager", None)
@@ -356,14 +382,12 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
                 raise Unsupported(
                     "Holdfast cannot observe how this version of vLLM loads LoRA adapters"
                 )
-            self._worker, shards = worker_of(
-                self._vllm_config,
-                self._kv_cache_config,
-                self._layout,
-                self._connection,
-                self._settings,
-                kv_caches,
+            config, cache = self._vllm_config, self._kv_cache_config
+            caches, rank = caches_of(config, cache.num_blocks, kv_caches, engine_worker)
+            memory, shards = open_shards(
+                config, cache, self._layout, self._connection, self._settings, caches, rank
             )
+            self._worker = WorkerSide(self._connection, memory, shards)
             self._shards = HoldfastShards(tuple(shards), "")
             watch_weights(self._worker.weights_changed)
             if loras is not None:
@@ -418,10 +442,10 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         if self._worker is None:
             return KVConnectorTransferResults()
         self._received = self._worker.receive(finished_req_ids)
-        several = self._layout is not None and len(self._layout.groups) > 1
+        failed = set() if self._keeps_valid_prefix else self._received.failed
         return KVConnectorTransferResults(
             finished_recving=set(self._received.requests),
-            failed_recving=self._received.failed & self._received.requests if several else set(),
+            failed_recving=failed & self._received.requests,
         )
 
     def get_finished(self, finished_req_ids: set[str]) -> tuple[set[str] | None, set[str] | None]:
@@ -429,11 +453,12 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
         return None, self.get_transfer_results(finished_req_ids).finished_recving or None
 
     def get_block_ids_with_load_errors(self) -> set[int]:
-        """Returns the blocks that failed to load. With several KV groups the ids are ambiguous,
-        and the requests are reported instead.
-        """
-        several = self._layout is not None and len(self._layout.groups) > 1
-        return set() if several else self._received.invalid_blocks
+        """Returns the blocks that failed to load, unless whole requests are reported instead."""
+        return self._received.invalid_blocks if self._keeps_valid_prefix else set()
+
+    @property
+    def _keeps_valid_prefix(self) -> bool:
+        return self._layout is None or is_plain(self._layout.groups)
 
     @_timed
     def build_connector_worker_meta(self) -> HoldfastWorkerMetadata | None:

@@ -14,7 +14,8 @@ class VllmSettings(CheckpointSettings):
 
     load: Literal["async", "sync"] = "async"
     """Whether a request's blocks load in the background ("async") or block its first forward pass
-    ("sync"). Models with several KV groups and engines with several workers always use "async".
+    ("sync"). "sync" needs vLLM 0.36, one worker and a model with only full attention; other
+    engines use "async".
     """
     load_policy: Literal["when_faster", "always"] = Field(
         default="when_faster", validation_alias=AliasChoices("load_policy", "offer")
@@ -22,6 +23,10 @@ class VllmSettings(CheckpointSettings):
     """Whether a hit is loaded always, or only if that is expected to be faster than computing."""
     save: bool = True
     """Whether blocks are stored. False makes the cache read-only."""
+    store_tp_size: Annotated[int, Field(ge=1, le=1024)] | None = None
+    """Blocks are stored as an engine of this tensor-parallel size stores them, so that both share
+    them. It must be a multiple of this engine's size, which is the default.
+    """
     save_bytes_max: Annotated[int, Field(ge=1 << 20, le=1 << 50)] = 1 << 30
     """The most bytes that all workers together are saving at a time. Further blocks wait."""
     staging_bytes: Annotated[int, Field(ge=2 << 20, le=1 << 40)] = 512 << 20

@@ -190,7 +190,7 @@ def interfaces(asked: dict[str, Any]) -> Checks:
 
     from holdfast.engines.vllm import connector
     from holdfast.engines.vllm.model import adapter_loads, weight_changes
-    from holdfast.engines.vllm.model.cache_groups import read_group, specs_of
+    from holdfast.engines.vllm.model.cache_groups import layer_specs, read_group
     from holdfast.engines.vllm.worker import worker_setup
     from holdfast.engines.vllm_tier import HoldfastTier
     from tests.engines.real.vllm_engine import connector as settings
@@ -211,7 +211,7 @@ def interfaces(asked: dict[str, Any]) -> Checks:
     reset = inspect.signature(EngineCore.reset_prefix_cache)
     worker = vars(weight_changes)["Worker"]
     checks: Checks = {
-        "worker setup imports": (callable(worker_setup.worker_of), True),
+        "worker setup imports": (callable(worker_setup.caches_of), True),
         "abstract methods of the tier": (sorted(HoldfastTier.__abstractmethods__), []),
         "adapter hook": (list(inspect.signature(load).parameters), ["self", "lora_request"]),
         "missing adapter hooks": ([name for kind, name in hooks if not hasattr(kind, name)], []),
@@ -221,7 +221,10 @@ def interfaces(asked: dict[str, Any]) -> Checks:
             [n for n in weight_changes.CHANGING if not hasattr(worker, n)],
             [],
         ),
-        "window": ((window.kind, window.window, len(specs_of(cache_group()))), ("window", 256, 1)),
+        "window": (
+            (window.kind, window.window, len(layer_specs(cache_group()))),
+            ("window", 256, 1),
+        ),
         "layout on a GPU": (layout, "LBHNC"),
         "the handshake is left to others": ((multi.get_handshake_metadata(), reason), (None, "")),
         "statistics": (
@@ -238,7 +241,7 @@ def tensors() -> Checks:
     import torch
 
     from holdfast.engines._identity.tensor_digest import model_digest
-    from holdfast.engines.vllm.worker.canary import canary
+    from holdfast.engines.vllm.model.heads import Heads
     from holdfast.engines.vllm.worker.tensors import KvTensors
 
     def update(content: Any, rope: Any, cache: Any, slots: Any, *_: Any) -> None:
@@ -255,9 +258,9 @@ def tensors() -> Checks:
 
     mla = SimpleNamespace(kv_lora_rank=512, qk_rope_head_dim=64, kv_cache_dtype="auto", _k_scale=1)
     mla.impl = SimpleNamespace(do_kv_cache_update=update)
-    cache = KvTensors({"mla": torch.zeros(4, 1, 16, 576)}, 4)
+    cache = KvTensors({"mla": torch.zeros(4, 1, 16, 576)}, 4, {"mla": mla}, torch.float32)
     return {
-        "MLA canary": (len(canary(cache, ["mla"], {"mla": mla}, 16, torch.float32)), 64),
+        "MLA canary": (len(cache.canary(["mla"], 16, Heads(1))), 64),
         "packed weights": ((packed(1) == packed(1), packed(1) == packed(2)), (True, False)),
     }
 
@@ -269,7 +272,7 @@ def indexer(asked: dict[str, Any]) -> Checks:
     from vllm.config import set_current_vllm_config
     from vllm.model_executor.models.deepseek_v2 import DeepseekV32IndexerCache
 
-    from holdfast.engines.vllm.worker.canary import canary
+    from holdfast.engines.vllm.model.heads import Heads
     from holdfast.engines.vllm.worker.tensors import KvTensors
     from holdfast.errors import Unsupported
 
@@ -282,7 +285,8 @@ def indexer(asked: dict[str, Any]) -> Checks:
     def written(layer: Any, write: Any) -> str:
         with mock.patch.object(_custom_ops, "indexer_k_quant_and_cache", write):
             try:
-                return canary(KvTensors({"k": cache}, 4), ["k"], {"k": layer}, 64, torch.bfloat16)
+                tensors = KvTensors({"k": cache}, 4, {"k": layer}, torch.bfloat16)
+                return tensors.canary(["k"], 64, Heads(1))
             except Unsupported as error:
                 return str(error).partition(":")[0]
 

@@ -105,9 +105,7 @@ def test_blocks_that_are_let_go_are_not_stored_with_what_comes_next(
             worker.side.begin(engine.scheduler.step({}, lambda name: [], {}))
             worker.memory[:] = 255
         assert engine.run("b", prompt(BLOCKS)) % HASH_TOKENS == 0
-        # A save gets Busy for as long as the cancelled one reserves its keys on the data node.
-        loaded = (engine.run(f"c{number}", prompt(BLOCKS)) for number in range(1000))
-        assert BLOCKS * HASH_TOKENS in loaded
+        assert engine.run("c", prompt(BLOCKS)) == BLOCKS * HASH_TOKENS
         assert not engine.connection.breaker.failing
 
 

@@ -6,31 +6,56 @@ manager does.
 
 from __future__ import annotations
 
+import dataclasses
 from dataclasses import dataclass
 from typing import Any
 
 from vllm.v1 import kv_cache_interface
 
-_KINDS = (
+from holdfast.engines.vllm.model.engine_settings import default_of
+from holdfast.engines.vllm.scheduler.groups import Kind
+from holdfast.errors import Unsupported
+
+_KINDS: tuple[tuple[Kind, str, str, str | None], ...] = (
     ("full", "FullAttentionSpec", "FullAttentionManager", None),
     ("state", "MambaSpec", "MambaManager", None),
     ("window", "SlidingWindowSpec", "SlidingWindowManager", "sliding_window"),
     ("chunk", "ChunkedLocalAttentionSpec", "ChunkedLocalAttentionManager", "attention_chunk_size"),
 )
 """Our name, vLLM's spec class, its manager class, and the field with the tokens attended to."""
+_SPECS = frozenset(
+    {"AttentionSpec", "FullAttentionSpec", "SlidingWindowSpec", "ChunkedLocalAttentionSpec",
+     "MLAAttentionSpec", "SlidingWindowMLASpec", "NVFP4AttentionSpec", "MambaSpec"}
+)  # fmt: skip
+"""The specs whose blocks depend on the prefix alone. A subclass need not, so names must match."""
+_FIELDS = """
+    alignment attention_chunk_size block_size block_stride_alignment bounded_replay cache_dtype_str
+    cache_role component_specs dcp_sharded dtype dtypes enable_kv_transfer enable_prefix_caching
+    extra_retained_tokens head_size head_size_v is_draft is_eagle_group is_index_group_leader
+    kv_cache_spec kv_cache_specs kv_head_major_slots kv_quant_mode layer_names mamba_cache_mode
+    mamba_type manager_config max_tp_shards model_version num_head_slots num_heads num_kv_heads
+    num_prefill_checkpoint_blocks num_speculative_blocks page_size_padded
+    prefill_checkpoint_alignment prefill_chunk_alignment role same_step_hits shapes sliding_window
+    state_alignment state_content_bytes tokens_per_state topk_buffer_width tp_replicated
+    unprojected_specs
+"""
+"""The fields of groups, specs and managers' parameters that may have any value. All others, such as
+`non_causal`, must have their default."""
 
 
 @dataclass(frozen=True, slots=True)
 class CacheGroup:
     """What the connector needs of one of vLLM's groups."""
 
-    kind: str | None
+    kind: Kind | None
     """None: Holdfast cannot store it."""
     description: str
     """vLLM's names for it."""
     block_tokens: int
     window: int | None
-    """Tokens of a window or chunk."""
+    """Tokens of a window or chunk. A window includes what vLLM retains for a drafter."""
+    dcp_sharded: bool
+    """Whether decode context parallelism spreads a block's tokens over ranks."""
     replays: bool
     """Whether vLLM recomputes the end of every hit."""
     aligned_states: bool
@@ -38,12 +63,38 @@ class CacheGroup:
     speculative_states: bool
 
 
-def specs_of(group: Any) -> list[Any]:
-    """Returns the specs of a group's layers, in the same form for every version."""
-    if not hasattr(group, "manager_config"):
-        return list(kv_cache_interface.iter_layer_specs(group.kv_cache_spec))
-    specs = list(group.kv_cache_specs.values())
-    return specs[:1] if len(set(specs)) == 1 else specs
+def layer_specs(group: Any) -> dict[str, Any]:
+    """Returns the spec of each layer of a group, in the same form for every version. A layer that
+    uses the KV of another one may have none."""
+    holder = getattr(group, "kv_cache_spec", group)
+    if hasattr(holder, "kv_cache_specs"):
+        return dict(holder.kv_cache_specs)
+    return dict.fromkeys(group.layer_names, holder)
+
+
+def check_group(number: int, group: Any) -> None:
+    """Raises Unsupported, naming it, for a spec or a field that Holdfast does not know."""
+    specs = _specs(group)
+    for name in sorted({type(spec).__name__ for spec in specs} - _SPECS):
+        raise Unsupported(
+            f"this model has layers with a kind of cache that Holdfast cannot store yet "
+            f"({name} in KV group {number})"
+        )
+    params = [group.manager_config.params] if hasattr(group, "manager_config") else []
+    known = set(_FIELDS.split())
+    for each in (group, *params, *specs):
+        for field in dataclasses.fields(each):
+            if field.name not in known and getattr(each, field.name) != default_of(field):
+                raise Unsupported(
+                    f"Holdfast cannot store KV with {type(each).__qualname__}.{field.name}="
+                    f"{getattr(each, field.name)!r} (KV group {number})"
+                )
+
+
+def _specs(group: Any) -> list[Any]:
+    if hasattr(group, "manager_config"):
+        return list(group.kv_cache_specs.values())
+    return list(kv_cache_interface.iter_layer_specs(group.kv_cache_spec))
 
 
 def read_group(group: Any) -> CacheGroup:
@@ -58,7 +109,8 @@ def _by_manager(group: Any) -> CacheGroup:
         kind,
         manager,
         group.block_size,
-        getattr(params, field) if field else None,
+        getattr(params, field) + getattr(params, "extra_retained_tokens", 0) if field else None,
+        group.dcp_sharded,
         bool(group.prefix_replay_tokens),
         kind == "state" and params.enable_prefix_caching,
         kind == "state" and bool(params.num_speculative_blocks),
@@ -66,7 +118,7 @@ def _by_manager(group: Any) -> CacheGroup:
 
 
 def _by_specs(group: Any) -> CacheGroup:
-    specs = specs_of(group)
+    specs = _specs(group)
     kind = window = None
     for name, spec_class, _, field in _KINDS:
         windows = {getattr(spec, field, None) if field else None for spec in specs}
@@ -78,7 +130,8 @@ def _by_specs(group: Any) -> CacheGroup:
         kind,
         ", ".join(sorted({type(spec).__name__ for spec in specs})),
         group.kv_cache_spec.block_size,
-        window,
+        window and window + max(getattr(spec, "extra_retained_tokens", 0) for spec in specs),
+        group.kv_cache_spec.dcp_sharded,
         any(spec.prefix_replay_tokens for spec in specs),
         kind == "state" and all(spec.mamba_cache_mode == "align" for spec in specs),
         kind == "state" and any(spec.num_speculative_blocks for spec in specs),

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import math
 import re
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any
 
 from holdfast.engines._identity.fingerprint import Fields
+from holdfast.engines.vllm.model.engine_settings import settings_fields
+from holdfast.engines.vllm.model.heads import Heads, distinct_ranks
 from holdfast.engines.vllm.model.layout import Layout
 from holdfast.engines.vllm.model.model_info import (
     hash_fields,
@@ -18,7 +21,6 @@ from holdfast.engines.vllm.model.model_info import (
 from holdfast.engines.vllm.model.shard import Shard
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.worker.kv_memory import KvMemory
-from holdfast.engines.vllm.worker.tensors import KvTensors
 
 _LAYER = re.compile(r"(?:^|\.)(\d+)(?:\.|$)")
 _MERGED_SPECS = {
@@ -40,6 +42,7 @@ def engine_fields(
         "weights": name_of_weights(vllm_config, settings, since_ns)(),
         **model_fields(vllm_config, settings),
         **hash_fields(vllm_config),
+        **settings_fields(vllm_config),
         "hash_tokens": layout.hash_tokens,
     }
 
@@ -49,48 +52,50 @@ def shard_of(
     layers: list[str],
     vllm_config: Any,
     layout: Layout,
-    tensors: KvTensors,
+    tensors: Container[str],
     memory: KvMemory,
     specs: Sequence[Any],
     rank: int,
     canary: str,
+    heads: Heads | None = None,
+    pages: int | None = None,
 ) -> Shard:
-    """What the worker of tensor-parallel `rank` holds of `group`.
+    """What the worker of tensor-parallel `rank` holds of `layers` in `group`.
 
-    specs: the engine's, of its layers. canary: see `canary.canary`.
+    specs: the engine's, of those layers. canary: see `canary.canary`. heads: the shard's part of
+    the rank's heads; by default all of them. pages: the number of its pages in `memory`; by default
+    that of the group.
     """
-    spec = specs[0]
-    size = vllm_config.parallel_config.tensor_parallel_size
-    is_state = layout.groups[group].kind == "state"
-    # States are divided evenly, whatever their layers call the parts.
-    total = size if is_state else vllm_config.model_config.get_total_num_kv_heads()
-    parts = min(size, _parts(spec, total))
-    replicas = size // parts
-    part = rank // replicas
+    spec, parallel, kv_group = specs[0], vllm_config.parallel_config, layout.groups[group]
+    size = parallel.tensor_parallel_size
+    heads = heads or Heads(math.lcm(*(distinct_ranks(each, size) for each in specs)))
+    replicas = size // heads.ranks
+    parts, part = heads.ranks * heads.slices, rank // replicas * heads.slices + heads.index
+    is_state = kv_group.kind == "state"
+    # Only the fraction counts. The model's number of heads makes it readable for most layers.
+    total = math.lcm(parts, size if is_state else vllm_config.model_config.get_total_num_kv_heads())
     first, end = part * total // parts, (part + 1) * total // parts
     held = [name for name in layers if name in tensors]
     numbers = [int(found.group(1)) for name in held if (found := _LAYER.search(name))]
     span = f"l{min(numbers)}-{max(numbers)}" if numbers else f"{len(held)}-layers"
-    fields: Fields = {
+    fields: dict[str, Any] = {
         "layers": hashlib.sha256("\n".join(held).encode()).hexdigest()[:32],
         "span": span,
         "heads": [first, end, total],
-        "spec": _spec_name(spec, layout.groups[group].kind),
+        "spec": _spec_name(spec, kv_group.kind),
         "kv_dtype": _states(specs) if is_state else _kv_dtype(spec, vllm_config),
-        "block_tokens": layout.groups[group].block_tokens,
+        "block_tokens": kv_group.block_tokens,
         "canary": canary[:32],
     }
     label = f"{label_of(vllm_config)}.{span}.h{first}-{end - 1}"
-    return Shard(group, label, fields, memory.block_bytes(group), rank % replicas == 0)
-
-
-def _parts(spec: Any, heads: int) -> int:
-    """Into how many different shards tensor parallelism can split the KV of a layer."""
-    known = getattr(spec, "max_tp_shards", None)
-    if known is not None:
-        return int(known)
-    latent = "MLA" in type(spec).__name__
-    return 1 if latent or getattr(spec, "tp_replicated", False) else heads
+    if kv_group.context_ranks > 1:
+        context_rank = rank % kv_group.context_ranks
+        interleave = parallel.cp_kv_cache_interleave_size
+        fields["context"] = [context_rank, kv_group.context_ranks, interleave]
+        label += f".c{context_rank}"
+    pages = group if pages is None else pages
+    writes = rank % replicas < kv_group.context_ranks
+    return Shard(group, label, fields, memory.block_bytes(pages), writes, pages)
 
 
 def _spec_name(spec: Any, kind: str) -> str:
@@ -105,6 +110,7 @@ def _kv_dtype(spec: Any, vllm_config: Any) -> str:
 
 def _states(specs: Sequence[Any]) -> str:
     """Digest of each layer's kind of state, and of its arrays' shapes and types in their order."""
+    specs = specs[:1] if len(set(specs)) == 1 else specs
     content = [
         f"{spec.mamba_type.name}/{list(zip(spec.shapes, spec.dtypes, strict=True))}"
         for spec in specs

@@ -5,14 +5,27 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+import vllm
 from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1
 from vllm.v1.core.kv_cache_utils import resolve_kv_cache_block_sizes
 from vllm.v1.kv_cache_interface import kv_cache_uses_per_token_head_scales
 
-from holdfast.engines.vllm.model.cache_groups import read_group
+from holdfast.engines._core.checkpoint_settings import CheckpointSettings
+from holdfast.engines._core.versions import release_of
+from holdfast.engines.vllm.model.cache_groups import check_group, read_group
+from holdfast.engines.vllm.model.engine_settings import (
+    DRAFTS_FROM_HIDDEN_STATES,
+    check_settings,
+    lookahead_tokens,
+)
 from holdfast.engines.vllm.model.model_info import check_scales, hash_fields
 from holdfast.engines.vllm.scheduler.groups import KvGroup
 from holdfast.errors import Unsupported
+
+_DRAFTS_FROM_TOKENS = (
+    "ngram", "ngram_gpu", "suffix", "medusa", "mlp_speculator", "custom_class", "draft_model"
+)  # fmt: skip
+"""Speculative methods that have no KV, or KV that depends on the prefix alone."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +41,7 @@ class Layout:
     """Tokens after a block that its hash covers, because a drafter's KV depends on them."""
 
 
-def layout_of(vllm_config: Any, kv_cache_config: Any) -> Layout:
+def layout_of(vllm_config: Any, kv_cache_config: Any, settings: CheckpointSettings) -> Layout:
     """The layout of a `VllmConfig` and its `KVCacheConfig`.
 
     Raises Unsupported for an engine whose KV cannot be kept outside, and ConfigInvalid for one
@@ -37,7 +50,12 @@ def layout_of(vllm_config: Any, kv_cache_config: Any) -> Layout:
     hash_fields(vllm_config)
     check_scales(vllm_config)
     check_engine(vllm_config)
-    kinds = [_group(number, group) for number, group in enumerate(kv_cache_config.kv_cache_groups)]
+    check_settings(vllm_config, settings)
+    context_ranks = vllm_config.parallel_config.decode_context_parallel_size
+    kinds = [
+        _group(number, group, context_ranks)
+        for number, group in enumerate(kv_cache_config.kv_cache_groups)
+    ]
     apart = set(range(len(kinds))) - set(kv_cache_config.prefix_cacheable_group_ids)
     if apart or not kinds:
         raise Unsupported(
@@ -50,20 +68,27 @@ def layout_of(vllm_config: Any, kv_cache_config: Any) -> Layout:
         raise Unsupported(
             f"block sizes of {sizes} tokens are not multiples of the hash block size, {hash_tokens}"
         )
-    return Layout(tuple(kinds), align, hash_tokens)
+    return Layout(tuple(kinds), align, hash_tokens, lookahead_tokens(vllm_config))
+
+
+def recovers_from_sync_loads() -> bool:
+    """Whether vLLM discards all that it computed from a synchronous load that failed. Before 0.36
+    it leaves the blocks in its prefix cache, and a GPU's runner keeps its old offset."""
+    return release_of(vllm.__version__) >= (0, 36)
 
 
 def check_engine(vllm_config: Any) -> None:
     """Raises Unsupported for options of the engine that rule out offloading."""
     parallel = vllm_config.parallel_config
-    speculative = vllm_config.speculative_config
+    method = getattr(vllm_config.speculative_config, "method", None)
     cache = vllm_config.cache_config
     refused = {
-        "context parallelism spreads the tokens of a block over ranks": (
-            parallel.decode_context_parallel_size > 1 or parallel.prefill_context_parallel_size > 1
+        "prefill context parallelism is not supported": parallel.prefill_context_parallel_size > 1,
+        f"before vLLM 0.35, block hashes do not identify the KV of the {method} drafter": (
+            method in DRAFTS_FROM_HIDDEN_STATES and release_of(vllm.__version__) < (0, 35)
         ),
-        "speculative decoding with EAGLE or MTP rewrites full blocks; turn it off to offload": (
-            speculative is not None and _uses_target_states(speculative)
+        f"speculative decoding with the method {method} is not supported": (
+            method not in (None, *_DRAFTS_FROM_TOKENS, *DRAFTS_FROM_HIDDEN_STATES)
         ),
         "before vLLM 0.33, sleep mode frees the KV cache without notifying connectors": (
             vllm_config.model_config.enable_sleep_mode
@@ -78,15 +103,8 @@ def check_engine(vllm_config: Any) -> None:
             raise Unsupported(why)
 
 
-def _uses_target_states(speculative: Any) -> bool:
-    """vLLM 0.35 renamed the question."""
-    uses = getattr(speculative, "uses_target_hidden_states", None)
-    if uses is None:
-        uses = speculative.use_eagle
-    return bool(uses() if callable(uses) else uses)
-
-
-def _group(number: int, engine_group: Any) -> KvGroup:
+def _group(number: int, engine_group: Any, context_ranks: int) -> KvGroup:
+    check_group(number, engine_group)
     group = read_group(engine_group)
     if group.replays:
         raise Unsupported(
@@ -107,5 +125,5 @@ def _group(number: int, engine_group: Any) -> KvGroup:
             f"speculative decoding may take back this model's recurrent states "
             f"(KV group {number}); turn it off to offload"
         )
-    window = () if group.window is None else (group.window,)
-    return KvGroup(number, group.block_tokens, group.kind, *window)  # type: ignore[arg-type]
+    ranks = context_ranks if group.dcp_sharded else 1
+    return KvGroup(number, group.block_tokens * ranks, group.kind, group.window or 0, ranks)

@@ -21,6 +21,8 @@ class Shard:
     block_bytes: int
     writes: bool
     """Whether this worker stores it; of workers that hold the same, one does."""
+    pages: int | None = None
+    """The number of its pages in the worker's memory; None if it is that of the group."""
 
     @property
     def identity(self) -> str:

@@ -25,6 +25,8 @@ class KvGroup:
     that the last one left."""
     window_tokens: int = 0
     """Tokens of the window (the next token included) or chunk."""
+    context_ranks: int = 1
+    """Ranks over which decode context parallelism spreads the tokens of one block."""
 
     def first_needed(self, tokens: int) -> int:
         """The first block that the token behind a prefix of `tokens` looks at."""
@@ -37,6 +39,12 @@ class KvGroup:
                 return tokens // self.window_tokens * self.window_tokens // self.block_tokens
             case "state":
                 return (tokens - 1) // self.block_tokens
+
+
+def is_plain(groups: Sequence[KvGroup]) -> bool:
+    """Whether there is one group, of full attention. Only then can the engine continue from any
+    block of a load that failed: elsewhere the blocks before it may never have been allocated."""
+    return [group.kind for group in groups] == ["full"]
 
 
 def longest_hit(

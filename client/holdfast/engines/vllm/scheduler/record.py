@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from holdfast.engines.vllm.scheduler.lookup import Lookup
 from holdfast.engines.vllm.step import Adapter
+
+_COUNTED_NAME = re.compile(r"renderer\d+-mm-\d+-")
+"""vLLM's name for a media item that it did not hash. A separate front end can send it, too."""
 
 
 class BoundaryState(NamedTuple):
@@ -48,6 +53,27 @@ def skips_reading(request: EngineRequest) -> bool:
     return request.skip_reading_prefix_cache if skips is None else bool(skips)
 
 
+@dataclass(frozen=True, slots=True)
+class Hashing:
+    """How the engine hashes a request's blocks."""
+
+    tokens: int
+    """Tokens of one block hash; every group's block is a whole multiple."""
+    lookahead_tokens: int = 0
+    """Tokens after a block that its hash also covers."""
+    counts_media: bool = False
+    """Whether media are named by a counter instead of by their contents."""
+
+    def hashes_max(self, request: EngineRequest) -> int:
+        """Returns how many of the request's hashes can identify KV outside of this process."""
+        if getattr(request, "resumable", False):
+            return 0  # vLLM replaces the last tokens of a streaming session, and their hashes.
+        for item in getattr(request, "mm_features", None) or ():
+            if self.counts_media or _COUNTED_NAME.search(item.identifier):
+                return int(max(0, item.mm_position.offset - self.lookahead_tokens) // self.tokens)
+        return sys.maxsize
+
+
 @dataclass(slots=True)
 class Record:
     """Kept from the request's arrival to its end."""
@@ -57,6 +83,8 @@ class Record:
     """Monotonic seconds."""
     saved: list[int]
     """By group, blocks from the first on that were looked at to be stored."""
+    hashes_max: int = sys.maxsize
+    """See `Hashing.hashes_max`."""
     lookup: Lookup | None = None
     waits: bool = False
     """Whether no lookup was possible when it was last tried, and one soon will be."""
@@ -76,6 +104,11 @@ class Record:
     it is not known yet."""
     asked_again: bool = False
     """Whether the lookup replaces one that was too old: its answer is taken however old."""
+
+    @property
+    def hashes(self) -> int:
+        """The number of the request's block hashes, from the first on, that may be used as keys."""
+        return min(len(self.request.block_hashes), self.hashes_max)
 
     @property
     def adapter(self) -> Adapter | None:

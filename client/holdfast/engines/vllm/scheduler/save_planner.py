@@ -45,7 +45,7 @@ class SavePlanner:
         the engine's own hashes, each of which covers the whole prefix, or digests over them and
         what they leave out."""
         ratio = group.block_tokens // self._hash_tokens
-        stop = None if end is None else end * ratio
+        stop = record.hashes if end is None else min(end * ratio, record.hashes)
         hashes = list(record.request.block_hashes[(first + 1) * ratio - 1 : stop : ratio])
         left_out = self._nonce + (record.salt or b"")
         if not left_out:
@@ -73,7 +73,7 @@ class SavePlanner:
         full. last: the request ends. All its rest is held then, unless the rest of another request
         still exceeds the room.
         """
-        hashed = len(record.request.block_hashes) * self._hash_tokens
+        hashed = record.hashes * self._hash_tokens
         parts: list[tuple[Blocks, int]] = []
         table: Sequence[Sequence[int]] = ()
         taken = 0
@@ -114,7 +114,7 @@ class SavePlanner:
 
     def count_rest(self, record: Record, computed: int) -> None:
         """Counts what a request has filled behind the end of what was stored of it."""
-        hashed = len(record.request.block_hashes) * self._hash_tokens
+        hashed = record.hashes * self._hash_tokens
         rest = sum(
             max(0, min(computed, hashed) // group.block_tokens - record.saved[group.number])
             for group in self._groups
@@ -130,7 +130,7 @@ class SavePlanner:
         for state in states:
             group = self._groups[state.group]
             place, inside = divmod(state.tokens, group.block_tokens)
-            hashed = len(record.request.block_hashes) * self._hash_tokens
+            hashed = record.hashes * self._hash_tokens
             if (
                 inside
                 or not 0 < state.tokens <= hashed

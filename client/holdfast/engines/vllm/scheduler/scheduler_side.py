@@ -15,13 +15,14 @@ from holdfast.engines._core.connection import Connection
 from holdfast.engines.vllm.model.lora import Adapters
 from holdfast.engines.vllm.scheduler.cost_model import CostModel
 from holdfast.engines.vllm.scheduler.generation import Generation
-from holdfast.engines.vllm.scheduler.groups import KvGroup, longest_hit
+from holdfast.engines.vllm.scheduler.groups import KvGroup, is_plain, longest_hit
 from holdfast.engines.vllm.scheduler.holds import BlockPool, Holds
 from holdfast.engines.vllm.scheduler.known_keys import KnownKeys
 from holdfast.engines.vllm.scheduler.lookup import Lookup
 from holdfast.engines.vllm.scheduler.record import (
     BoundaryState,
     EngineRequest,
+    Hashing,
     Record,
     skips_reading,
 )
@@ -52,28 +53,28 @@ class SchedulerSide:
         connection: Connection,
         groups: Sequence[KvGroup],
         align: int,
-        hash_tokens: int,
+        hashing: Hashing,
         workers: int,
         clock: Callable[[], float] = time.monotonic,
         *,
         prefix_caching: bool = True,
     ) -> None:
-        """align: tokens of which hits are whole multiples. hash_tokens: tokens of one block hash;
-        every group's block is a whole multiple. workers: that answer to each save.
+        """align: tokens of which hits are whole multiples. workers: that answer to each save.
         prefix_caching: whether the engine reuses its own blocks."""
         self.spaces = Spaces(connection)
         # A forward that waits for loads mixes what all workers read: where one of them failed, the
         # others would store what they computed from it.
-        self._asynchronous = settings.load == "async" or len(groups) > 1 or workers > 1
+        self._asynchronous = settings.load == "async" or not is_plain(groups) or workers > 1
         # A step must have a token to compute. Where requests wait for their load, the engine takes
-        # back the last one itself; but a state that has seen a token cannot forget it.
+        # back the last one itself, but only after it has allocated the blocks that the token after
+        # it attends to. Those include all that the last token needs only under full attention.
         self._last_token_is_left = not self._asynchronous or any(
-            group.kind == "state" for group in groups
+            group.kind != "full" for group in groups
         )
         self._counters = connection.counters
         self._groups = tuple(groups)
         self._align = align
-        self._hash_tokens = hash_tokens
+        self._hashing = hashing
         self._clock = clock
         self._records: dict[str, Record] = {}
         self._stored = KnownKeys(_STORED_MAX, _STORED_S, clock)
@@ -81,7 +82,7 @@ class SchedulerSide:
         self._holds = Holds(workers, settings.save_bytes_max)
         self._saves = SavePlanner(
             self._groups,
-            hash_tokens,
+            hashing.tokens,
             self.spaces,
             self._holds,
             self._stored,
@@ -111,6 +112,7 @@ class SchedulerSide:
     def arrived(self, request: EngineRequest) -> None:
         """A new request: asks at once which of its blocks are stored."""
         record = Record(request, self._clock(), [0] * len(self._groups))
+        record.hashes_max = self._hashing.hashes_max(request)
         parameters = getattr(request, "kv_transfer_params", None)
         if isinstance(parameters, Mapping):
             record.stores = parameters.get(SAVE_PARAMETER, True) is True
@@ -312,7 +314,7 @@ class SchedulerSide:
         # Looked at once, and before the handles: what stands in the way may go at any moment.
         record.waits = self.spaces.opening
         handles = self.spaces.handles()
-        if record.waits or not handles or not record.request.block_hashes:
+        if record.waits or not handles or not record.hashes:
             return
         salted = self._salted(record)
         record.waits = salted is None
@@ -347,8 +349,8 @@ class SchedulerSide:
         if not lookup.asked:
             return True
         first = self._groups[0]
-        ratio = first.block_tokens // self._hash_tokens
-        grown = len(record.request.block_hashes) // ratio > len(lookup.keys[first.number])
+        ratio = first.block_tokens // self._hashing.tokens
+        grown = record.hashes // ratio > len(lookup.keys[first.number])
         return grown or self._clock() - lookup.asked_at > _LOOKUP_S
 
     def _hit(self, record: Record, lookup: Lookup, computed: int) -> int:

@@ -6,53 +6,24 @@ depends on scales. Who gets the same digest from the same pattern can read the o
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Sequence
 from typing import Any
 
 import torch
 
-from holdfast.engines.vllm.worker.tensors import KvTensors
-from holdfast.errors import Unsupported
+from holdfast.engines.vllm.model.heads import Heads
 
-_BLOCK = 1
+CANARY_BLOCK = 1
 """Written into and restored before any request; the engine never uses block 0."""
 _INDEXER_GROUP = 128
 """Values of an indexer's key that share one scale."""
 
 
-def canary(
-    tensors: KvTensors, layers: Sequence[str], modules: Any, block_tokens: int, dtype: torch.dtype
-) -> str:
-    """SHA-256 of one block of `layers` that holds the pattern, hexadecimal.
-
-    modules: the engine's attention layers by name. dtype: of keys and values before they are
-    stored. Raises Unsupported where the engine has no operation for it.
-    """
-    digest = hashlib.sha256()
-    for name in layers:
-        if name not in tensors:
-            continue
-        views = tensors.block(name, _BLOCK)
-        before = [view.clone() for view in views]
-        try:
-            _write(modules[name], tensors.tensor(name), block_tokens, dtype)
-            for view in views:
-                digest.update(view.cpu().numpy().tobytes())
-        except (AttributeError, KeyError, TypeError, RuntimeError) as error:
-            raise Unsupported(
-                f"this model cannot be offloaded: Holdfast cannot check the byte layout of the "
-                f"cache of layer {name} ({type(modules.get(name)).__name__}), so it could not tell "
-                f"which engines may share it (the test write failed: {error})"
-            ) from error
-        finally:
-            for view, old in zip(views, before, strict=True):
-                view.copy_(old)
-    return digest.hexdigest()
-
-
-def _write(layer: Any, cache: torch.Tensor, tokens: int, dtype: torch.dtype) -> None:
-    slots = torch.arange(tokens, device=cache.device, dtype=torch.int64) + _BLOCK * tokens
+def write_pattern(
+    layer: Any, cache: torch.Tensor, tokens: int, dtype: torch.dtype, heads: Heads
+) -> None:
+    """Fills the slice `heads` of the canary's block with the pattern, and its other heads with
+    zeros. A slice gets the pattern of a rank that has only those heads."""
+    slots = torch.arange(tokens, device=cache.device, dtype=torch.int64) + CANARY_BLOCK * tokens
     if type(layer).__name__ == "DeepseekV32IndexerCache":  # Its subclasses have other kernels.
         _write_indexer(layer, cache.squeeze(1) if cache.dim() == 4 else cache, slots, dtype)
         return
@@ -67,8 +38,13 @@ def _write(layer: Any, cache: torch.Tensor, tokens: int, dtype: torch.dtype) -> 
         )
         return
     value_size = getattr(layer, "head_size_v", None) or layer.head_size
-    key = _pattern((tokens, layer.num_kv_heads, layer.head_size), 1, dtype, cache.device)
-    value = _pattern((tokens, layer.num_kv_heads, value_size), 2, dtype, cache.device)
+    count = layer.num_kv_heads // heads.slices
+    before = heads.index * count
+    padding = (0, 0, before, layer.num_kv_heads - before - count)
+    key, value = (
+        torch.nn.functional.pad(_pattern((tokens, count, size), seed, dtype, cache.device), padding)
+        for seed, size in ((1, layer.head_size), (2, value_size))
+    )
     layer.impl.do_kv_cache_update(layer, key, value, cache, slots)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -12,50 +13,67 @@ from holdfast import Region
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.space_handle import CLOSE_S
 from holdfast.engines.vllm.gpu.setup import device_memory_of
+from holdfast.engines.vllm.model.heads import Heads
 from holdfast.engines.vllm.settings import VllmSettings
+from holdfast.engines.vllm.worker.canary import CANARY_BLOCK, write_pattern
 from holdfast.engines.vllm.worker.kv_memory import HostMemory, KvMemory, Page
+from holdfast.engines.vllm.worker.pages import TensorView, page_of
 from holdfast.errors import Unsupported
 
 
 class KvTensors:
     """The tensors of one worker, by the allocations that they lie in."""
 
-    def __init__(self, tensors: Mapping[str, torch.Tensor], blocks: int) -> None:
-        """tensors: of each layer, blocks outermost. blocks: that the engine counts.
+    def __init__(
+        self, tensors: Mapping[str, torch.Tensor], blocks: int, modules: Any, dtype: torch.dtype
+    ) -> None:
+        """tensors: of each layer, blocks outermost. blocks: that the engine counts. modules: the
+        engine's attention layers by name. dtype: of keys and values before they are stored.
 
-        Raises Unsupported for tensors whose blocks cannot be told apart.
+        Raises Unsupported for a cache that is not a tensor.
         """
         self._tensors = dict(tensors)
         self._blocks = blocks
+        self._modules = modules
+        self._dtype = dtype
         self._storages: list[torch.Tensor] = []
         self._numbers: dict[int, int] = {}
-        self._pages = {name: self._page(name, tensor) for name, tensor in tensors.items()}
+        self._views = {name: self._view(name, tensor) for name, tensor in tensors.items()}
 
-    def pages(self, layers: Sequence[str]) -> list[Page]:
-        """The pages of `layers` in order; layers that share another's KV come once."""
-        found = [self._pages[name] for name in layers if name in self._pages]
+    def pages(self, layers: Sequence[str], heads: Heads) -> list[Page]:
+        """The pages of the slice `heads` of `layers` in order; layers that share KV come once."""
+        found = [page_of(name, self._views[name], self._blocks, heads) for name in layers]
         return list(dict.fromkeys(found))
 
-    def tensor(self, layer: str) -> torch.Tensor:
-        """A layer's tensor, as the engine made it."""
-        return self._tensors[layer]
+    def canary(self, layers: Sequence[str], block_tokens: int, heads: Heads) -> str:
+        """Returns the SHA-256 of the slice `heads` of a block of `layers` that holds the test
+        pattern in that slice. Raises Unsupported where the engine has no operation to write it."""
+        digest = hashlib.sha256()
+        for name in layers:
+            whole = self._runs(name, Heads(heads.ranks))
+            before = [run.clone() for run in whole]
+            module = self._modules.get(name)
+            try:
+                write_pattern(module, self._tensors[name], block_tokens, self._dtype, heads)
+                digest.update(torch.cat(self._runs(name, heads)).cpu().numpy().tobytes())
+            except (AttributeError, KeyError, TypeError, RuntimeError) as error:
+                raise Unsupported(
+                    f"this model cannot be offloaded: Holdfast cannot check the byte layout of the "
+                    f"cache of layer {name} ({type(module).__name__}), so it could not tell "
+                    f"which engines may share it (the test write failed: {error})"
+                ) from error
+            finally:
+                for run, old in zip(whole, before, strict=True):
+                    run.copy_(old)
+        return digest.hexdigest()
 
-    def __contains__(self, layer: str) -> bool:
-        return layer in self._pages
+    def __contains__(self, layer: object) -> bool:
+        return layer in self._views
 
     @property
     def on_host(self) -> bool:
         """Whether all of it lies in host memory."""
         return all(storage.device.type == "cpu" for storage in self._storages)
-
-    def block(self, layer: str, number: int) -> list[torch.Tensor]:
-        """The bytes of one block in one layer, uint8, as views of the engine's memory."""
-        page = self._pages[layer]
-        storage = self._storages[page.storage]
-        begins = [
-            page.base + number * page.stride + run * page.run_stride for run in range(page.runs)
-        ]
-        return [storage[begin : begin + page.run_bytes] for begin in begins]
 
     def memory(
         self,
@@ -76,26 +94,22 @@ class KvTensors:
         }
         return HostMemory(regions, pages)
 
-    def _page(self, name: str, tensor: Any) -> Page:
+    def _runs(self, layer: str, heads: Heads) -> list[torch.Tensor]:
+        """The bytes of the canary's block in one layer, as views of the engine's memory."""
+        (page,) = self.pages([layer], heads)
+        first = page.base + CANARY_BLOCK * page.stride
+        begins = (first + run * page.run_stride for run in range(page.runs))
+        return [self._storages[page.storage][begin : begin + page.run_bytes] for begin in begins]
+
+    def _view(self, name: str, tensor: Any) -> TensorView:
         if not isinstance(tensor, torch.Tensor):
             raise Unsupported(
                 f"layer {name} keeps its KV cache in an unsupported type, {type(tensor).__name__}"
             )
-        rows, odd = divmod(tensor.shape[0], self._blocks)
-        if odd or rows < 1:
-            raise Unsupported(f"layer {name} has {tensor.shape[0]} rows for {self._blocks} blocks")
-        width = tensor.element_size()
-        runs, run_stride, run = _stretches(name, tensor)
-        stride = tensor.stride(0) * width
-        if rows > 1:
-            if runs != 1 or run * width != stride:
-                raise Unsupported(
-                    f"layer {name} has {rows} rows for each block, and they are not contiguous"
-                )
-            run, stride = run * rows, stride * rows
-        storage = self._storage(tensor)
-        base = tensor.data_ptr() - self._storages[storage].data_ptr()
-        return Page(storage, base, stride, run * width, runs, run_stride * width)
+        storage, width = self._storage(tensor), tensor.element_size()
+        offset = tensor.data_ptr() - self._storages[storage].data_ptr()
+        strides = [stride * width for stride in tensor.stride()]
+        return TensorView(storage, offset, tensor.shape, strides, width)
 
     def _storage(self, tensor: torch.Tensor) -> int:
         whole = tensor.untyped_storage()
@@ -104,21 +118,3 @@ class KvTensors:
             empty = torch.empty(0, dtype=torch.uint8, device=tensor.device)
             self._storages.append(empty.set_(whole))
         return number
-
-
-def _stretches(name: str, tensor: torch.Tensor) -> tuple[int, int, int]:
-    """Number, distance and length of the contiguous stretches of one row, elements."""
-    axes = sorted(
-        (stride, size)
-        for stride, size in zip(tensor.stride()[1:], tensor.shape[1:], strict=True)
-        if size > 1
-    )
-    length = 1
-    while axes and axes[0][0] == length:
-        length *= axes.pop(0)[1]
-    if len(axes) > 1:
-        raise Unsupported(
-            f"the blocks of layer {name} are not contiguous: shape {tuple(tensor.shape)}, strides "
-            f"{tensor.stride()}"
-        )
-    return (axes[0][1], axes[0][0], length) if axes else (1, 0, length)

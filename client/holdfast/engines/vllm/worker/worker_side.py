@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import numpy as np
@@ -16,6 +16,7 @@ from holdfast.engines.vllm.model.shard import Shard
 from holdfast.engines.vllm.step import Adapter, Blocks, Load, Report, Save, Saved, SpaceNames, Step
 from holdfast.engines.vllm.worker.deferred import Deferred
 from holdfast.engines.vllm.worker.kv_memory import KvMemory, Moving
+from holdfast.engines.vllm.worker.retried import Retried
 
 
 @dataclass(slots=True)
@@ -42,12 +43,16 @@ class _Loading:
 @dataclass(slots=True)
 class _Saving:
     save: Save
-    moving: list[Moving | None]
-    """None for a part that another worker stores."""
+    moving: list[list[Moving]]
+    """For each of the save's parts, the shards that this worker stores."""
+
+    def done(self) -> bool:
+        # Each one is asked, because asking is what starts a deferred or a repeated transfer.
+        return all([moving.done() for shards in self.moving for moving in shards])  # noqa: C419
 
     def cancel(self) -> None:
-        for moving in self.moving:
-            if moving is not None:
+        for shards in self.moving:
+            for moving in shards:
                 moving.cancel()
 
 
@@ -60,7 +65,7 @@ class WorkerSide:
         memory: KvMemory,
         shards: Sequence[Shard],
     ) -> None:
-        """shards: this worker's, one for each KV group."""
+        """shards: this worker's, of all KV groups."""
         self.adapters = LoadedAdapters()
         """To be told of every adapter that the engine loads."""
         self.pins: AdapterPins | None = None
@@ -70,8 +75,10 @@ class WorkerSide:
         self._connection = connection
         self._memory = memory
         connection.will_use(memory.regions)
-        self._shards = {shard.group: shard for shard in shards}
-        self._handles: dict[int, SpaceHandle] = {}
+        self._shards: dict[int, list[Shard]] = {}
+        for shard in shards:
+            self._shards.setdefault(shard.group, []).append(shard)
+        self._handles: dict[int, list[tuple[Shard, SpaceHandle]]] = {}
         self._loading: dict[str, _Loading] = {}
         self._saving: list[_Saving] = []
         self._received = Received()
@@ -109,7 +116,7 @@ class WorkerSide:
             mine = [part for part in load.blocks if part.group in self._shards]
             outdated = load.outdated or step.weights < self._weights
             outdated = outdated or not self._pin(load) or not self._has(load.adapter)
-            moving = [] if outdated else [(part, self._load(part)) for part in mine]
+            moving = [] if outdated else [(part, it) for part in mine for it in self._load(part)]
             self._loading[load.request] = _Loading(load, moving, outdated=outdated)
         if step.wait:
             for load in step.loads:
@@ -147,7 +154,7 @@ class WorkerSide:
     def report(self) -> Report:
         """What the scheduler's side should hear after this step."""
         for saving in list(self._saving):
-            if all(moving is None or moving.done() for moving in saving.moving):
+            if saving.done():
                 self._saving.remove(saving)
                 self._end_save(saving)
         report, self._report = self._report, Report(self._report.step, weights=self._weights)
@@ -175,9 +182,11 @@ class WorkerSide:
     # ------------------------------------------------------------------------ parts of the above
 
     def _open(self, spaces: SpaceNames) -> None:
-        for group, shard in self._shards.items():
-            label, fingerprint = spaces[shard.identity]
-            self._handles[group] = self._connection.open(label, fingerprint, shard.block_bytes)
+        for group, shards in self._shards.items():
+            self._handles[group] = [
+                (shard, self._connection.open(*spaces[shard.identity], shard.block_bytes))
+                for shard in shards
+            ]
 
     def _digests(self) -> tuple[bytes, ...]:
         try:
@@ -221,22 +230,31 @@ class WorkerSide:
             for _, moving in loading.moving:
                 moving.cancel()
 
-    def _load(self, part: Blocks) -> Moving:
-        return self._moving(self._memory.load, part)
+    def _load(self, part: Blocks) -> list[Moving]:
+        return [self._moving(self._memory.load, *each, part) for each in self._handles[part.group]]
 
-    def _save(self, part: Blocks) -> Moving | None:
-        shard = self._shards.get(part.group)
-        if shard is None or not shard.writes:
-            return None
+    def _save(self, part: Blocks) -> list[Moving]:
         # While the cluster is down, blocks would be kept from reuse for nothing.
-        return self._moving(self._memory.save, part, waits=not self._connection.breaker.failing)
+        move = partial(self._moving, self._memory.save, waits=not self._connection.breaker.failing)
+        return [
+            Retried(partial(move, shard, handle), part, handle.save_s)
+            for shard, handle in self._handles.get(part.group, ())
+            if shard.writes
+        ]
 
     def _moving(
-        self, move: Callable[[SpaceHandle, Blocks], Moving], part: Blocks, *, waits: bool = True
+        self,
+        move: Callable[[SpaceHandle, Blocks], Moving],
+        shard: Shard,
+        handle: SpaceHandle,
+        part: Blocks,
+        *,
+        waits: bool = True,
     ) -> Moving:
         """waits: whether it is worth waiting for a space that is not open yet."""
-        handle = self._handles[part.group]
-        start = partial(move, handle, part)
+        start = partial(
+            move, handle, part if shard.pages is None else replace(part, group=shard.pages)
+        )
         if handle.ready or not waits:
             return start()
         return Deferred(handle, start, self._connection.settings.lookup_deadline_ms / 1000)
@@ -264,7 +282,7 @@ class WorkerSide:
             return
         self._received.failed.add(request)
         self._received.invalid_blocks |= invalid
-        self._report.failed[request] = tuple(lost)
+        self._report.failed[request] = tuple(dict.fromkeys(lost))
         if epoch is not None:
             self._poisoned = epoch
             self._report.poisoned = True
@@ -278,7 +296,7 @@ class WorkerSide:
 
     def _end_save(self, saving: _Saving) -> None:
         kept = tuple(
-            len(part.keys) if moving is None else moving.outcome().prefix
-            for part, moving in zip(saving.save.blocks, saving.moving, strict=True)
+            min((moving.outcome().prefix for moving in shards), default=len(part.keys))
+            for part, shards in zip(saving.save.blocks, saving.moving, strict=True)
         )
         self._report.saved[saving.save.number] = Saved(1, kept)

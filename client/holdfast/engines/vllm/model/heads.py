@@ -1,0 +1,60 @@
+"""Decides which tensor-parallel ranks hold the same KV, and how a rank's heads are stored."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True)
+class Heads:
+    """One of the equal slices into which a rank's KV heads of some layers are divided."""
+
+    ranks: int
+    """The number of ranks that hold different heads. Consecutive ranks beyond it are replicas."""
+    slices: int = 1
+    index: int = 0
+
+
+def distinct_ranks(spec: Any, size: int, replicas: int = 1) -> int:
+    """Returns how many of `size` ranks hold different KV of a layer with `spec`.
+
+    replicas: the ranks that the layer's projection is known to give the same head. The model's
+    configuration cannot tell, because its layers may differ in their number of heads.
+    """
+    if getattr(spec, "tp_replicated", False):
+        return 1
+    most = getattr(spec, "max_tp_shards", None)
+    if most is not None and size % most == 0:
+        return int(most)
+    return size // replicas if getattr(spec, "num_kv_heads", None) == 1 else size
+
+
+def slices_of(spec: Any, ranks: int, store_size: int) -> int:
+    """Returns the number of slices that make a rank's shards those of `store_size` ranks."""
+    if not hasattr(spec, "num_kv_heads") or spec.max_tp_shards is not None:
+        return 1
+    return math.gcd(spec.num_kv_heads * ranks, store_size) // ranks
+
+
+def replicas_by_layer(
+    models: Iterable[Any], layers: Mapping[str, Any], size: int
+) -> dict[str, int]:
+    """Returns the number of ranks with the same KV head, for the layers whose module proves it.
+
+    models: torch modules. layers: the engine's attention layers by name. The proof is a single
+    `QKVParallelLinear` beside the layer that was built for all `size` ranks.
+    """
+    names = {id(layer): name for name, layer in layers.items()}
+    found = {}
+    for parent in (module for model in models for module in model.modules()):
+        children = list(parent.children())
+        attention = [names[id(child)] for child in children if id(child) in names]
+        projections = [child for child in children if hasattr(child, "num_kv_head_replicas")]
+        if len(attention) == len(projections) == 1:
+            replicas = projections[0].num_kv_head_replicas
+            if projections[0].total_num_kv_heads * replicas == size:
+                found[attention[0]] = replicas
+    return found

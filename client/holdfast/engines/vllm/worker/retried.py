@@ -1,0 +1,62 @@
+"""Repeats a save while the cluster answers that it is busy."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+import numpy as np
+
+from holdfast.engines._core.pending_call import Outcome
+from holdfast.engines.vllm.step import Blocks
+from holdfast.engines.vllm.worker.kv_memory import Moving
+
+_FIRST_PAUSE_S = 0.002
+_TRIES_MAX = 10
+"""The pause doubles, so the pauses before the last try add up to about a second."""
+
+
+class Retried:
+    """A key is busy while another put of it is in flight: that of a replica with the same prompt,
+    or a cancelled one that the data node has not dropped yet. Giving up would also drop all the
+    blocks after it. Each try is started by the thread that polls `done`."""
+
+    def __init__(self, start: Callable[[Blocks], Moving], blocks: Blocks, timeout_s: float) -> None:
+        """timeout_s: the time after which a repeated try is cancelled."""
+        self._start = start
+        self._blocks = blocks
+        self._until = time.monotonic() + timeout_s
+        self._moving = start(blocks)
+        self._stored = 0
+        self._tries = 1
+        self._next_try_at: float | None = None
+
+    def done(self) -> bool:
+        """Whether it has ended."""
+        now = time.monotonic()
+        if self._tries > 1 and now >= self._until:
+            self._moving.cancel()
+        if not self._moving.done():
+            return False
+        outcome = self._moving.outcome()
+        is_busy = set(outcome.reasons) - {"not_tried"} == {"busy"}
+        if not is_busy or self._tries == _TRIES_MAX or now >= self._until:
+            return True
+        if self._next_try_at is None:
+            self._next_try_at = now + _FIRST_PAUSE_S * 2 ** (self._tries - 1)
+        if now >= self._next_try_at:
+            self._stored += outcome.prefix
+            self._tries, self._next_try_at = self._tries + 1, None
+            self._moving = self._start(self._blocks.part(self._stored, len(self._blocks.ids)))
+        return False
+
+    def outcome(self) -> Outcome:
+        """Waits for the present try, and returns what all tries have stored."""
+        last = self._moving.outcome()
+        good = np.concatenate([np.ones(self._stored, dtype=np.bool_), last.good])
+        return Outcome(good, last.reasons, last.seconds)
+
+    def cancel(self) -> None:
+        """Ends it now."""
+        self._until = 0.0
+        self._moving.cancel()

@@ -1,0 +1,128 @@
+"""Divides a worker's KV cache into the shards that it loads and stores."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from holdfast.engines._core.connection import Connection
+from holdfast.engines._core.counters import Counters
+from holdfast.engines.vllm.model.cache_groups import layer_specs
+from holdfast.engines.vllm.model.fingerprint_fields import shard_of
+from holdfast.engines.vllm.model.heads import Heads, distinct_ranks, slices_of
+from holdfast.engines.vllm.model.layout import Layout
+from holdfast.engines.vllm.model.shard import Shard
+from holdfast.engines.vllm.settings import VllmSettings
+from holdfast.engines.vllm.worker.kv_memory import KvMemory, Page
+from holdfast.errors import Unsupported
+
+
+class LayerCaches(Protocol):
+    """The KV caches of a worker's layers."""
+
+    def __contains__(self, layer: object) -> bool:
+        """Whether this worker has the layer."""
+
+    def pages(self, layers: Sequence[str], heads: Heads) -> list[Page]:
+        """Where the slice `heads` of each block is. Raises Unsupported."""
+
+    def canary(self, layers: Sequence[str], block_tokens: int, heads: Heads) -> str:
+        """A digest of the byte layout of that slice. Raises Unsupported."""
+
+    def memory(
+        self,
+        pages: Mapping[int, Sequence[Page]],
+        settings: VllmSettings,
+        counters: Counters,
+        log: logging.Logger,
+    ) -> KvMemory:
+        """Memory to move blocks from and to. Raises Unsupported."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rank:
+    """A worker's place in tensor parallelism."""
+
+    number: int
+    replicas: Mapping[str, int]
+    """See `replicas_by_layer`."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Slice:
+    group: int
+    specs: dict[str, Any]
+    """By layer."""
+    heads: Heads
+    pages: list[Page]
+    canary: str
+
+
+def open_shards(
+    vllm_config: Any,
+    kv_cache_config: Any,
+    layout: Layout,
+    connection: Connection,
+    settings: VllmSettings,
+    caches: LayerCaches,
+    rank: Rank,
+) -> tuple[KvMemory, list[Shard]]:
+    """Returns the worker's memory and its shards. Raises Unsupported."""
+    size = vllm_config.parallel_config.tensor_parallel_size
+    slices: list[_Slice] = []
+    for number, group in enumerate(kv_cache_config.kv_cache_groups):
+        for ranks, specs in _by_heads(layer_specs(group), caches, size, rank):
+            count = min(
+                slices_of(it, ranks, settings.store_tp_size or size) for it in specs.values()
+            )
+            try:
+                slices += _slices(caches, layout, number, specs, ranks, count)
+            except Unsupported as error:
+                slices += _slices(caches, layout, number, specs, ranks, 1)
+                connection.log.warning(
+                    "store_tp_size has no effect on KV group %d, so blocks are shared only with "
+                    "engines of the same tensor-parallel size: %s",
+                    number,
+                    error,
+                )
+    pages = {number: each.pages for number, each in enumerate(slices)}
+    memory = caches.memory(pages, settings, connection.counters, connection.log)
+    shards = [
+        shard_of(
+            each.group, list(each.specs), vllm_config, layout, caches, memory,
+            list(each.specs.values()), rank.number, each.canary, each.heads, number,
+        )
+        for number, each in enumerate(slices)
+    ]  # fmt: skip
+    return memory, shards
+
+
+def _by_heads(
+    specs: Mapping[str, Any], caches: LayerCaches, size: int, rank: Rank
+) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Yields the worker's layers that have the same number of heads, and their distinct ranks."""
+    found: dict[tuple[int, int], dict[str, Any]] = {}
+    for layer, spec in specs.items():
+        if layer in caches:
+            ranks = distinct_ranks(spec, size, rank.replicas.get(layer, 1))
+            found.setdefault((ranks, getattr(spec, "num_kv_heads", 0)), {})[layer] = spec
+    for (ranks, _), alike in found.items():
+        yield ranks, alike
+
+
+def _slices(
+    caches: LayerCaches, layout: Layout, group: int, specs: dict[str, Any], ranks: int, count: int
+) -> list[_Slice]:
+    kv_group, layers = layout.groups[group], list(specs)
+    slices = []
+    for index in range(count):
+        heads = Heads(ranks, count, index)
+        canary = ""  # States are plain arrays, which their shapes and types describe.
+        if kv_group.kind != "state":
+            canary = caches.canary(layers, kv_group.block_tokens // kv_group.context_ranks, heads)
+        slices.append(_Slice(group, specs, heads, caches.pages(layers, heads), canary))
+    if len({each.canary for each in slices}) > 1:
+        raise Unsupported("the attention backend does not keep the KV heads apart")
+    return slices
