@@ -1,0 +1,101 @@
+"""Whatever is loaded, every request generates the tokens that it would have computed."""
+
+from dataclasses import replace
+
+import pytest
+from hypothesis import event, given, settings
+
+from tests.engines.vllm.contents.configs import RELEASE
+from tests.engines.vllm.contents.scenario import LATENT, Deployment, Group, Model, Prompt
+from tests.engines.vllm.contents.strategies import scenarios
+from tests.rounds import rounds
+
+needs_lookahead = pytest.mark.skipif(RELEASE < (0, 35), reason="hashes have no lookahead")
+
+
+def asking(*lengths, **named):
+    return Deployment(tuple(Prompt(length) for length in lengths), **named)
+
+
+@settings(max_examples=rounds(60, 1500))
+@given(scenarios())
+def test_any_scenario(serve, scenario):
+    model, deployments = scenario
+    loaded = serve(model, *deployments)
+    event(f"loads: {any(map(any, loaded))}")
+
+
+@pytest.mark.parametrize(("processor_cache", "loaded"), [(False, [32, 32]), (True, [32, 80])])
+def test_another_image_at_the_same_place_is_computed(serve, processor_cache, loaded):
+    first = Deployment(prefix_caching=False, processor_cache=processor_cache)
+    deployments = [replace(first, prompts=(Prompt(90, image=(40, it)),)) for it in (1, 2, 1)]
+    assert serve(Model(), *deployments) == [[0], *([each] for each in loaded)]
+
+
+def test_other_options_of_the_image_processor_share_nothing(serve):
+    first = Deployment((Prompt(90, image=(4, 1)),))
+    other = replace(first, image_pixels=100)
+    assert serve(Model(), first, other, other) == [[0], [0], [80]]
+
+
+@pytest.mark.parametrize("shows_replicas", [True, False])
+@pytest.mark.parametrize(
+    "groups", [(Group(heads=(2,)), Group("window", 32, (4,))), (Group(heads=(2, 4)),)]
+)
+def test_layers_with_more_heads_get_their_own(serve, groups, shows_replicas):
+    deployment = asking(70, ranks=4, shows_replicas=shows_replicas)
+    assert serve(Model(groups), deployment, deployment) == [[0], [64]]
+
+
+@pytest.mark.parametrize(
+    ("group", "loaded"), [(Group("chunk", 64), 48), (Group("window", 17), 48), (Group(), 64)]
+)
+def test_a_prompt_that_ends_on_a_boundary(serve, group, loaded):
+    assert serve(Model((Group(), group)), asking(64), asking(64)) == [[0], [loaded]]
+
+
+@pytest.mark.parametrize("group", [Group("window", 33), Group("chunk", 64)])
+@pytest.mark.parametrize("load", ["async", "sync"])
+def test_a_failed_load_of_local_attention_is_computed_from_the_start(serve, group, load):
+    failing = asking(100, lost=frozenset({4}), settings={"load": load})
+    assert serve(Model((group,)), asking(100), failing)[1] > [0]
+
+
+def test_no_request_reuses_the_blocks_of_a_failed_synchronous_load(serve):
+    prompts = (Prompt(100, aborted=0), Prompt(100, arrives=1000))
+    failing = Deployment(prompts, lost=frozenset({1}), settings={"load": "sync"})
+    assert serve(Model(), asking(100), failing)[1][0] == 96
+
+
+@pytest.mark.parametrize("heads_outermost", [True, False])
+@pytest.mark.parametrize("heads", [(8,), (4, 16), (LATENT,)])
+def test_prefill_at_8_shares_with_decode_at_2(serve, heads, heads_outermost):
+    model = Model((Group(heads=heads), Group("window", 32)))
+    prefill = asking(70, ranks=8, heads_outermost=heads_outermost)
+    decode = replace(prefill, ranks=2, settings={"store_tp_size": 8})
+    longer = (Prompt(100),)
+    deployments = (prefill, replace(decode, prompts=longer), replace(prefill, prompts=longer))
+    assert serve(model, *deployments) == [[0], [64], [96]]
+
+
+@pytest.mark.parametrize("heads", [LATENT, 2])
+def test_decode_context_parallelism(serve, heads):
+    first = asking(100, ranks=4, context_ranks=2)
+    others = (replace(first, interleave=4), replace(first, context_ranks=1))
+    assert serve(Model((Group(heads=(heads,)),)), first, first, *others) == [[0], [96], [0], [0]]
+
+
+@needs_lookahead
+@pytest.mark.parametrize("overlaps_steps", [False, True])
+@pytest.mark.parametrize("lookahead", [1, 3])
+def test_a_drafters_blocks_need_the_tokens_after_them(serve, lookahead, overlaps_steps):
+    model = Model((Group(), Group("window", 33, (4, 2))), lookahead)
+    first = Deployment((Prompt(80, outputs=20),), ranks=2, overlaps_steps=overlaps_steps)
+    branches = [(Prompt(80, branch=63 + lookahead + off),) for off in (0, 1)]
+    deployments = [replace(first, prompts=prompts) for prompts in branches]
+    assert serve(model, first, *deployments) == [[0], [48], [64]]
+
+
+def test_recurrent_states(serve):
+    first = asking(70, ranks=2, step_tokens=32)
+    assert serve(Model((Group(), Group("state"))), first, first) == [[0], [64]]
