@@ -27,7 +27,7 @@ def test_a_version_that_lacks_an_interface_is_named(
     ("versions", "version", "warns"),
     [
         (VLLM, "0.99.0", True),
-        (VLLM, "0.35.1", False),
+        (VLLM, "0.36.1", False),
         (VLLM, "dev", False),
         (LMCACHE, "0.5.7.post1", False),
         (LMCACHE, "0.5.8", True),

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
+import numpy as np
 import pytest
 
-from holdfast.engines.vllm.step import Report, Saved
+from holdfast.engines._core.pending_call import Outcome
+from holdfast.engines.vllm.step import Blocks, Report, Saved
+from holdfast.engines.vllm.worker.retried import Retried
+from holdfast.local_cluster.waiting import wait_for
 from tests.engines.vllm.test_generations import prompt
-from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, StandInEngine
+from tests.engines.vllm.vllm_stand_in import END_S, HASH_TOKENS, StandInEngine
 
 pytestmark = pytest.mark.process
 
@@ -77,3 +82,17 @@ def test_a_request_can_opt_out_of_storing(reach: dict[str, Any], model: str) -> 
         assert engine.run("b", prompt(3)) == 0
         loaded = engine.run("c", prompt(3), kv_transfer_params={"holdfast_save": False})
         assert loaded == 3 * HASH_TOKENS
+
+
+def test_a_save_that_finds_its_keys_busy_is_repeated_from_the_first_missing_block():
+    tries = []
+
+    def start(part):
+        tries.append(part.first_position)
+        good = np.arange(len(part.ids)) < (1 if len(tries) < 3 else 2)
+        outcome = Outcome(good, {} if good.all() else {"busy": int((~good).sum())}, 0.0)
+        return SimpleNamespace(done=lambda: True, outcome=lambda: outcome)
+
+    saving = Retried(start, Blocks(0, (b"a", b"b", b"c", b"d"), (1, 2, 3, 4), 10), END_S)
+    wait_for("the save", saving.done, END_S)
+    assert (tries, saving.outcome().prefix) == ([10, 11, 12], 4)

@@ -254,10 +254,12 @@ def _slow_fields(
 ) -> Fields:
     """Raises Unsupported, which turns the tier off, if keys may not identify their blocks.
 
-    cache: the engine's KVCacheConfig; None for a tier that no connector is making.
+    cache: the engine's KVCacheConfig; None if it was not found.
     """
     check_settings(engine, settings)
-    for number in () if cache is None else cache.prefix_cacheable_group_ids:
+    if cache is None:
+        raise Unsupported("this version of vLLM creates its tiers in an unsupported way")
+    for number in cache.prefix_cacheable_group_ids:
         check_group(number, cache.kv_cache_groups[number])
     if names_media_by_counter(engine):
         raise Unsupported(

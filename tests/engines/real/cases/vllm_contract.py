@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from holdfast.engines._core.versions import VLLM
+from holdfast.engines._core.versions import VLLM, release_of
 from tests.engines.real.bed import ROOT, Bed
 from tests.engines.real.row import Case, Row
 from tests.engines.real.verdict import Verdict
@@ -16,7 +16,8 @@ SOURCES = ROOT / "build" / "engines" / "vllm-sources"
 def contract(bed: Bed) -> Iterator[Row]:
     """One row for each version, and one that says whether both ends of the range were tested."""
     versions = []
-    for number, path in enumerate([[], *([each] for each in sorted(SOURCES.glob("*")))]):
+    newer = [each for each in SOURCES.glob("*") if release_of(each.name)[:2] != VLLM.oldest]
+    for number, path in enumerate([[], *([each] for each in sorted(newer))]):
         request = {"model": str(bed.fleet.full), "kv": {**bed.reach, "space": f"contract{number}"}}
         environment = {"PYTHONPATH": ":".join(map(str, [*path, ROOT]))}
         result = bed.drive("vllm", "vllm_contract", request, env=environment)

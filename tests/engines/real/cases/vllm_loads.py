@@ -85,7 +85,7 @@ def whole_blocks(bed: Bed) -> Iterator[Row]:
 
 
 def synchronous(bed: Bed) -> Iterator[Row]:
-    """Synchronous loads; chunked prefill; preemption for want of blocks."""
+    """`load: sync`, which this vLLM runs as `async`; chunked prefill; preemption for want of blocks."""
     fleet = bed.fleet
     engine = fleet.start(
         "sync",
@@ -107,7 +107,7 @@ def _synchronous(bed: Bed, engine: VllmEngine) -> Row:
     asked = [Prompt(prompt(120, 1000)), Prompt(prompt(121, 333))]
     references = fleet.references(asked)
     fleet.stored(fleet.store, asked)
-    verdict = Verdict("vllm: load in a fresh process, synchronous, local cache on")
+    verdict = Verdict("vllm: load in a fresh process, load: sync, local cache on")
     counted = Counted(engine)
     verdict.outputs(engine.generate(asked), references)
     verdict.hits_of(counted, sum(each.hit_tokens for each in asked))
@@ -128,13 +128,13 @@ def _chunked(bed: Bed, engine: VllmEngine) -> Row:
 
 
 def _recomputed(bed: Bed, engine: VllmEngine) -> Row:
-    """A load that a step waited for fails in part: the step is done again without it."""
+    """A load fails in part, and the rest is computed."""
     fleet = bed.fleet
     asked = [Prompt(prompt(135, 1000)), Prompt(prompt(136, 500))]
     references = fleet.references(asked)
     fleet.stored(fleet.store, asked[1:])
     blocks = fleet.stored(fleet.store, asked[:1])
-    verdict = Verdict("vllm: a flipped byte under a synchronous load")
+    verdict = Verdict("vllm: a flipped byte under load: sync")
     verdict.equal("copies flipped", blocks.flip(bed.cluster, block=3), 1)
     counted = Counted(engine)
     verdict.outputs(engine.generate(asked), references)

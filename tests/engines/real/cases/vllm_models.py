@@ -43,6 +43,49 @@ def tensor_parallel(bed: Bed) -> Iterator[Row]:
     load.outputs(engine.generate(asked), references)
     load.hits_of(counted, sum(each.hit_tokens for each in asked))
     yield load.row()
+    yield from _other_size(bed, engine, asked)
+
+
+def _other_size(bed: Bed, parallel: VllmEngine, stored: Sequence[Prompt]) -> Iterator[Row]:
+    """One worker with `store_tp_size` 2 loads the blocks of two workers, and they load its own."""
+    fleet = bed.fleet
+    asked = [Prompt(prompt(403, 700))]
+    references = fleet.references([*stored, *asked])
+    single = fleet.changing(fleet.spec(kv=fleet.kv(store_tp_size=WORKERS)))
+    load = Verdict("vllm: tensor parallel 1 loads what 2 stored")
+    counted = Counted(single)
+    load.outputs(single.generate(stored), references[:-1])
+    load.hits_of(counted, sum(each.hit_tokens for each in stored))
+    yield load.row()
+
+    back = Verdict("vllm: tensor parallel 2 loads what 1 stored")
+    single.generate(asked)
+    wanted = WORKERS * asked[0].blocks
+    wait_for("its store", lambda: counted.grown().get("save_blocks_good", 0) >= wanted, STORED_S)
+    counted = Counted(parallel)
+    back.outputs(parallel.generate(asked), references[-1:])
+    back.hits_of(counted, asked[0].hit_tokens)
+    yield back.row()
+
+
+def replicated_head(bed: Bed) -> Iterator[Row]:
+    """Two workers hold the model's only KV head. It is stored once, as one worker stores it."""
+    fleet = bed.fleet
+    model = fleet.model("one-head", hidden=128)
+    asked = [Prompt(prompt(405, 1000))]
+    references = fleet.references(asked, model=model)
+    engine = fleet.start("replicas", EngineSpec(model, fleet.kv(), workers=WORKERS))
+    _open_spaces(engine)
+    before = _blocks_stored(bed)
+    verdict = Verdict("vllm: replicas of a head store it once")
+    verdict.outputs(engine.generate(asked), references)
+    wait_for("its store", lambda: _blocks_stored(bed) >= before + asked[0].blocks, STORED_S)
+    single = fleet.changing(EngineSpec(model, fleet.kv()))
+    counted = Counted(single)
+    verdict.outputs(single.generate(asked), references)
+    verdict.hits_of(counted, asked[0].hit_tokens)
+    verdict.equal("blocks stored", _blocks_stored(bed) - before, asked[0].blocks)
+    yield verdict.row()
 
 
 def _open_spaces(engine: VllmEngine) -> None:
@@ -160,6 +203,7 @@ def _blocks_stored(bed: Bed) -> int:
 
 CASES = [
     Case("vllm-tensor-parallel", "vllm", tensor_parallel),
+    Case("vllm-replicated-head", "vllm", replicated_head),
     Case("vllm-last-state", "vllm", last_state),
     Case("vllm-sliding-window", "vllm", sliding_window),
 ]

@@ -301,6 +301,35 @@ def indexer(asked: dict[str, Any]) -> Checks:
     }
 
 
+def tier(asked: dict[str, Any]) -> Checks:
+    """The tier does not see requests, so it refuses engines whose keys can be ambiguous."""
+    from vllm.config import MultiModalConfig
+    from vllm.v1.kv_cache_interface import KVCacheConfig
+
+    from holdfast.engines.vllm_tier.adapter import _slow_fields
+    from holdfast.engines.vllm_tier.settings import TierSettings
+    from holdfast.errors import Unsupported
+
+    def fields(**media: Any) -> Any:
+        config = engine_config(asked)
+        config.cache_config.enable_prefix_caching = False
+        config.model_config.multimodal_config = MultiModalConfig(**media) if media else None
+        cache = KVCacheConfig(BLOCKS, [], [cache_group()])
+        try:
+            return sorted(_slow_fields(config, cache, TierSettings.of({}), str))
+        except Unsupported as error:
+            return str(error).partition(",")[0]
+
+    return {
+        "a text model's fingerprint is as released": (fields(), ["weights"]),
+        "counted media": (fields(mm_processor_cache_gb=0), "vLLM names media by a counter"),
+        "processor options": (
+            fields(mm_processor_kwargs={"max_pixels": 100}),
+            ["media_processor", "multimodal_config.mm_processor_kwargs", "weights"],
+        ),
+    }
+
+
 def main() -> None:
     """Runs every check."""
     os.environ["VLLM_ALLOW_LONG_MAX_MODEL_LEN"] = "1"
@@ -313,6 +342,7 @@ def main() -> None:
     # The platform's check demands CPU kernels that newer sources lack, and no kernel runs here.
     with mock.patch.object(type(current_platform), "check_and_update_config"):
         checks = {**scheduling(asked), **interfaces(asked), **tensors(), **indexer(asked)}
+        checks |= tier(asked)
     sys.stdout.write(RESULT + json.dumps({"version": vllm.__version__, "checks": checks}) + "\n")
 
 

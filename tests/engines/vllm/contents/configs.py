@@ -41,6 +41,7 @@ def engine_config(model, deployment, settings):
         mm_processor_kwargs=deployment.image_pixels and {"max_pixels": deployment.image_pixels},
     )
     drafts = DRAFT_TOKENS if model.lookahead else 0
+    speculative = Partial(method="mtp", max_num_new_slots_for_drafting=0)
     batches = 1 + deployment.overlaps_steps
     return Partial(
         cache_config=cache,
@@ -66,7 +67,7 @@ def engine_config(model, deployment, settings):
             kv_role="kv_both", kv_load_failure_policy="recompute",
             kv_connector_extra_config={"load_policy": "always", **settings, **deployment.settings},
         ),
-        speculative_config=(drafts and Partial(method="mtp", max_num_new_slots_for_drafting=0)) or None,
+        speculative_config=speculative if drafts else None,
         observability_config=vllm_config.ObservabilityConfig(), attention_config=Partial(),
         load_config=Partial(load_format="auto"), aux_output_config=Partial(),
         profiler_config=Partial(), use_v2_model_runner=True,

@@ -109,7 +109,7 @@ class Engine:
         worker = HoldfastConnector(self.config, KVConnectorRole.WORKER, cache)
         caches = self.ranks[rank]
         found = (caches, Rank(rank, caches.replicas))
-        with mock.patch.object(worker_setup, "caches_of", return_value=found):
+        with mock.patch.object(worker_setup, "caches_of", lambda *_: found):
             worker.register_kv_caches({})
         if self._deployment.lost and rank == self._deployment.ranks - 1:
             memory = worker._worker._memory
@@ -129,11 +129,12 @@ class Engine:
         truth = Truth(prompt, self._deployment.image_pixels)
         lookahead = (self._model.lookahead,) if self._model.lookahead else ()
         kv_cache_utils.init_none_hash(sha256)
+        hasher = kv_cache_utils.get_request_block_hasher(self._hash_tokens, sha256, *lookahead)
         request = Request(
             f"request-{number}", truth.tokens[: prompt.length],
             SamplingParams(max_tokens=prompt.outputs), None,
             mm_features=[self._image(*prompt.image)] if prompt.image else None,
-            block_hasher=kv_cache_utils.get_request_block_hasher(self._hash_tokens, sha256, *lookahead),
+            block_hasher=hasher,
         )  # fmt: skip
         self._served[request.request_id] = SimpleNamespace(
             prompt=prompt, truth=truth, request=request, known=0, preemptions=-1, steps=0, loaded=0
