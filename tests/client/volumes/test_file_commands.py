@@ -62,6 +62,41 @@ def test_a_tree_comes_back_as_it_was(run, client, volume_name, url, tree):
     assert described(Path("back")) == described(tree)
 
 
+def test_dereference_copies_a_model_out_of_the_hugging_face_cache(run, volume, url, tmp_path):
+    snapshot = tmp_path / "snapshots/abc"
+    contents = {"config.json": b"{}", "pooling/config.json": b"[]", "model.safetensors": LARGE}
+    (tmp_path / "blobs").mkdir()
+    for number, (name, content) in enumerate(contents.items()):
+        blob, link = tmp_path / f"blobs/{number}", snapshot / name
+        blob.write_bytes(content)
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.symlink_to(os.path.relpath(blob, link.parent))
+    run("cp", "-r", "--dereference", f"{snapshot}/", f"{url}/model")
+    files = [entry.path for entry in volume.list(recursive=True) if entry.is_file]
+    assert {path.removeprefix("model/"): volume.get(path) for path in files} == contents
+
+
+def test_dereference_follows_the_links_of_a_volume(run, volume, url, tree):
+    run("cp", "-r", "tree", url)
+    run("cp", "-rL", f"{url}/tree", f"{url}/copy")
+    run("cp", "-rL", f"{url}/tree/link", f"{url}/named")
+    run("cp", "-rL", f"{url}/tree", "back")
+    for path in ("copy/link", "named"):
+        assert (volume.stat(path).kind, volume.get(path)) == ("file", LARGE[:5000])
+    assert not Path("back/link").is_symlink()
+    assert Path("back/link").read_bytes() == LARGE[:5000]
+
+
+def test_dereference_reports_links_that_lead_to_no_file(run, volume, url, tree):
+    (tree / "dangling").symlink_to("nothing")
+    (tree / "parent").symlink_to("..")
+    errors = run("cp", "-rL", "tree", url, expect=ExitCode.FAILED).stderr
+    assert "tree/dangling: it is a symbolic link to nothing, which does not exist" in errors
+    assert "tree/parent: it is a symbolic link to a directory" in errors
+    assert volume.get("tree/link") == LARGE[:5000]
+    assert not volume.exists("tree/dangling")
+
+
 def test_where_copies_go(run, volume, url, tree):
     run("cp", "tree/sub-x", f"{url}/named")
     run("cp", "tree/sub-x", "tree/link", f"{url}/new/")

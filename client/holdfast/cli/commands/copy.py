@@ -41,12 +41,17 @@ def cp(
     recursive: Recursive = False,
     force: Force = False,
     jobs: Jobs = _JOBS,
+    dereference: Annotated[
+        bool,
+        typer.Option("--dereference", "-L", help="Copy the files that symbolic links point to."),
+    ] = False,
 ) -> None:
     """Copy files to, from or between volumes.
 
     A destination that is a directory, or ends with "/", receives the sources under their names. A
     source that ends with "/" stands for its content, and "-" for standard input or output. Modes,
-    times, empty directories and symbolic links are kept.
+    times, empty directories and symbolic links are kept. With --dereference, a link to a file
+    becomes a copy of that file, as a model from the Hugging Face cache needs.
 
     Examples: [bold]holdfast cp -r images holdfast://datasets/[/],
     [bold]holdfast cp holdfast://datasets@monday/labels.csv .[/]
@@ -66,7 +71,9 @@ def cp(
                         copy_standard_input(transfer, target)
                     else:
                         source = Location.parse(cluster, text)
-                        copy_source(transfer, source, target, recursive=recursive)
+                        copy_source(
+                            transfer, source, target, recursive=recursive, follow=dereference
+                        )
     failures.exit_if_any()
 
 

@@ -9,9 +9,9 @@ from functools import partial
 from pathlib import Path
 
 from holdfast.cli.files.locations import Location
-from holdfast.cli.files.store import CHUNK_BYTES, Item
+from holdfast.cli.files.store import CHUNK_BYTES, Item, Store
 from holdfast.cli.files.transfer import Copy, Transfer
-from holdfast.errors import InvalidArgument, IsADirectory, NotADirectory
+from holdfast.errors import InvalidArgument, IsADirectory, NotADirectory, NotFound
 
 
 class Destination:
@@ -45,14 +45,19 @@ class Destination:
 
 
 def copy_source(
-    transfer: Transfer, source: Location, destination: Destination, *, recursive: bool
+    transfer: Transfer,
+    source: Location,
+    destination: Destination,
+    *,
+    recursive: bool,
+    follow: bool = False,
 ) -> None:
-    """Adds a file or a tree to `transfer`. A link is followed unless the copy is `recursive`."""
-    item = source.stat(follow=not recursive)
+    """Adds a file or a tree to `transfer`. A `recursive` copy keeps links, unless `follow`."""
+    item = source.stat(follow=follow or not recursive)
     if item.kind == "directory":
         if not recursive:
             raise IsADirectory("it is a directory: pass --recursive to copy it")
-        _copy_tree(transfer, source, item, destination.target_of(source))
+        _copy_tree(transfer, source, item, destination.target_of(source), follow=follow)
     elif item.kind == "special" and not recursive:
         _copy_stream(transfer, source.parent().read(source.name), destination.target_of(source))
     elif destination.kind == "special" and not transfer.move:
@@ -94,7 +99,9 @@ def _copy_stream(transfer: Transfer, chunks: Iterable[bytes], target: Location) 
     target.parent().write(item, transfer.counting(chunks), overwrite=transfer.overwrite)
 
 
-def _copy_tree(transfer: Transfer, source: Location, top: Item, target: Location) -> None:
+def _copy_tree(
+    transfer: Transfer, source: Location, top: Item, target: Location, *, follow: bool = False
+) -> None:
     if source.contains(target):
         raise InvalidArgument(f"a directory cannot be copied into itself, at {target}")
     found = target.existing()
@@ -105,4 +112,19 @@ def _copy_tree(transfer: Transfer, source: Location, top: Item, target: Location
     top = replace(top, path="") if found is None else Item("", "directory")
     transfer.add(Copy(origin, top, destination, ""))
     for item in origin.walk(transfer.failures.add):
-        transfer.add(Copy(origin, item, destination, item.path))
+        if follow and item.kind == "symlink":
+            with transfer.failures.catching(origin.name(item.path)):
+                transfer.add(Copy(origin, _linked_file(origin, item), destination, item.path))
+        else:
+            transfer.add(Copy(origin, item, destination, item.path))
+
+
+def _linked_file(store: Store, link: Item) -> Item:
+    """Links to directories are refused, because following them may never end."""
+    try:
+        item = store.stat(link.path, follow=True)
+    except (NotFound, FileNotFoundError):
+        raise NotFound(f"it is a symbolic link to {link.target}, which does not exist") from None
+    if item.kind == "directory":
+        raise IsADirectory("it is a symbolic link to a directory: copy that directory by itself")
+    return item

@@ -29,6 +29,8 @@ class Item:
     mtime_ns: int | None = None
     target: str = ""
     etag: str = ""
+    linked_path: str = ""
+    """For a symbolic link in a volume that was followed, the file's path from the volume's root."""
 
 
 class Store(Protocol):

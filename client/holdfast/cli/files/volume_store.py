@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import cast
 
 from holdfast import Attributes, Entry, ReadableFile, Volume
@@ -26,7 +27,8 @@ class VolumeStore:
         entry = self.volume.stat(self.root + path)
         if follow and entry.kind == "symlink":
             with self.volume.open(entry.path) as file:
-                return _item(path, cast(ReadableFile, file).entry)
+                linked = cast(ReadableFile, file).entry
+                return replace(_item(path, linked), linked_path=linked.path)
         return _item(entry.path[len(self.root) :], entry)
 
     def walk(self, on_error: OnError) -> Iterator[Item]:
@@ -90,7 +92,7 @@ class VolumeStore:
     def copy_from(self, source: VolumeStore, path: str, item: Item, *, overwrite: bool) -> None:
         """Makes `item` a copy of `path` in `source` that shares its data."""
         self.volume.copy(
-            source.root + path,
+            item.linked_path or source.root + path,
             self.root + item.path,
             source_volume=source.volume,
             if_absent=not overwrite,
