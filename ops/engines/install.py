@@ -4,11 +4,13 @@
 
 `locked` installs what NAME.lock says, and for vLLM fetches the sources of the newest supported
 release. `holdfast` adds the built native wheel, and this checkout's packages by path: no engine
-asks for them by name, and what is edited here is what runs there.
+asks for them by name, and what is edited here is what runs there. The entry points of
+pyproject.toml are declared as an installation would, so that vLLM and fsspec find their plugins.
 """
 
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -43,11 +45,26 @@ def _install_locked(name: str, environment: Path) -> int:
 def _install_holdfast(environment: Path) -> int:
     lines = "".join(f"{ROOT / source}\n" for source in SOURCES)
     (_site_packages(environment) / "holdfast-source.pth").write_text(lines)
+    _declare_entry_points(_site_packages(environment))
     (wheel,) = (ROOT / "build" / "wheel").glob("*.whl")
     return _uv(
         *("pip", "install", "--python", str(environment)),
         *("--no-deps", "--reinstall", str(wheel)),
     )
+
+
+def _declare_entry_points(site_packages: Path) -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    folder = site_packages / "holdfast_source-0.dist-info"
+    folder.mkdir(exist_ok=True)
+    (folder / "METADATA").write_text("Metadata-Version: 2.1\nName: holdfast-source\nVersion: 0\n")
+    lines = []
+    for group, entries in project["entry-points"].items():
+        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in entries.items())]
+    (folder / "entry_points.txt").write_text("\n".join(lines) + "\n")
+    # With a record of its files, `uv pip sync` can remove it like any other package.
+    files = ("METADATA", "entry_points.txt", "RECORD")
+    (folder / "RECORD").write_text("".join(f"{folder.name}/{name},,\n" for name in files))
 
 
 def _name_vllm(site_packages: Path) -> None:

@@ -1,0 +1,25 @@
+"""A model loader for vLLM, which reads safetensors from a volume or snapshot.
+
+    vllm serve holdfast://models/llama --load-format holdfast
+
+vLLM calls `register` in each of its processes, through the entry point group
+`vllm.general_plugins`. This module imports nothing of vLLM or PyTorch. See docs/guides/weights.md.
+"""
+
+import logging
+
+
+def register() -> None:
+    """Adds the load format `holdfast` to vLLM, and lets a model be named by a `holdfast://` URL.
+
+    Engines that use neither behave as before. A vLLM that lacks an interface which the loader
+    needs starts without the load format, and logs a warning.
+    """
+    try:
+        from holdfast.engines.vllm.loader.plugin import install
+
+        install()
+    except Exception as error:  # vLLM loads the plugin in every engine, whether it uses it or not.
+        logging.getLogger("vllm.holdfast").warning(
+            "the load format holdfast is not available in this version of vLLM: %r", error
+        )

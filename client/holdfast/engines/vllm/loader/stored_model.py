@@ -1,0 +1,179 @@
+"""One version of a model's directory in a volume."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import posixpath
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Self
+
+from holdfast import Cluster, Entry, PinnedFile, Volume
+from holdfast.engines.vllm.loader.header import Header, read_header
+from holdfast.engines.vllm.loader.url import ModelUrl
+from holdfast.errors import ConditionFailed, Corrupt, InvalidArgument, NotFound
+
+SAFETENSORS = ".safetensors"
+_INDEX = ".safetensors.index.json"
+_ENTRIES_MAX = 10_000
+_SMALL_FILE_BYTES = 64 << 20
+"""Configurations and tokenizers are smaller. Larger files hold weights in other formats."""
+_LOCAL_BYTES_MAX = 2 << 30
+
+
+class StoredModel:
+    """The safetensors files and the small files below a directory, each pinned to one version.
+
+    Hidden files are left out. Use it as a context manager, or close it.
+
+    Raises:
+        NotFound: The directory is empty, or one of its symbolic links leads nowhere.
+        ConditionFailed: The URL has a version, and the directory has another one.
+    """
+
+    def __init__(self, cluster: Cluster, url: ModelUrl) -> None:
+        self.volume: Volume = cluster.volume(url.volume)
+        self._cluster = cluster
+        self._url = url
+        self._headers: dict[str, Header] = {}
+        self.files: dict[str, PinnedFile[Entry]] = {}
+        """By their paths within the directory, in byte order."""
+        with ExitStack() as pins:
+            for name in self._names():
+                file = pins.enter_context(self._pin(name))
+                if name.endswith(SAFETENSORS) or file.info.size <= _SMALL_FILE_BYTES:
+                    self.files[name] = file
+            contents = [(name, file.content_id()) for name, file in self.files.items()]
+            self.version = hashlib.sha256(json.dumps(contents).encode()).hexdigest()
+            """Differs whenever the name or the content of a file does."""
+            if url.version not in (None, self.version):
+                raise ConditionFailed(
+                    f"the files in {url.directory} have changed since the engine first read them: "
+                    "start it again, and serve a snapshot (VOLUME@SNAPSHOT) if they keep changing"
+                )
+            if not self.files:
+                raise NotFound(f"{url.directory} is not a directory with a model's files")
+            self._pins = pins.pop_all()
+
+    @property
+    def url(self) -> ModelUrl:
+        """The URL that opens this version, or fails."""
+        return replace(self._url, version=self.version)
+
+    def header(self, name: str) -> Header:
+        """Returns the header of a safetensors file. See `read_header` for its errors."""
+        if name not in self._headers:
+            self._headers[name] = read_header(self.files[name], self._url.directory + name)
+        return self._headers[name]
+
+    def check_complete(self) -> None:
+        """Raises NotFound if weights are missing, and Corrupt for an index that is invalid."""
+        if not any(name.endswith(SAFETENSORS) for name in self.files):
+            raise NotFound(
+                f"{self._url.directory} has no {SAFETENSORS} file, and the load format holdfast "
+                "reads no other format"
+            )
+        # Repositories often have two sets of shards, of which a user may have copied only one.
+        indexes = [name for name in self.files if name.endswith(_INDEX) and "/" not in name]
+        missing = {index: self._shards(index) - self.files.keys() for index in indexes}
+        for index, shards in missing.items():
+            if shards and (all(missing.values()) or index == f"model{_INDEX}"):
+                raise NotFound(
+                    f"{self._url.directory}{min(shards)} is missing, although {index} lists it: "
+                    "copy the model again"
+                )
+
+    def check_unchanged(self) -> None:
+        """Raises ConditionFailed if the directory no longer has this version.
+
+        A writer may have been half-way through replacing the shards when they were pinned.
+        """
+        StoredModel(self._cluster, self.url).close()
+
+    def local_copy(self, root: Path) -> Path:
+        """Returns a folder below `root` from which an engine can read everything but the weights.
+
+        The folder is named by the version, and appears atomically. Of the checkpoint's safetensors
+        files it has only the headers, from which vLLM learns about tied and quantized tensors.
+        """
+        folder = root / self.version
+        if folder.is_dir():
+            return folder
+        whole = [name for name in self.files if self._is_copied_whole(name)]
+        if sum(self.files[name].info.size for name in whole) > _LOCAL_BYTES_MAX:
+            raise InvalidArgument(
+                f"{self._url.directory} has more than {_LOCAL_BYTES_MAX >> 30} GiB of files beside "
+                "its weights: name a directory that holds only one model"
+            )
+        root.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=".partial-", dir=root) as temporary:
+            partial = Path(temporary, self.version)
+            for name, file in self.files.items():
+                content = file.read() if self._is_copied_whole(name) else self.header(name).raw
+                _write_durably(partial / name, content)
+            try:
+                partial.rename(folder)
+            except OSError:
+                if not folder.is_dir():  # Otherwise another process was faster.
+                    raise
+        return folder
+
+    def close(self) -> None:
+        """Releases the files."""
+        self._pins.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.close()
+
+    def _names(self) -> Iterator[str]:
+        prefix = self._url.prefix
+        for count, entry in enumerate(self.volume.list(prefix, recursive=True), 1):
+            if count > _ENTRIES_MAX:
+                raise InvalidArgument(
+                    f"{self._url.directory} has more than {_ENTRIES_MAX} files: name a directory "
+                    "that holds only one model"
+                )
+            name = entry.path.removeprefix(prefix)
+            # This also leaves out directories, and S3 keys that would escape from a local folder.
+            if all(part and not part.startswith(".") for part in name.split("/")):
+                yield name
+
+    def _pin(self, name: str) -> PinnedFile[Entry]:
+        try:
+            return self.volume.pin(self._url.prefix + name)
+        except NotFound as error:
+            raise NotFound(
+                f"cannot open {self._url.directory}{name}: {error}; if it is a symbolic link from "
+                "the Hugging Face cache, copy the model with `holdfast cp -r --dereference`"
+            ) from None
+
+    def _is_copied_whole(self, name: str) -> bool:
+        """vLLM opens small safetensors files in subfolders itself, such as a pooling layer's."""
+        is_small = self.files[name].info.size <= _SMALL_FILE_BYTES
+        return not name.endswith(SAFETENSORS) or ("/" in name and is_small)
+
+    def _shards(self, index: str) -> set[str]:
+        try:
+            weight_map = json.loads(self.files[index].read())["weight_map"]
+            return {posixpath.normpath(shard) for shard in weight_map.values()}
+        except (ValueError, TypeError, KeyError, AttributeError) as error:
+            raise Corrupt(
+                f"{self._url.directory}{index} is not an index with a weight_map: {error!r}"
+            ) from None
+
+
+def _write_durably(path: Path, content: bytes) -> None:
+    """Later starts trust the folder, so a crash must not leave an incomplete file in it."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())

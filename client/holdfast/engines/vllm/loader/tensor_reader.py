@@ -1,0 +1,165 @@
+"""Reads the tensors of a stored model in parallel, with a bounded amount of memory."""
+
+from __future__ import annotations
+
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from holdfast.engines.vllm.loader.header import TensorInfo
+from holdfast.engines.vllm.loader.stored_model import StoredModel
+from holdfast.errors import HoldfastError
+
+Bytes = NDArray[np.uint8]
+
+READ_AHEAD_BYTES = 256 << 20
+_READERS = 4
+_BATCH_BYTES = 32 << 20
+_CHUNK_BYTES = 1 << 20
+"""Data nodes write whole chunks straight into memory, so reads begin and end at their borders."""
+_COPIED_BYTES_MAX = 1 << 20
+"""Smaller tensors are copied, so that a model that keeps one does not keep its whole batch."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Batch:
+    """Neighbouring tensors of one file, which one read fetches."""
+
+    file: str
+    tensors: list[TensorInfo]
+
+    @property
+    def start(self) -> int:
+        return self.tensors[0].start // _CHUNK_BYTES * _CHUNK_BYTES
+
+    @property
+    def nbytes(self) -> int:
+        return -(-self.tensors[-1].end // _CHUNK_BYTES) * _CHUNK_BYTES - self.start
+
+
+class _BufferPool:
+    """Reuses a buffer once no tensor refers to it, which saves the page faults of new memory."""
+
+    def __init__(self, bytes_min: int) -> None:
+        self._bytes_min = bytes_min
+        self._free: deque[Bytes] = deque(maxlen=2)
+
+    def take(self, nbytes: int) -> Bytes:
+        """Returns an array of `nbytes`. Only one thread may call it; any may drop the arrays."""
+        while self._free:
+            buffer = self._free.popleft()
+            if nbytes <= len(buffer) <= 2 * max(nbytes, self._bytes_min):
+                break
+        else:
+            # Pages that are never touched take no memory.
+            buffer = np.empty(max(nbytes, self._bytes_min), np.uint8)
+        # Through a memoryview, so that numpy makes this array the base of its slices.
+        array = np.frombuffer(buffer.data[:nbytes], np.uint8)
+        weakref.finalize(array, self._free.append, buffer)
+        return array
+
+
+class TensorReader:
+    """Yields each tensor of some safetensors files with its bytes, in the order of the files.
+
+    The bytes stay valid for as long as the caller keeps them. After the last tensor, the iteration
+    raises ConditionFailed if the model's directory has changed.
+
+    Args:
+        model: Must stay open until the iteration has ended.
+        files: Names within `model.files`. Their headers are validated at once.
+        read_ahead_bytes: The most that is being read or waits for the caller, unless a single
+            tensor is larger.
+        is_wanted: Takes a tensor's name. Tensors that are not wanted are not read.
+    """
+
+    def __init__(
+        self,
+        model: StoredModel,
+        files: Sequence[str],
+        read_ahead_bytes: int = READ_AHEAD_BYTES,
+        is_wanted: Callable[[str], bool] = lambda name: True,
+    ) -> None:
+        self._model = model
+        self._read_ahead_bytes = read_ahead_bytes
+        self._batch_bytes = min(_BATCH_BYTES, read_ahead_bytes // _READERS)
+        self._batches: list[_Batch] = []
+        self.nbytes = 0
+        """The size of all wanted tensors."""
+        for file in files:
+            wanted = [tensor for tensor in model.header(file).tensors if is_wanted(tensor.name)]
+            self._batches += _batches(file, wanted, self._batch_bytes)
+            self.nbytes += sum(tensor.nbytes for tensor in wanted)
+
+    def __iter__(self) -> Iterator[tuple[TensorInfo, Bytes]]:
+        pool, waiting = _BufferPool(self._batch_bytes + 2 * _CHUNK_BYTES), deque(self._batches)
+        running: deque[tuple[_Batch, Future[Bytes]]] = deque()
+        readers = ThreadPoolExecutor(_READERS, "holdfast-weights")
+
+        def read_ahead() -> None:
+            room = self._read_ahead_bytes - sum(batch.nbytes for batch, _ in running)
+            while waiting and (waiting[0].nbytes <= room or not running):
+                batch = waiting.popleft()
+                running.append((batch, readers.submit(self._read, batch, pool.take(batch.nbytes))))
+                room -= batch.nbytes
+
+        try:
+            read_ahead()
+            while running:
+                # A read has the deadlines of the client's calls.
+                batch, data = running[0][0], running.popleft()[1].result()
+                read_ahead()
+                for tensor in batch.tensors:
+                    yield tensor, _bytes_of(tensor, data, tensor.start - batch.start)
+        finally:
+            readers.shutdown(cancel_futures=True)
+        self._model.check_unchanged()
+
+    def _read(self, batch: _Batch, data: Bytes) -> Bytes:
+        try:
+            # Only registered memory is filled by RDMA.
+            with self._model.volume.register(data) as region:
+                self._model.files[batch.file].read_into(region, batch.start)
+        except HoldfastError as error:
+            error.add_note(f"while reading {self._model.url.directory}{batch.file}")
+            raise
+        return data
+
+
+def as_torch(tensor: TensorInfo, data: Bytes) -> Any:
+    """Returns a CPU tensor that shares the memory of `data`."""
+    import torch
+
+    dtype, shape = getattr(torch, tensor.dtype.torch_name), list(tensor.shape)
+    if tensor.dtype.bits == 4:
+        shape[-1] //= 2  # PyTorch counts a pair of values as one element.
+    if not tensor.nbytes:
+        return torch.empty(shape, dtype=dtype, device="cpu")
+    return torch.from_numpy(data).view(dtype).reshape(shape)
+
+
+def _batches(file: str, tensors: Sequence[TensorInfo], batch_bytes: int) -> list[_Batch]:
+    batches: list[_Batch] = []
+    for tensor in tensors:
+        last = batches[-1].tensors if batches else None
+        if (
+            last
+            and tensor.end - last[0].start <= batch_bytes
+            and tensor.start - last[-1].end < _CHUNK_BYTES
+        ):
+            last.append(tensor)
+        else:
+            batches.append(_Batch(file, [tensor]))
+    return batches
+
+
+def _bytes_of(tensor: TensorInfo, data: Bytes, offset: int) -> Bytes:
+    part = data[offset : offset + tensor.nbytes]
+    is_aligned = offset * 8 % tensor.dtype.bits == 0
+    return part if is_aligned and tensor.nbytes >= _COPIED_BYTES_MAX else part.copy()
