@@ -102,7 +102,10 @@ def test_weights_that_are_made_up_have_no_name_but_the_operators(tmp_path: Path)
         named(Checkpoint(str(checkpoint(tmp_path / "a"))), load_format="dummy")
 
 
-@pytest.mark.parametrize("load_format", ["ipc_cache", "remote_instance", "tensorizer"])
+@pytest.mark.parametrize(
+    "load_format",
+    ["ipc_cache", "remote_instance", "tensorizer", "model_share", "presharded", "of_a_plugin"],
+)
 def test_weights_that_came_from_elsewhere_are_not_named_by_the_models_folder(
     tmp_path: Path, load_format: str
 ) -> None:
@@ -111,6 +114,14 @@ def test_weights_that_came_from_elsewhere_are_not_named_by_the_models_folder(
     with pytest.raises(ConfigInvalid, match=f"{load_format} does not read"):
         named(model, load_format=load_format)
     assert named(model, load_format=load_format, weights=folder) == named(model)
+
+
+@pytest.mark.parametrize(
+    "load_format", ["hf", "safetensors", "mistral", "runai_streamer", "sharded_state", "layered"]
+)
+def test_formats_that_read_the_folder_agree_on_its_name(tmp_path: Path, load_format: str) -> None:
+    folder = checkpoint(tmp_path / "a")
+    assert named(Checkpoint(str(folder)), load_format=load_format) == checkpoint_digest(folder)
 
 
 def test_a_folder_without_weights_is_found_out_when_it_is_read(tmp_path: Path) -> None:

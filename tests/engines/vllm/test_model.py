@@ -150,3 +150,51 @@ def test_weights_that_are_in_no_file_here_need_a_name(tmp_path: Path) -> None:
         with pytest.raises(ConfigInvalid, match="weights_id"):
             named(each)
         assert named(each, weights_id="llama@7f3a") == "id:llama@7f3a"
+
+
+@pytest.mark.parametrize("load_format", ["dummy", "model_share"])
+def test_a_draft_model_with_a_load_format_of_its_own_is_checked_too(
+    tmp_path: Path, load_format: str
+) -> None:
+    folder, draft = (str(checkpoint(tmp_path / name, {"name": name})) for name in "ab")
+    speculative = SimpleNamespace(
+        draft_model_config=model(model=draft),
+        draft_load_config=SimpleNamespace(load_format=load_format, download_dir=None),
+    )
+    with pytest.raises(ConfigInvalid, match=f"load format {load_format}"):
+        named(engine(model(model=folder), speculative_config=speculative))
+
+
+def in_volume(directory: str, version: str) -> Any:
+    """A ModelConfig as the loader leaves it. Its local folder does not exist on this host."""
+    return model(model=f"/cache/{version * 64}", model_weights=f"{directory}#{version * 64}")
+
+
+def from_volume(target: Any, draft: Any = None, load_format: str = "holdfast") -> Any:
+    load = SimpleNamespace(load_format=load_format, download_dir=None)
+    speculative = SimpleNamespace(draft_model_config=draft)
+    return engine(target, load_config=load, speculative_config=speculative)
+
+
+def test_weights_in_a_volume_are_named_by_their_version_alone(tmp_path: Path) -> None:
+    first, second = (in_volume("holdfast://models/llama/", version) for version in "ab")
+    name = named(from_volume(first))
+    assert name == named(from_volume(in_volume("holdfast://other@monday/copy/", "a")))
+    local = model(model=str(checkpoint(tmp_path / "draft", {})))
+    others = [(second, None), (first, second), (second, first), (first, local), (local, first)]
+    assert len({name, *(named(from_volume(*models)) for models in others)}) == 1 + len(others)
+    assert named(from_volume(first), weights_id="mine") == "id:mine"
+
+
+def test_a_volume_does_not_name_weights_that_came_from_elsewhere() -> None:
+    with pytest.raises(ConfigInvalid, match="model_share"):
+        named(from_volume(in_volume("holdfast://models/llama/", "a"), load_format="model_share"))
+    with pytest.raises(ConfigInvalid, match="weights_id"):
+        named(from_volume(model(model_weights="holdfast://models/llama")))
+
+
+def test_a_configuration_counts_unless_the_version_of_the_weights_covers_it() -> None:
+    stored, settings = in_volume("holdfast://models/llama/", "a"), CheckpointSettings.of({})
+    assert model_fields(from_volume(stored), settings)["config"] is None
+    stored.model = "/models/another"
+    assert model_fields(from_volume(stored), settings)["config"] is not None

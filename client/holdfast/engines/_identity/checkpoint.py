@@ -22,8 +22,13 @@ _UNTOLD = frozenset(
 )  # fmt: skip
 """Of a checkpoint's configuration: where it came from and what wrote it."""
 _COMMIT = re.compile(r"[0-9a-f]{40}")
-_NOT_FROM_FOLDER = ("ipc_cache", "modelexpress", "rdma", "remote", "remote_instance", "tensorizer")
-"""Load formats that take the weights from another process or from a store."""
+_FROM_FOLDER = frozenset(
+    {"auto", "bitsandbytes", "fastsafetensors", "flash_rl", "gguf", "hf", "holdfast",
+     "instanttensor", "layered", "mistral", "npcache", "pt", "runai_streamer",
+     "runai_streamer_sharded", "safetensors", "sharded_state"}
+)  # fmt: skip
+"""The load formats of vLLM and SGLang that are known to read the files which name the model. Any
+other one may take its weights from a peer, a cache or a store."""
 _NAMES = {"torch_dtype": "dtype"}
 """Older names of what is told."""
 _BY_LENGTH = ("dynamic", "longrope", "su")
@@ -40,6 +45,10 @@ class Checkpoint:
     """Of the hub's."""
     cache: str | None = None
     """Folder of the hub's cache; None: the usual one."""
+    version: str | None = None
+    """Identifies the files of a model in a volume, which therefore need no digest."""
+    load_format: str | None = None
+    """How a draft model is read, if that differs from the engine's load format."""
 
     def place(self) -> Path:
         """Its folder or file. Raises ConfigInvalid if it is not on this machine."""
@@ -63,6 +72,10 @@ class Checkpoint:
                 f"the weights of {self.name} were not found on this machine ({error}): set "
                 "weights to their folder, or identify them with weights_id"
             ) from error
+
+    def source(self, since_ns: int | None) -> str | tuple[Path, FileWatch]:
+        """Returns the name of the weights if it is known without a digest, and else `watch`."""
+        return self.watch(since_ns) if self.version is None else f"volume:{self.version}"
 
     def watch(self, since_ns: int | None) -> tuple[Path, FileWatch]:
         """Returns `place()` and a watch for changes since the engine began to start."""
@@ -101,27 +114,40 @@ def weights_named(
     if settings.weights_id is not None:
         name = f"id:{settings.weights_id}"
         return lambda: name
-    if load_format == "dummy":
+    drafts = [draft for draft in drafts if draft != model]
+    if "dummy" in (load_format, *(draft.load_format for draft in drafts)):
         raise ConfigInvalid(
             "this engine has random weights (load format dummy), which are not in any file: "
             "identify them with the setting weights_id"
         )
     own = settings.weights
-    watched = [model.watch(since_ns) if own is None else (own, FileWatch(own, since_ns))]
-    watched += [draft.watch(since_ns) for draft in drafts if draft != model]
+    if own is not None:
+        load_format = None  # The operator says which files have the weights.
+    first = model.source(since_ns) if own is None else (own, FileWatch(own, since_ns))
+    sources = [first, *(draft.source(since_ns) for draft in drafts)]
 
     def digest() -> str:
-        if own is None and load_format in _NOT_FROM_FOLDER:
-            raise ConfigInvalid(
-                f"load format {load_format} does not read the weights from the model's folder: "
-                "set weights to a folder with the same weights, or set weights_id"
-            )
-        digests = [checkpoint_digest(place, tokens_max) for place, _ in watched]
-        for _, watch in watched:
-            watch.check()
+        _check_load_format(load_format, "set weights to a folder with the same weights, or set")
+        for draft in drafts:
+            _check_load_format(draft.load_format, "for a draft model, set")
+        digests = [
+            source if isinstance(source, str) else checkpoint_digest(source[0], tokens_max)
+            for source in sources
+        ]
+        for source in sources:
+            if not isinstance(source, str):
+                source[1].check()
         return ",".join(digests)
 
     return digest
+
+
+def _check_load_format(load_format: str | None, advice: str) -> None:
+    if load_format is not None and load_format.lower() not in _FROM_FOLDER:
+        raise ConfigInvalid(
+            f"load format {load_format} does not read the weights from the model's folder, or is "
+            f"not known to: {advice} weights_id"
+        )
 
 
 def checkpoint_digest(place: Path, tokens_max: int | None = None) -> str:

@@ -9,6 +9,7 @@ import hashlib
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from holdfast.engines._identity.checkpoint import (
 )
 from holdfast.engines._identity.file_watch import changed_since, process_start_ns
 from holdfast.engines._identity.fingerprint import Fields, FieldValue
+from holdfast.engines.vllm.loader.url import ModelUrl, is_model_url
 from holdfast.errors import ConfigInvalid, Unsupported
 
 _CONFIG_READ_NS = 3_600 * 1_000_000_000
@@ -48,11 +50,10 @@ def name_of_weights(
     since_ns: what `started_ns` returned; None while the engine is being built.
     """
     load = vllm_config.load_config
-    draft = getattr(vllm_config.speculative_config, "draft_model_config", None)
     return weights_named(
         settings,
         _checkpoint(vllm_config.model_config, load),
-        [] if draft is None else [_checkpoint(draft, load)],
+        _drafts(vllm_config.speculative_config, load),
         str(load.load_format),
         since_ns=since_ns or started_ns(vllm_config),
     )
@@ -120,6 +121,9 @@ def check_scales(vllm_config: Any) -> None:
 def _is_config_beside_weights(vllm_config: Any, loaded: Mapping[str, Any]) -> bool:
     """Whether the configuration that the weights' digest covers is the one that vLLM loaded."""
     folder = Path(vllm_config.model_config.model)
+    version = _version(vllm_config.model_config)
+    if version is not None:
+        return folder.name == version  # The loader names its copy of the small files like this.
     if not folder.exists():
         # With a download folder, vLLM keeps the configuration in another cache than the weights.
         if vllm_config.load_config.download_dir is None:
@@ -153,9 +157,24 @@ def _values(config: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
 
 def _checkpoint(model: Any, load: Any) -> Checkpoint:
     # The weights of a model in an object store are named apart from its other files.
-    return Checkpoint(
-        getattr(model, "model_weights", "") or model.model, model.revision, load.download_dir
-    )
+    name = getattr(model, "model_weights", "") or model.model
+    return Checkpoint(name, model.revision, load.download_dir, _version(model))
+
+
+def _drafts(speculative: Any, load: Any) -> list[Checkpoint]:
+    draft = getattr(speculative, "draft_model_config", None)
+    if draft is None:
+        return []
+    own = getattr(speculative, "draft_load_config", None)
+    if own is None or own.load_format == load.load_format:
+        return [_checkpoint(draft, own or load)]
+    return [replace(_checkpoint(draft, own), load_format=str(own.load_format))]
+
+
+def _version(model: Any) -> str | None:
+    """The version of a model in a volume. A worker that cannot load exactly that one fails."""
+    url = getattr(model, "model_weights", "")
+    return ModelUrl.parse(url).version if is_model_url(url) else None
 
 
 def _text(value: Any) -> str | None:
