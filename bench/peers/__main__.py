@@ -20,6 +20,7 @@ from bench.peers.sql import tpch
 from bench.peers.streams import kafka
 from bench.peers.vectors import search as vectors
 from bench.peers.volumes import creates, large_files, scale
+from bench.peers.weights import comparison as weights
 from bench.report import machine, print_table, update_json
 
 PARTS: dict[str, Callable[[int], list[Figure]]] = {
@@ -29,6 +30,7 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "many-files": scale.measure,
     "s3": s3.measure,
     "mount": mount.measure,
+    "weights": weights.measure,
     "sites": sites.measure,
     "kafka": kafka.measure,
     "sql": tpch.measure,
