@@ -104,7 +104,8 @@ def _store_checkpoint(
         **dict.fromkeys(("q", "k", "v", "o"), (HIDDEN, HIDDEN)),
         **dict.fromkeys(("gate", "up", "down"), (INTERMEDIATE, HIDDEN)),
     }
-    random, paths, checksums = np.random.default_rng(1), [], {}
+    random, paths = np.random.default_rng(1), []
+    checksums: dict[str, int] = {}
     for shard in range(SHARDS):
         tensors = {
             f"layers.{layer}.{name}": random.integers(0, 1 << 16, shape, np.uint16).view(np.float16)

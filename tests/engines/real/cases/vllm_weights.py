@@ -17,6 +17,7 @@ from safetensors.numpy import load_file, save_file
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from tests.engines.real.bed import Bed
+from tests.engines.real.cases.vllm_contract import SOURCES
 from tests.engines.real.fleet import ENVIRONMENT
 from tests.engines.real.row import Case, Row
 from tests.engines.real.tiny_model import make_model, prompt
@@ -150,6 +151,13 @@ def loader(bed: Bed) -> Iterator[Row]:
             verdict.all_equal(driven.next_result(COMMAND_S))
             yield verdict.row()
         driven.close()
+        here.client.delete_volume("changing", force=True)
+        newest = max(SOURCES.glob("0.*"))
+        request["parts"] = ["without_kernels"]
+        environment = {**here.environment, "PYTHONPATH": str(newest)}
+        verdict = Verdict(f"weights from a volume: the sources of vLLM {newest.name}")
+        verdict.all_equal(bed.drive("vllm", "vllm_weights", request, env=environment))
+        yield verdict.row()
 
 
 def distributed_checkpoint(bed: Bed) -> Iterator[Row]:

@@ -1,8 +1,8 @@
 """vLLM engines that read their weights from volumes; responds with what was seen and expected.
 
 The request has the arguments of `vllm.LLM`, the local folders `first`, `second` and `draft` of
-three models, and a prompt. The environment names a cluster with an S3 gateway, whose volume
-`models` has copies of the folders under the same names.
+three models, a prompt, and the parts to run. The environment names a cluster with an S3 gateway,
+whose volume `models` and its snapshot `fixed` have copies of the folders under the same names.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any
+from unittest import mock
 
 import holdfast
 
@@ -202,6 +203,29 @@ def dtypes() -> Checks:
     return {name: (described(read[name]), described(tensor)) for name, tensor in tensors.items()}
 
 
+def without_kernels(engines: Engines, folders: dict[str, str]) -> Checks:
+    """What the sources of a newer vLLM can run: its configuration and the loader."""
+    import torch
+    from vllm.model_executor.model_loader import get_model_loader
+    from vllm.platforms import current_platform
+
+    def tensors(model: str) -> dict[str, Any]:
+        config = engines.config(model)
+        loader = get_model_loader(config.load_config)
+        return dict(loader.get_all_weights(config.model_config, torch.nn.Module()))
+
+    # The platform's check demands CPU kernels that newer sources lack.
+    with mock.patch.object(type(current_platform), "check_and_update_config"):
+        read, wanted = tensors(FIRST), tensors(folders["first"])
+        differing = [name for name in wanted if not torch.equal(read[name], wanted[name])]
+        return {
+            "the default loader's names": (sorted(read), sorted(wanted)),
+            "tensors that differ": (differing, []),
+            **identities(engines),
+            **refusals(engines, folders),
+        }
+
+
 def streamer(engines: Engines, wanted: dict[str, list[int]]) -> Checks:
     tokens = engines.tokens("s3://models/second", load_format="runai_streamer")
     return {"tokens": (tokens, wanted["second"])}
@@ -212,6 +236,9 @@ def main() -> None:
     os.dup2(2, 1)
     request = json.loads(sys.stdin.readline())
     engines, folders = Engines(request), request["folders"]
+    if request["parts"] == ["without_kernels"]:
+        print(RESULT + json.dumps(without_kernels(engines, folders)), file=told, flush=True)
+        return
     wanted = {name: engines.tokens(folders[name]) for name in ("first", "second")}
     parts: dict[str, Callable[[], Checks]] = {
         "loads": lambda: loads(engines, wanted, folders),
