@@ -178,7 +178,8 @@ fn as_tuple<'py>(py: Python<'py>, command: RdmaCommand) -> PyResult<Bound<'py, P
             address,
             nbytes,
             readonly,
-        } => ("register", domain, address, nbytes, readonly).into_pyobject(py),
+            on_device,
+        } => ("register", domain, address, nbytes, readonly, on_device).into_pyobject(py),
         RdmaCommand::Send { pair, message } => {
             ("send", pair, PyBytes::new(py, &message)).into_pyobject(py)
         }

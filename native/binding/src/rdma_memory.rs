@@ -1,9 +1,11 @@
 //! Pins and unpins memory without the interpreter's lock, which pyverbs would hold.
 
+use std::io;
+use std::os::fd::RawFd;
 use std::sync::Arc;
 
 use holdfast_client::Deregister;
-use holdfast_verbs::{Access, BorrowedDomain, Registration};
+use holdfast_verbs::{Access, BorrowedDomain, DmaBufRange, Registration};
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
@@ -29,23 +31,40 @@ impl RdmaDomain {
         nbytes: usize,
         readonly: bool,
     ) -> PyResult<RdmaRegistration> {
-        let access = match readonly {
-            true => Access::RemoteRead,
-            false => Access::Remote,
-        };
+        let access = access(readonly);
         // SAFETY: as above; the kernel refuses what is no memory.
-        let registration = py.detach(|| unsafe { self.0.register(address, nbytes, access) });
-        // Not by `?`, which makes a MemoryError of the limit on locked memory.
-        let registration = registration
-            .map_err(|error| PyOSError::new_err((error.raw_os_error(), error.to_string())))?;
-        Ok(RdmaRegistration {
-            native: Arc::new(registration),
-            process: std::process::id(),
-        })
+        RdmaRegistration::of(py.detach(|| unsafe { self.0.register(address, nbytes, access) }))
+    }
+
+    fn register_dma_buf(
+        &self,
+        py: Python<'_>,
+        descriptor: RawFd,
+        offset: u64,
+        address: u64,
+        nbytes: usize,
+        readonly: bool,
+    ) -> PyResult<RdmaRegistration> {
+        let range = DmaBufRange {
+            descriptor,
+            offset,
+            bytes: nbytes,
+            address,
+        };
+        let access = access(readonly);
+        // SAFETY: as above; the kernel refuses what is no dma-buf.
+        RdmaRegistration::of(py.detach(|| unsafe { self.0.register_dma_buf(range, access) }))
     }
 
     fn close(&self, py: Python<'_>) {
         py.detach(|| self.0.give_back());
+    }
+}
+
+fn access(readonly: bool) -> Access {
+    match readonly {
+        true => Access::RemoteRead,
+        false => Access::Remote,
     }
 }
 
@@ -69,6 +88,16 @@ impl RdmaRegistration {
 }
 
 impl RdmaRegistration {
+    fn of(registration: io::Result<Registration>) -> PyResult<Self> {
+        // Not by `?`, which makes a MemoryError of the limit on locked memory.
+        let registration = registration
+            .map_err(|error| PyOSError::new_err((error.raw_os_error(), error.to_string())))?;
+        Ok(Self {
+            native: Arc::new(registration),
+            process: std::process::id(),
+        })
+    }
+
     /// What a region keeps. One that is never closed may end under the client's lock, and leaves
     /// the work to whoever lets go of its memory.
     pub(crate) fn into_deregister(this: Py<Self>) -> Deregister {

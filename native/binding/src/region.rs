@@ -75,10 +75,18 @@ impl Region {
     }
 
     #[staticmethod]
-    fn on_device(py: Python<'_>, address: usize, nbytes: usize, owner: Py<PyAny>) -> Self {
+    #[pyo3(signature = (address, nbytes, owner, readonly = false))]
+    fn on_device(
+        py: Python<'_>,
+        address: usize,
+        nbytes: usize,
+        owner: Py<PyAny>,
+        readonly: bool,
+    ) -> Self {
         release_left_behind(py);
+        let owner = Box::new(Owner::new(owner));
         // SAFETY: as in `from_address`; a card refuses to register what is no memory.
-        Self::of(unsafe { NativeRegion::on_device(address, nbytes, Box::new(Owner::new(owner))) })
+        Self::of(unsafe { NativeRegion::on_device(address, nbytes, readonly, owner) })
     }
 
     fn mark_transient(&self) {

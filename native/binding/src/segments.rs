@@ -9,7 +9,7 @@ use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
 use pyo3::types::{PyInt, PyList, PyRange, PyTuple};
 
-use crate::client_errors::{SegmentsError, segments_raised};
+use crate::client_errors::{SegmentsError, raised, segments_raised};
 use crate::owners::release_left_behind;
 use crate::region::Region;
 
@@ -90,6 +90,14 @@ impl Segments {
     #[getter]
     fn block_bytes(&self) -> usize {
         self.native().block_bytes()
+    }
+
+    fn acquire(&self) -> PyResult<()> {
+        self.native().acquire().map_err(raised)
+    }
+
+    fn release(&self) {
+        self.native().release();
     }
 
     fn device_checksums(&self) -> Vec<u32> {

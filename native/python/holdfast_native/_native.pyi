@@ -724,7 +724,7 @@ class Region:
     def from_address(address: int, nbytes: int, owner: object, readonly: bool) -> Region:
         """Memory that `owner` keeps alive (DLPack, `__array_interface__`)."""
     @staticmethod
-    def on_device(address: int, nbytes: int, owner: object) -> Region:
+    def on_device(address: int, nbytes: int, owner: object, readonly: bool = False) -> Region:
         """Memory of a GPU that `owner` keeps alive. Its blocks move by RDMA or are unreachable."""
     def mark_transient(self) -> None:
         """It serves one call: RDMA devices never register it, and its payload takes streams."""
@@ -769,6 +769,10 @@ class Segments:
     def blocks(self) -> int: ...
     @property
     def block_bytes(self) -> int: ...
+    def acquire(self) -> None:
+        """Counts a use of its regions, as an operation does. Raises ClientError if one is closed."""
+    def release(self) -> None:
+        """Ends one use that `acquire` began."""
     def device_checksums(self) -> list[int]:
         """After a get into device memory: the CRC-32C that each hit must have. The caller compares."""
     def set_device_checksums(self, checksums: Sequence[int]) -> None:
@@ -960,8 +964,8 @@ class RdmaLink:
         that have arrived, with their queue pairs.
 
         Answers the commands since the last call, in order: ('open', pair, local address),
-        ('connect', pair, endpoint of the node), ('register', domain, address, nbytes, readonly),
-        ('send', pair, message), ('close', pair), ('warn', why).
+        ('connect', pair, endpoint of the node), ('register', domain, address, nbytes, readonly,
+        on_device), ('send', pair, message), ('close', pair), ('warn', why).
         """
     def closing(self) -> list[int]:
         """Queue pairs whose 'close' is not answered yet."""
@@ -997,6 +1001,10 @@ class RdmaDomain:
         """address: of an `ibv_pd` of `libibverbs.so.1` that `owner` keeps open until `close`."""
     def register(self, address: int, nbytes: int, readonly: bool) -> RdmaRegistration:
         """Opens memory to data nodes; it must stay mapped meanwhile. Raises OSError."""
+    def register_dma_buf(
+        self, descriptor: int, offset: int, address: int, nbytes: int, readonly: bool
+    ) -> RdmaRegistration:
+        """The same for the bytes from `offset` of a dma-buf on, which nodes name by `address`."""
     def close(self) -> None:
         """Ends every registration."""
 

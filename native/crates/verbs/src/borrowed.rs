@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::io;
+use std::os::fd::RawFd;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use holdfast_sync::Mutex;
@@ -9,6 +10,19 @@ use holdfast_sync::Mutex;
 use crate::Access;
 use crate::ffi::{Mr, Pd};
 use crate::library::Library;
+
+/// A part of a dma-buf, such as one that a GPU's driver has exported.
+#[derive(Debug, Clone, Copy)]
+pub struct DmaBufRange {
+    /// The dma-buf. A registration keeps a reference of its own.
+    pub descriptor: RawFd,
+    /// Where the part begins in the dma-buf.
+    pub offset: u64,
+    /// Its size.
+    pub bytes: usize,
+    /// The address by which peers name its first byte, at the same place in a page as `offset`.
+    pub address: u64,
+}
 
 /// Somebody else's protection domain, until it is given back. Any thread may call anything.
 pub struct BorrowedDomain {
@@ -50,10 +64,37 @@ impl BorrowedDomain {
         bytes: usize,
         access: Access,
     ) -> io::Result<Registration> {
+        // SAFETY: the domain is open, and the caller vouches for the memory.
+        self.register_by(|pd| Ok(unsafe { self.library.register(pd, address as _, bytes, access) }))
+    }
+
+    /// Waits until a range of a dma-buf is known to the device.
+    ///
+    /// # Safety
+    /// Nobody may rely on bytes that other machines may write.
+    ///
+    /// # Errors
+    /// As [`Self::register`]; `ENOSYS` if libibverbs has no `ibv_reg_dmabuf_mr`.
+    pub unsafe fn register_dma_buf(
+        self: &Arc<Self>,
+        range: DmaBufRange,
+        access: Access,
+    ) -> io::Result<Registration> {
+        self.register_by(|pd| {
+            // SAFETY: the domain is open.
+            let region = unsafe { self.library.register_dma_buf(pd, range, access) };
+            region.ok_or_else(|| io::Error::from_raw_os_error(libc::ENOSYS))
+        })
+    }
+
+    /// Keeps the domain open while `register` runs, which returns a new region or null.
+    fn register_by(
+        self: &Arc<Self>,
+        register: impl FnOnce(*mut Pd) -> io::Result<*mut Mr>,
+    ) -> io::Result<Registration> {
         let lent = self.pd.read().unwrap_or_else(PoisonError::into_inner);
         let pd = lent.ok_or_else(|| io::Error::other("the device is closed"))? as *mut Pd;
-        // SAFETY: the lock keeps the domain, and the caller vouches for the memory.
-        let region = unsafe { self.library.register(pd, address as _, bytes, access) };
+        let region = register(pd)?;
         // SAFETY: null, or made just now.
         let made = unsafe { region.as_ref() }.ok_or_else(io::Error::last_os_error)?;
         self.regions.lock().insert(region as usize);

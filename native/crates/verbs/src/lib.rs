@@ -20,8 +20,9 @@ mod library;
 mod ports;
 mod queue_pair;
 mod receives;
+mod slot_ledger;
 
-pub use borrowed::{BorrowedDomain, Registration};
+pub use borrowed::{BorrowedDomain, DmaBufRange, Registration};
 pub use chain::Chain;
 pub use choice::PortChoice;
 pub use completions::{Completion, CompletionQueue, Done};

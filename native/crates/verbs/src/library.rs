@@ -6,12 +6,14 @@ use crate::ffi::{
     AhAttr, CompChannel, Context, Cq, Device, DeviceAttr, Mr, Pd, PortAttr, Qp, QpAttr, QpInitAttr,
     Srq, SrqInitAttr,
 };
-use crate::{Access, VerbsError};
+use crate::{Access, DmaBufRange, VerbsError};
 
 const ACCESS_RELAXED_ORDERING: c_uint = 1 << 20;
 
 type RegisterWithOptions =
     unsafe extern "C" fn(*mut Pd, *mut c_void, usize, u64, c_uint) -> *mut Mr;
+
+type RegisterDmaBuf = unsafe extern "C" fn(*mut Pd, u64, usize, u64, c_int, c_int) -> *mut Mr;
 
 macro_rules! library {
     ($($name:ident: fn($($argument:ty),*) $(-> $result:ty)?;)+) => {
@@ -21,6 +23,8 @@ macro_rules! library {
             $(pub(crate) $name: unsafe extern "C" fn($($argument),*) $(-> $result)?,)+
             /// Missing before rdma-core 28.
             ibv_reg_mr_iova2: Option<RegisterWithOptions>,
+            /// Missing before rdma-core 34.
+            ibv_reg_dmabuf_mr: Option<RegisterDmaBuf>,
         }
 
         impl Library {
@@ -48,7 +52,12 @@ macro_rules! library {
                     let symbol = libc::dlsym(handle, c"ibv_reg_mr_iova2".as_ptr());
                     std::mem::transmute::<*mut c_void, Option<RegisterWithOptions>>(symbol)
                 };
-                Ok(Self { $($name,)+ ibv_reg_mr_iova2 })
+                // SAFETY: as above.
+                let ibv_reg_dmabuf_mr = unsafe {
+                    let symbol = libc::dlsym(handle, c"ibv_reg_dmabuf_mr".as_ptr());
+                    std::mem::transmute::<*mut c_void, Option<RegisterDmaBuf>>(symbol)
+                };
+                Ok(Self { $($name,)+ ibv_reg_mr_iova2, ibv_reg_dmabuf_mr })
             }
         }
     };
@@ -118,6 +127,29 @@ impl Library {
                 None => (self.ibv_reg_mr)(pd, address, bytes, access.flags()),
             }
         }
+    }
+
+    /// Registers a range of a dma-buf, with relaxed ordering as in [`Self::register`]. Returns null
+    /// on failure, and `None` if the library is too old.
+    ///
+    /// # Safety
+    /// `pd` is open.
+    pub(crate) unsafe fn register_dma_buf(
+        &self,
+        pd: *mut Pd,
+        range: DmaBufRange,
+        access: Access,
+    ) -> Option<*mut Mr> {
+        let register = self.ibv_reg_dmabuf_mr?;
+        let relaxed = access.flags() | ACCESS_RELAXED_ORDERING.cast_signed();
+        let DmaBufRange {
+            descriptor,
+            offset,
+            bytes,
+            address,
+        } = range;
+        // SAFETY: the caller vouches for the domain, and the kernel checks the rest.
+        Some(unsafe { register(pd, offset, bytes, address, descriptor, relaxed) })
     }
 }
 

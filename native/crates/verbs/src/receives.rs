@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::completions::RECEIVE_ID;
 use crate::ffi::{Qp, QpInitAttr, RecvWr, Sge, Srq, SrqInitAttr};
+use crate::slot_ledger::SlotLedger;
 use crate::{Access, Domain, MemoryRegion, VerbsError};
 
 /// Slots of one size into which queue pairs of a thread receive messages: several through a shared
@@ -22,6 +23,7 @@ pub struct ReceiveQueue {
     block_slots: usize,
     blocks: Vec<Block>,
     slots_max: usize,
+    ledger: SlotLedger,
 }
 
 #[derive(Debug)]
@@ -77,6 +79,7 @@ impl ReceiveQueue {
             block_slots,
             blocks: Vec::new(),
             slots_max: slots_max as usize,
+            ledger: SlotLedger::default(),
         })
     }
 
@@ -90,6 +93,28 @@ impl ReceiveQueue {
     #[must_use]
     pub fn slots(&self) -> usize {
         self.blocks.len() * self.block_slots
+    }
+
+    /// Slots that can still receive a message: all but those that closed queue pairs have lost.
+    #[must_use]
+    pub fn usable_slots(&self) -> usize {
+        self.slots().saturating_sub(self.ledger.lost())
+    }
+
+    /// The usable slots that there would be if the queue grew to its limit.
+    #[must_use]
+    pub fn usable_slots_max(&self) -> usize {
+        self.slots_max.saturating_sub(self.ledger.lost())
+    }
+
+    /// Records that the device has reported a slot, with or without a message.
+    pub fn note_completed(&mut self, slot: u64) {
+        self.ledger.note_completed(slot as u32 as usize);
+    }
+
+    /// Records that one of its queue pairs was destroyed.
+    pub fn note_pair_closed(&mut self) {
+        self.ledger.note_pair_closed();
     }
 
     /// Adds one block of slots; false when there are as many as there may be.
@@ -154,10 +179,11 @@ impl ReceiveQueue {
                 }
             }
         };
-        match result {
-            0 => Ok(()),
-            code => Err(io::Error::from_raw_os_error(code.abs())),
+        if result != 0 {
+            return Err(io::Error::from_raw_os_error(result.abs()));
         }
+        self.ledger.note_posted(slot as u32 as usize);
+        Ok(())
     }
 
     /// First byte of a slot, and the key that opens it to work of this domain.

@@ -93,9 +93,14 @@ impl Region {
     /// # Safety
     /// Until `owner` is dropped the memory must stay allocated.
     #[must_use]
-    pub unsafe fn on_device(address: usize, nbytes: usize, owner: Box<dyn Send>) -> Self {
+    pub unsafe fn on_device(
+        address: usize,
+        nbytes: usize,
+        readonly: bool,
+        owner: Box<dyn Send>,
+    ) -> Self {
         // SAFETY: nothing in this process reads or writes there.
-        let mut region = unsafe { Self::new(address, nbytes, false, owner, None) };
+        let mut region = unsafe { Self::new(address, nbytes, readonly, owner, None) };
         region.on_device = true;
         region
     }

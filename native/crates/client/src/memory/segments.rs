@@ -160,7 +160,7 @@ impl Segments {
     }
 
     /// Counts an operation on every region, or on none.
-    pub(crate) fn acquire(&self) -> Result<(), ClientError> {
+    pub fn acquire(&self) -> Result<(), ClientError> {
         for (position, plane) in self.planes.iter().enumerate() {
             if let Err(error) = plane.region.acquire() {
                 for earlier in &self.planes[..position] {
@@ -173,7 +173,7 @@ impl Segments {
     }
 
     /// Ends what [`Segments::acquire`] began.
-    pub(crate) fn release(&self) {
+    pub fn release(&self) {
         for plane in &self.planes {
             plane.region.release();
         }

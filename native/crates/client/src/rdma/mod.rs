@@ -56,6 +56,8 @@ pub enum RdmaCommand {
         nbytes: usize,
         /// Whether nodes may only read it.
         readonly: bool,
+        /// Whether it is a GPU's memory.
+        on_device: bool,
     },
     /// Send a message.
     Send {

@@ -50,6 +50,7 @@ impl RdmaState {
             address: under_way.address(),
             nbytes: under_way.nbytes(),
             readonly: under_way.readonly(),
+            on_device: under_way.is_on_device(),
         });
         self.registering
             .insert(domain, Registering { under_way, waiting });

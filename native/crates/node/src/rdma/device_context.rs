@@ -84,6 +84,12 @@ impl DeviceContext {
                 "a tenant may use at most half of the node's queue pairs (rdma.pairs_max)",
             );
         }
+        if self.shares.is_out_of_slots(caller) {
+            return Some(
+                "the tenant's receive queues have lost slots to failed queue pairs; they are \
+                 replaced when its older connections close",
+            );
+        }
         let is_full = self.owners.len() + self.leftovers.len() >= self.pairs_max;
         is_full.then_some("the node has reached its limit on queue pairs (rdma.pairs_max)")
     }
@@ -144,6 +150,11 @@ impl DeviceContext {
     /// here.
     pub(super) fn owner_of(&mut self, completion: &Completion) -> Option<Token> {
         let owner = self.owners.get(&completion.queue_pair).copied();
+        if matches!(completion.done, Done::Received(_) | Done::NotReceived(_))
+            && let Some(receives) = self.shares.receives_of(completion.id)
+        {
+            receives.note_completed(completion.id);
+        }
         match completion.done {
             // A failed queue pair with its own receive queue would flush the slot again at once.
             Done::NotReceived(_) if !self.shares.are_shared() => {}

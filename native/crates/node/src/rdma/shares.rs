@@ -8,6 +8,10 @@ use holdfast_verbs::{Domain, QueuePair, ReceiveQueue, VerbsError};
 use super::device_context::{MESSAGE_BYTES, SLOTS};
 use crate::connection::session::Caller;
 
+/// Shared receive queues of one tenant: a second one replaces a queue that has lost too many slots,
+/// which lasts until its last queue pair closes.
+const QUEUES_PER_TENANT_MAX: usize = 2;
+
 /// What each tenant has of a device context. A receive queue is shared within one tenant only: a
 /// NIC takes messages before anybody can count them, so whoever sends too many empties it. On a
 /// device without shared receive queues each queue pair has a share of its own.
@@ -25,6 +29,17 @@ struct Share {
     receives: ReceiveQueue,
     /// Numbers of its queue pairs, those that are ending too.
     pairs: HashSet<u32>,
+}
+
+impl Share {
+    /// The slots that it needs once it has one more queue pair.
+    fn slots_wanted(&self) -> usize {
+        (self.pairs.len() + 1) * SLOTS as usize
+    }
+
+    fn has_room(&self) -> bool {
+        self.slots_wanted() <= self.receives.usable_slots_max()
+    }
 }
 
 impl Shares {
@@ -48,8 +63,14 @@ impl Shares {
     }
 
     pub(super) fn pairs_of(&self, caller: Caller) -> usize {
-        let shares = self.shares.values().filter(|it| it.caller == caller);
-        shares.map(|it| it.pairs.len()).sum()
+        self.shares_of(caller).map(|(_, it)| it.pairs.len()).sum()
+    }
+
+    /// Whether lost slots leave the caller no receive queue for another queue pair.
+    pub(super) fn is_out_of_slots(&self, caller: Caller) -> bool {
+        self.are_shared()
+            && self.number_with_room(caller).is_none()
+            && self.shares_of(caller).count() >= QUEUES_PER_TENANT_MAX
     }
 
     /// Has `create` make a queue pair on the caller's receive queue, and adds slots for it.
@@ -58,14 +79,14 @@ impl Shares {
         caller: Caller,
         create: impl FnOnce(&mut ReceiveQueue) -> Result<QueuePair, VerbsError>,
     ) -> Result<QueuePair, VerbsError> {
-        let number = match self.number_of(caller) {
+        let number = match self.number_with_room(caller) {
             Some(number) if self.are_shared() => number,
             _ => self.add(caller)?,
         };
         let share = self.shares.get_mut(&number).expect("found or added");
         let opened = create(&mut share.receives).and_then(|pair| {
-            let slots = (share.pairs.len() + 1) * SLOTS as usize;
-            while share.receives.slots() < slots && share.receives.grow()? {}
+            let slots = share.slots_wanted();
+            while share.receives.usable_slots() < slots && share.receives.grow()? {}
             share.pairs.insert(pair.number());
             Ok(pair)
         });
@@ -84,14 +105,22 @@ impl Shares {
     /// Forgets a queue pair that is closed; a tenant's slots go with its last.
     pub(super) fn forget(&mut self, pair: u32) {
         self.shares.retain(|_, share| {
-            share.pairs.remove(&pair);
+            if share.pairs.remove(&pair) {
+                share.receives.note_pair_closed();
+            }
             !share.pairs.is_empty()
         });
     }
 
-    fn number_of(&self, caller: Caller) -> Option<u32> {
-        let found = self.shares.iter().find(|(_, it)| it.caller == caller);
-        found.map(|(number, _)| *number)
+    fn shares_of(&self, caller: Caller) -> impl Iterator<Item = (&u32, &Share)> {
+        self.shares.iter().filter(move |it| it.1.caller == caller)
+    }
+
+    /// Prefers the queue that has lost the fewest slots, so that the other one empties.
+    fn number_with_room(&self, caller: Caller) -> Option<u32> {
+        let with_room = self.shares_of(caller).filter(|(_, it)| it.has_room());
+        let best = with_room.max_by_key(|(number, it)| (it.receives.usable_slots_max(), **number));
+        best.map(|(number, _)| *number)
     }
 
     fn add(&mut self, caller: Caller) -> Result<u32, VerbsError> {
