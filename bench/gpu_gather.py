@@ -12,11 +12,9 @@ from bench.bed import MIB
 from bench.figure import Bound, Figure
 from bench.pairs import Sample, alternate
 from bench.raw_peer import SEED
-from holdfast.engines.vllm.gpu.cuda_device import CudaDevice
-from holdfast.engines.vllm.gpu.device import BLOCKS_MAX
-from holdfast.engines.vllm.gpu.staging import Staging
-from holdfast.engines.vllm.gpu.tiles import tiles_of
-from holdfast.engines.vllm.worker.kv_memory import Page
+from holdfast._gpu.cuda_device import BLOCKS_MAX, Slots, cuda_device
+from holdfast._gpu.staging import Staging
+from holdfast._gpu.tiles import Runs
 
 RUNS_KIB = (16, 64, 256)
 """What one layer has of a block, side by side."""
@@ -50,17 +48,18 @@ def _figure(run_bytes: int, pairs: int, sample_bytes: int, copy_bytes: int) -> F
     count = max(1, min(BLOCKS_MAX, copy_bytes // block_bytes))
     blocks = 2 * count
     memory: Any = cupy.cuda.alloc(blocks * block_bytes)
-    pages = [Page(0, layer * blocks * run_bytes, run_bytes, run_bytes) for layer in range(LAYERS)]
-    staging = Staging(count * block_bytes, block_bytes, count)
-    device = CudaDevice(0, lambda: 0, {0: tiles_of(pages, [memory.ptr])})
-    stream = device.stream(staging)
+    starts = range(memory.ptr, memory.ptr + blocks * block_bytes, blocks * run_bytes)
+    layout = tuple(Runs(start, run_bytes, run_bytes) for start in starts)
+    device = cuda_device(0)
+    staging = Staging(device, count * block_bytes)
+    slots = Slots(staging.address, block_bytes, range(count))
     ids = np.random.default_rng(SEED).permutation(blocks)[:count].tolist()
     turns = max(1, sample_bytes // (count * block_bytes))
 
     def ours() -> Sample:
         begin = time.perf_counter()
         for _ in range(turns):
-            stream.copy(0, ids, range(count), device.mark(), into_pages=False)
+            device.control.copy(layout, ids, slots, into_pages=False)
         return Sample(turns * count * block_bytes, time.perf_counter() - begin)
 
     def limit() -> Sample:
@@ -70,7 +69,6 @@ def _figure(run_bytes: int, pairs: int, sample_bytes: int, copy_bytes: int) -> F
         return Sample(turns * count * block_bytes, time.perf_counter() - begin)
 
     taken = alternate(ours, limit, pairs)
-    stream.close()
     staging.close()
     name = f"gpu_gather_vs_memcpy_{run_bytes >> 10}kib"
     return Figure(name, "", taken.rate_ratios(), Bound(0.8, 0.95), taken.rates_beside("GB/s", 1e-9))

@@ -23,6 +23,7 @@ from holdfast._events import Event, FunctionContext
 from holdfast._functions.declaration import function
 from holdfast._functions.registry import FunctionInfo, Functions
 from holdfast._functions.triggers import Trigger, Triggers
+from holdfast._gpu.gpu import Gpu
 from holdfast._kv.aio import SpaceAio
 from holdfast._kv.futures import SpaceFutures
 from holdfast._kv.keys import Keys, PackedKeys
@@ -41,7 +42,7 @@ from holdfast._kv.space import Space
 from holdfast._kv.status import Status
 from holdfast._limits import Limits, Timeouts
 from holdfast._memory.region import Region
-from holdfast._memory.segments import Segments
+from holdfast._memory.segments import GpuReport, Segments
 from holdfast._meta.admin import AdminClient
 from holdfast._meta.audit.log import AuditLog
 from holdfast._meta.audit.origin import on_behalf_of
@@ -191,6 +192,8 @@ __all__ = [
     "GatewayClient",
     "GatewayInfo",
     "GetResult",
+    "Gpu",
+    "GpuReport",
     "GroupOffset",
     "HoldfastError",
     "Internal",

@@ -6,11 +6,9 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 from holdfast._rdma.device import Device
-from holdfast._rdma.loopback import Loopback, loopback
+from holdfast._rdma.loopback import Loopback, loopback, usable_ports
 from holdfast._rdma.queue_pair import Port, QueuePair
-from holdfast._rdma.verbs import find_verbs, load_verbs
-from holdfast.errors import Unsupported
-from holdfast_native import rdma_ports
+from holdfast._rdma.verbs import load_verbs
 
 __all__ = ["Loopback", "Port", "check_library", "check_queue_pair", "open_loopback", "usable_ports"]
 
@@ -25,15 +23,6 @@ def check_queue_pair(device: str) -> None:
     verbs = load_verbs()
     with closing(Device(verbs, device, 0)) as opened:
         QueuePair(verbs, opened, (device, 1, 0, bytes(16))).close()
-
-
-def usable_ports(rdma_device: str = "") -> list[Port]:
-    """Returns the ports that `rdma_device` (see `connect`) selects. Raises Unsupported if none."""
-    find_verbs(required=True)
-    ports = rdma_ports(rdma_device)
-    if not ports:
-        raise Unsupported("no RDMA port of this machine has an address: see `holdfast doctor`")
-    return ports
 
 
 @contextmanager

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from bench import gpu_gather
-from tests.engines.vllm.gpu.host_cupy import HostCupy
+from tests.support.host_cupy import HostCupy
 
 
 def test_each_length_of_runs_has_a_figure(monkeypatch: pytest.MonkeyPatch) -> None:

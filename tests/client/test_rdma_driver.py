@@ -235,7 +235,7 @@ def test_the_limit_on_locked_memory_is_blamed_only_when_it_is_the_cause(
     number = link.open_pair()
     card: Any = each._devices["card0"]
     card.pinned.put(OSError(code, os.strerror(code)))
-    link.give(("register", number, 4096, 4096, False))
+    link.give(("register", number, 4096, 4096, False, False))
     word, _, why = link.next_word()
     assert (word, "ulimit" in why) == ("not_registered", is_limit)
 
@@ -252,7 +252,7 @@ def test_commands_are_followed_while_memory_is_being_registered(
 ) -> None:
     link, each = drivers()
     number = link.open_pair()
-    link.give(("register", number, 4096, 4096, False))
+    link.give(("register", number, 4096, 4096, False, False))
     link.give(("close", 2))
     assert link.next_word() == ("closed", 2)
     card: Any = each._devices["card0"]

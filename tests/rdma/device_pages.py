@@ -8,11 +8,7 @@ import ctypes
 import mmap
 from collections.abc import Iterator
 
-import pytest
-
-from holdfast.engines.vllm.gpu.direct_pages import Allocation, check_gpu_direct
 from holdfast.engines.vllm.worker.worker_side import WorkerSide
-from holdfast.errors import Unsupported
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.waiting import wait_for
 from tests.engines.vllm.gpu.device_rig import Rig
@@ -30,22 +26,9 @@ def worker(cluster: RigCluster, load_s: int = LIMIT_S) -> Iterator[Rig]:
             yield rig
 
 
-def scenario_rdma_device_reach(cluster: RigCluster) -> None:
-    """The test at start leaves the pages as they were, and fails where it should."""
-    with worker(cluster) as rig, pytest.MonkeyPatch.context() as patch:
-        rig.kv[:] = 7
-        check_gpu_direct(rig.device, rig.allocations)
-        patch.setattr(rig.device, "peek", lambda _address, nbytes: b"\7" * nbytes)
-        with pytest.raises(Unsupported, match="does not see the NIC's writes"):
-            check_gpu_direct(rig.device, rig.allocations)
-        with pytest.raises(Unsupported, match="nvidia-peermem"):
-            check_gpu_direct(rig.device, [Allocation(4096, 4096, None)])
-        assert (rig.kv == 7).all()
-
-
 def scenario_rdma_device_pages(cluster: RigCluster) -> None:
     """Nothing is staged, but for what does not match its checksum on the device."""
-    with worker(cluster) as rig, pytest.MonkeyPatch.context() as patch:
+    with worker(cluster) as rig:
         await_queue_pairs(rig)
         rig.stored(range(COUNT))
         wanted = rig.blocks(range(COUNT), list(range(50, 50 + COUNT)))
@@ -59,9 +42,12 @@ def scenario_rdma_device_pages(cluster: RigCluster) -> None:
         assert all(rig.right(wanted))
         assert not rig.device.copied, rig.counters.totals()
 
-        patch.setattr(rig.device, "peek", lambda _address, nbytes: bytes(nbytes))
-        assert rig.memory.load(rig.handle, wanted).outcome().good.all()
-        assert sum(map(len, rig.device.copied)) == COUNT
+        rig.device.before_checksums = lambda: rig.kv.fill(0)
+        # One piece, so that no block is cleared after it was staged.
+        damaged = wanted.part(0, 4)
+        assert rig.memory.load(rig.handle, damaged).outcome().good.all()
+        assert all(rig.right(damaged))
+        assert sum(map(len, rig.device.copied)) == len(damaged.ids)
         assert rig.counters.total("load_blocks_direct") == COUNT
         assert rig.empty(cancelled)
         assert rig.memory.load(rig.handle, rig.blocks(range(6, 10))).outcome().prefix == 2

@@ -19,8 +19,6 @@ from holdfast._memory.region import Region
 from holdfast._rdma.device import Device
 from holdfast._session import Transport
 from holdfast.engines.lmcache import HoldfastPlugin
-from holdfast.engines.vllm.gpu import direct_pages
-from holdfast.engines.vllm.gpu.direct_pages import Allocation, DirectPages
 from holdfast.errors import DeadlineExceeded
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.waiting import wait_for
@@ -139,7 +137,7 @@ def scenario_rdma_sleep_while_pinning(cluster: RigCluster) -> None:
     """It waits for the allocation under way, longer than for calls, and no other is begun."""
     memory = np.zeros((4, COUNT * BLOCK_BYTES), np.uint8)
     begun: list[int] = []
-    go_on, register = Event(), Device.register
+    go_on, register = Event(), Device.register_gpu_memory
 
     def slowly(device: Device, address: int, nbytes: int, *, readonly: bool) -> object:
         begun.append(address)
@@ -151,13 +149,12 @@ def scenario_rdma_sleep_while_pinning(cluster: RigCluster) -> None:
         ThreadPoolExecutor(1) as thread,
         pytest.MonkeyPatch.context() as patch,
     ):
-        patch.setattr(Device, "register", slowly)
-        patch.setattr(direct_pages, "CLOSE_S", 0.001)
+        patch.setattr(Device, "register_gpu_memory", slowly)
         space = connected.space("rdma-pinning", block_bytes=BLOCK_BYTES, create=True)
         before = pinned_bytes()
-        pages = DirectPages([Allocation(it.ctypes.data, it.nbytes, it) for it in memory], {})
-        regions = [space.preregister(it, wait=False) for it in pages.regions.values()]
-        sleep = thread.submit(pages.unregister)
+        pages = [Region.on_device(it.ctypes.data, it.nbytes, it, 0.001) for it in memory]
+        regions = [space.preregister(it, wait=False) for it in pages]
+        sleep = thread.submit(Region.close_all, regions)
         try:
             wait_for("the end of the others", lambda: regions[-1].closed or sleep.done(), LIMIT_S)
             with pytest.raises(DeadlineExceeded, match="pinning"):

@@ -13,29 +13,38 @@ from typing import Any
 
 import numpy as np
 
-from holdfast.engines.vllm.gpu import tiles
+from holdfast._gpu import tiles
 
 SOURCE = Path(tiles.__file__).with_name("paged_copy.cu")
-_AROUND = Path(__file__).with_name("kernel_on_host.cpp")
+HARNESS = Path(__file__).with_name("kernel_on_host.cpp")
 _COMPILERS = ("c++", "g++", "clang++")
 _COMPILE_S = 240
+_LIBRARY = "host_kernel.so"
 
 
 @cache
 def _library() -> ctypes.CDLL:
+    # PyDLL keeps the interpreter's lock: the harness has one set of thread indices.
+    if (prebuilt := HARNESS.with_name(_LIBRARY)).exists():  # The rig's guests have no compiler.
+        return ctypes.PyDLL(str(prebuilt))
     with TemporaryDirectory() as folder:
-        built = Path(folder) / "kernel.so"
-        subprocess.run(
-            [
-                *_compiler(),
-                *("-std=c++14", "-O1", "-shared", "-fPIC"),
-                *("-Wall", "-Wextra", "-Werror", "-Wno-unknown-pragmas"),
-                *(f'-DKERNEL="{SOURCE}"', "-o", str(built), str(_AROUND)),
-            ],
-            check=True,
-            timeout=_COMPILE_S,
-        )
-        return ctypes.CDLL(str(built))
+        return ctypes.PyDLL(str(compile_library(Path(folder))))
+
+
+def compile_library(folder: Path) -> Path:
+    """Builds the kernels into `folder` and returns the library's path."""
+    built = folder / _LIBRARY
+    subprocess.run(
+        [
+            *_compiler(),
+            *("-std=c++14", "-O1", "-shared", "-fPIC"),
+            *("-Wall", "-Wextra", "-Werror", "-Wno-unknown-pragmas"),
+            *(f'-DKERNEL="{SOURCE}"', "-o", str(built), str(HARNESS)),
+        ],
+        check=True,
+        timeout=_COMPILE_S,
+    )
+    return built
 
 
 def _compiler() -> list[str]:

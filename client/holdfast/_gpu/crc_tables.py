@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import numpy.typing as npt
 
-from holdfast.engines.vllm.gpu.tiles import Tiles
+from holdfast._gpu.tiles import Tiles
 from holdfast_native import crc32c
 
 _ONE = 1 << 31

@@ -1,202 +1,240 @@
-"""The CUDA implementation of `device.Device`, using cupy."""
+"""A GPU's kernels, streams and events, through CuPy."""
 
 from __future__ import annotations
 
-import ctypes
-from collections.abc import Callable, Mapping, Sequence
-from functools import cache
+import contextlib
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cache, lru_cache
 from pathlib import Path
+from threading import Lock
 from typing import Any
 
 import numpy as np
+import numpy.typing as npt
 
-from holdfast.engines.vllm.gpu import crc_tables as sum_tables
-from holdfast.engines.vllm.gpu.device import BLOCKS_MAX
-from holdfast.engines.vllm.gpu.staging import Staging
-from holdfast.engines.vllm.gpu.tiles import Tiles, tiled_bytes
-from holdfast.errors import Unsupported
+from holdfast._gpu import crc_tables
+from holdfast._gpu.tiles import Layout, tiled_bytes, tiles_of
+from holdfast._memory import cuda_driver
+from holdfast._memory.device_arrays import order_behind
+from holdfast.errors import Unavailable, Unsupported
 from holdfast_native import crc32c
 
+BLOCKS_MAX = 256
+"""Blocks of one kernel launch, as in paged_copy.cu."""
+INDEX_MAX = 2**31 - 1
+"""The kernels number blocks with 32 bits."""
+UNREGISTERED_MEMORY, DEVICE_MEMORY = 0, 2
+"""Of `cudaMemoryType`."""
 _SOURCE = Path(__file__).with_name("paged_copy.cu")
 _THREADS = 256
 _THREAD_BLOCKS = 16
-"""With tiles of 2 KiB, 256 KiB on their way: fills the bus, and leaves most processors alone."""
+"""With tiles of 2 KiB, 256 KiB in flight fill the bus and leave most processors alone."""
 _MOVES = np.dtype([("block", np.int32, (BLOCKS_MAX,)), ("slot", np.int32, (BLOCKS_MAX,))])
 """As `Moves` in paged_copy.cu."""
 _PORTABLE_AND_MAPPED = 3
-_TO_DEVICE, _TO_HOST = 1, 2
-_WRITES_ORDERING, _TO_OWNER, _CURRENT_CONTEXT = 118, 100, 0
-"""cudaDevAttrGPUDirectRDMAWritesOrdering, and scope and target of cuFlushGPUDirectRDMAWrites."""
+_INFER_DIRECTION = 4
+"""cudaMemcpyDefault."""
+_WRITES_ORDERING = 118
+"""cudaDevAttrGPUDirectRDMAWritesOrdering."""
+_LAYOUTS_MAX = 256
+"""Layouts whose tables one stream keeps on the GPU."""
+
+Numbers = Sequence[int] | npt.NDArray[np.int64]
+
+
+@dataclass(frozen=True, slots=True)
+class Slots:
+    """Places for blocks in pinned host memory."""
+
+    address: int
+    """Of slot 0, as the GPU addresses it."""
+    slot_bytes: int
+    numbers: Numbers
 
 
 class CudaDevice:
-    """One GPU. The engine's own stream is never touched but to record an event in it.
+    """One GPU. A caller's stream is only ever given events to record."""
 
-    Not used while the engine captures its graphs: that is over before its first request.
-    """
-
-    def __init__(
-        self, index: int, compute_stream: Callable[[], int], tables: Mapping[int, Tiles]
-    ) -> None:
-        """index: the GPU's number in this process. compute_stream: answers the handle of the
-        stream that the engine's thread gives its work to. tables: by KV group.
-
-        Raises Unsupported, with what to do, where cupy is missing or cannot build the kernel.
-        """
-        self.cupy = _cupy()
+    def __init__(self, cupy: Any, index: int) -> None:
+        self.cupy = cupy
         self.index = index
-        self._compute_stream = compute_stream
         try:
-            with self.cupy.cuda.Device(index):
-                module = self.cupy.RawModule(code=_SOURCE.read_text(), options=("--std=c++14",))
-                self.kernel = module.get_function("paged_copy")
-                self.tables = {
-                    group: self.cupy.asarray(tiles.view(np.int64))
-                    for group, tiles in tables.items()
-                }
+            with self.current():
+                module = cupy.RawModule(code=_SOURCE.read_text(), options=("--std=c++14",))
+                self.copy_kernel = module.get_function("paged_copy")
                 self.checksum_kernel = module.get_function("paged_sum")
-                self.steps = self.cupy.asarray(sum_tables.steps())
-                self.factors = {
-                    group: self.cupy.asarray(sum_tables.factors(tiles))
-                    for group, tiles in tables.items()
-                }
-                self.cupy.cuda.get_current_stream().synchronize()
-        except Exception as error:  # its own trees of errors: compiler, driver, runtime, loader
+                self.control = CudaStream(self)
+                """For the work that callers' threads wait for."""
+        except Exception as error:  # The compiler, driver, runtime and loader each have their own.
             raise Unsupported(
-                "the KV cache is in GPU memory, and cupy failed to compile the copy kernel: "
-                f"{error}"
+                f"CuPy failed to prepare the copy kernel for GPU {index}: {error}"
             ) from error
-        self.tiles = {group: len(tiles) for group, tiles in tables.items()}
-        self.checksum_of_zeros = {
-            group: crc32c(bytes(tiled_bytes(tiles))) for group, tiles in tables.items()
-        }
 
-    def mark(self) -> Any:
-        """An event behind everything in the engine's stream."""
+    def current(self) -> Any:
+        """Returns a context in which this is the thread's current GPU."""
+        return self.cupy.cuda.Device(self.index)
+
+    def mark(self, arrays: Iterable[Any] = (), stream: int | None = None) -> Any:
+        """Returns an event behind the work so far in `stream`, or else in the arrays' streams."""
+        try:
+            return self._mark(arrays, stream)
+        except self.cupy.cuda.runtime.CUDARuntimeError as error:
+            raise Unavailable(
+                f"failed to record an event in the caller's stream on GPU {self.index}: {error}"
+            ) from error
+
+    def _mark(self, arrays: Iterable[Any], stream: int | None) -> Any:
         cuda = self.cupy.cuda
-        with cuda.Device(self.index):
+        with self.current():
             event = self.event()
-            cuda.runtime.eventRecord(event.ptr, self._compute_stream())
+            if stream is not None:
+                cuda.runtime.eventRecord(event.ptr, stream)
+                return event
+            # A new stream, so that this call does not wait for the streams of other calls.
+            joined = cuda.Stream(non_blocking=True)
+            for other in {order_behind(array, joined.ptr) for array in arrays} - {None}:
+                joined.wait_event(self._mark((), other))
+            event.record(joined)
         return event
 
     def event(self) -> Any:
-        """An event that a thread sleeps for."""
+        """Returns an event for which a waiting thread sleeps."""
         return self.cupy.cuda.Event(block=True, disable_timing=True)
 
     def flush_remote_writes(self) -> None:
-        """Makes what NICs have written visible to kernels, on GPUs that do not see to it by
-        themselves. This GPU is the thread's current one. Raises Unsupported where it cannot."""
-        if self.cupy.cuda.runtime.deviceGetAttribute(_WRITES_ORDERING, self.index) >= _TO_OWNER:
-            return
-        if status := _driver().cuFlushGPUDirectRDMAWrites(_CURRENT_CONTEXT, _TO_OWNER):
-            raise Unsupported(f"GPU {self.index} failed to flush RDMA writes (CUDA error {status})")
+        """Makes what NICs have written visible to kernels, unless the GPU does that itself."""
+        with self.current():
+            ordering = self.cupy.cuda.runtime.deviceGetAttribute(_WRITES_ORDERING, self.index)
+            if ordering < cuda_driver.FLUSH_TO_OWNER:
+                cuda_driver.flush_remote_writes()
 
-    def peek(self, address: int, nbytes: int) -> bytes:
-        """See `Device.peek`."""
-        cuda, found = self.cupy.cuda, np.empty(nbytes, np.uint8)
-        with cuda.Device(self.index):
-            cuda.runtime.deviceSynchronize()
-            self.flush_remote_writes()
-            cuda.runtime.memcpy(found.ctypes.data, address, nbytes, _TO_HOST)
-        return found.tobytes()
-
-    def poke(self, address: int, data: bytes) -> None:
-        """See `Device.poke`."""
-        cuda, source = self.cupy.cuda, np.frombuffer(data, np.uint8)
-        with cuda.Device(self.index):
-            cuda.runtime.memcpy(address, source.ctypes.data, len(data), _TO_DEVICE)
-            cuda.runtime.deviceSynchronize()
-
-    def stream(self, staging: Staging) -> CudaStream:
-        """Raises Unsupported for memory that cannot be pinned."""
-        return CudaStream(self, staging)
-
-
-class CudaStream:
-    """A non-blocking stream of one GPU, and the staging memory that it pins."""
-
-    def __init__(self, device: CudaDevice, staging: Staging) -> None:
-        self._device = device
-        self._staging = staging
-        cuda = device.cupy.cuda
-        with cuda.Device(device.index):
+    def pin(self, address: int, nbytes: int) -> int:
+        """Pins host memory and returns the address at which kernels find it."""
+        runtime = self.cupy.cuda.runtime
+        with self.current():
             try:
-                self._stream = cuda.Stream(non_blocking=True)
-                self._checksums = device.cupy.empty(BLOCKS_MAX, np.uint32)
-                cuda.runtime.hostRegister(staging.address, staging.nbytes, _PORTABLE_AND_MAPPED)
-                self._address = cuda.runtime.pointerGetAttributes(staging.address).devicePointer
-            except cuda.runtime.CUDARuntimeError as error:
+                runtime.hostRegister(address, nbytes, _PORTABLE_AND_MAPPED)
+                return int(runtime.pointerGetAttributes(address).devicePointer)
+            except runtime.CUDARuntimeError as error:
                 raise Unsupported(
-                    f"failed to pin a staging buffer of {staging.nbytes} bytes ({error}): lower "
+                    f"failed to pin a staging buffer of {nbytes} bytes ({error}): lower "
                     "staging_bytes, or raise this process's locked memory limit"
                 ) from error
 
-    def copy(
-        self,
-        group: int,
-        ids: Sequence[int],
-        slots: Sequence[int],
-        after: Any,
-        *,
-        into_pages: bool,
-    ) -> None:
-        """See `DeviceStream.copy`. One kernel; this thread sleeps until it has ended."""
+    def unpin(self, address: int) -> None:
+        """Makes pinned memory pageable again."""
+        with self.current():
+            self.cupy.cuda.runtime.hostUnregister(address)
+
+
+class CudaStream:
+    """A non-blocking stream. Every method sleeps until its work has ended, and may raise CuPy's
+    errors. None of them waits for a caller's stream: see `CudaDevice.mark`."""
+
+    def __init__(self, device: CudaDevice) -> None:
+        self._device = device
+        self._lock = Lock()
+        self._tiles = lru_cache(_LAYOUTS_MAX)(self._upload_tiles)
+        self._factors = lru_cache(_LAYOUTS_MAX)(self._upload_factors)
+        with device.current():
+            self._stream = device.cupy.cuda.Stream(non_blocking=True)
+        with self._completed():
+            self._steps = device.cupy.asarray(crc_tables.steps())
+            self._checksums = device.cupy.empty(BLOCKS_MAX, np.uint32)
+
+    def copy(self, layout: Layout, blocks: Numbers, slots: Slots, *, into_pages: bool) -> None:
+        """Copies up to BLOCKS_MAX blocks between their pages and one slot each."""
+        with self._completed():
+            arguments = (
+                *self._blocks(layout, blocks, slots.numbers),
+                np.int64(slots.address),
+                np.int64(slots.slot_bytes),
+                np.int32(into_pages),
+            )
+            self._device.copy_kernel((_THREAD_BLOCKS,), (_THREADS,), arguments)
+
+    def checksums(self, layout: Layout, blocks: Numbers) -> list[int]:
+        """Returns the CRC-32C of up to BLOCKS_MAX blocks, including all that NICs have written."""
         device = self._device
-        arguments = (
-            *self._blocks(group, ids, slots),
-            np.int64(self._address),
-            np.int64(self._staging.slot_bytes),
-            np.int32(into_pages),
-        )
-        with device.cupy.cuda.Device(device.index), self._stream:
-            self._stream.wait_event(after)
-            self._run(device.kernel, arguments)
+        device.flush_remote_writes()
+        with self._completed():
+            factors, checksum_of_zeros = self._factors(layout)
+            self._checksums.fill(np.uint32(checksum_of_zeros))
+            arguments = (*self._blocks(layout, blocks, ()), self._steps, factors, self._checksums)
+            device.checksum_kernel((_THREAD_BLOCKS,), (_THREADS,), arguments)
+            self._synchronize()  # `asnumpy` would spin instead.
+            found: list[int] = device.cupy.asnumpy(self._checksums)[: len(blocks)].tolist()
+        return found
 
-    def checksums(self, group: int, ids: Sequence[int]) -> list[int]:
-        """See `DeviceStream.checksums`. One kernel; this thread sleeps until it has ended."""
-        device = self._device
-        arguments = (
-            *self._blocks(group, ids),
-            device.steps,
-            device.factors[group],
-            self._checksums,
-        )
-        with device.cupy.cuda.Device(device.index), self._stream:
-            self._checksums.fill(np.uint32(device.checksum_of_zeros[group]))
-            device.flush_remote_writes()
-            self._run(device.checksum_kernel, arguments)
-            sums: list[int] = device.cupy.asnumpy(self._checksums)[: len(ids)].tolist()
-        return sums
+    def read(self, address: int, nbytes: int) -> bytes:
+        """Returns bytes of the GPU's memory."""
+        found = np.empty(nbytes, np.uint8)
+        self._copy_bytes(found.ctypes.data, address, nbytes)
+        return found.tobytes()
 
-    def wait(self, mark: Any) -> None:
-        """See `DeviceStream.wait`."""
-        with self._device.cupy.cuda.Device(self._device.index):
-            mark.synchronize()
+    def write(self, address: int, data: bytes | memoryview) -> None:
+        """Writes bytes to the GPU's memory."""
+        source = np.frombuffer(data, np.uint8)
+        self._copy_bytes(address, source.ctypes.data, len(source))
 
-    def _blocks(self, group: int, ids: Sequence[int], slots: Sequence[int] = ()) -> tuple[Any, ...]:
-        """The first four arguments of both kernels."""
-        moves = np.zeros(1, _MOVES)
-        moves["block"][0, : len(ids)] = ids
-        moves["slot"][0, : len(slots)] = slots
-        device = self._device
-        return device.tables[group], np.int32(device.tiles[group]), moves, np.int32(len(ids))
+    def _copy_bytes(self, target: int, source: int, nbytes: int) -> None:
+        with self._completed():
+            runtime = self._device.cupy.cuda.runtime
+            runtime.memcpyAsync(target, source, nbytes, _INFER_DIRECTION, self._stream.ptr)
 
-    def _run(self, kernel: Any, arguments: tuple[Any, ...]) -> None:
-        kernel((_THREAD_BLOCKS,), (_THREADS,), arguments)
+    @contextlib.contextmanager
+    def _completed(self) -> Iterator[None]:
+        """Makes this the current stream, and waits at the end for what it was given."""
+        with self._lock, self._device.current(), self._stream:
+            try:
+                yield
+            finally:
+                self._synchronize()
+
+    def _synchronize(self) -> None:
         done = self._device.event()
         done.record(self._stream)
         done.synchronize()
 
-    def close(self) -> None:
-        """Lets the memory be pageable again."""
-        with self._device.cupy.cuda.Device(self._device.index):
-            self._device.cupy.cuda.runtime.hostUnregister(self._staging.address)
+    def _blocks(self, layout: Layout, blocks: Numbers, slots: Numbers) -> tuple[Any, ...]:
+        """Returns the first four arguments of both kernels."""
+        moves = np.zeros(1, _MOVES)
+        moves["block"][0, : len(blocks)] = blocks
+        moves["slot"][0, : len(slots)] = slots
+        table, count = self._tiles(layout)
+        return table, np.int32(count), moves, np.int32(len(blocks))
+
+    def _upload_tiles(self, layout: Layout) -> tuple[Any, int]:
+        tiles = tiles_of(layout)
+        return self._device.cupy.asarray(tiles.view(np.int64)), len(tiles)
+
+    def _upload_factors(self, layout: Layout) -> tuple[Any, int]:
+        tiles = tiles_of(layout)
+        factors = self._device.cupy.asarray(crc_tables.factors(tiles))
+        return factors, crc32c(bytes(tiled_bytes(tiles)))
+
+
+def cuda_device(index: int) -> CudaDevice:
+    """Returns the GPU with this number. Raises Unsupported, with what to do."""
+    return _opened(_cupy(), index, os.getpid())
+
+
+def locate(address: int) -> tuple[int, int]:
+    """Returns the GPU that an address belongs to and its `cudaMemoryType`. Raises Unsupported."""
+    runtime = _cupy().cuda.runtime
+    try:
+        attributes = runtime.pointerGetAttributes(address)
+    except runtime.CUDARuntimeError as error:
+        raise Unsupported(f"CUDA failed to look up the address {address:#x}: {error}") from error
+    return attributes.device, attributes.type
 
 
 @cache
-def _driver() -> ctypes.CDLL:
-    """CUDA's driver, for the one call that cupy lacks."""
-    return ctypes.CDLL("libcuda.so.1")
+def _opened(cupy: Any, index: int, _process: int) -> CudaDevice:
+    """A forked child must not use its parent's streams."""
+    return CudaDevice(cupy, index)
 
 
 def _cupy() -> Any:
@@ -204,7 +242,7 @@ def _cupy() -> Any:
         import cupy
     except ImportError as error:
         raise Unsupported(
-            "the KV cache is in GPU memory, which requires cupy: install cupy-cuda13x "
-            "(cupy-cuda12x for CUDA 12) into the engine's environment"
+            "GPU memory requires CuPy: install cupy-cuda13x (cupy-cuda12x for CUDA 12), or "
+            f"holdfast[cuda13] (holdfast[cuda12]), into this environment ({error})"
         ) from error
     return cupy

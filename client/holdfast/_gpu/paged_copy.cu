@@ -1,9 +1,9 @@
-// Copies blocks between the pages of a KV cache and staging slots, in either direction.
+// Copies blocks between pages of GPU memory and staging slots, in either direction.
 //
-// A block is cut into tiles: contiguous stretches of at most 2 KiB, each in one run of one layer.
+// A block is cut into tiles: contiguous stretches of at most 2 KiB, each in one run of one plane.
 // A team of 32 threads copies one tile of one block at a time, so that small runs leave few threads
 // idle and large ones are spread over all teams. Slots lie in pinned host memory: the copy over the
-// bus is the kernel's own reads or writes. tests/engines runs this file on the host, too.
+// bus is the kernel's own reads or writes. Tests run this file on the host, too.
 
 #define TEAM 32
 #define AT_ONCE 4      // words of one thread; a whole tile of 16-byte words in one go

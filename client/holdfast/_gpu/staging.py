@@ -1,68 +1,74 @@
-"""Host memory that stages blocks between the network and a GPU."""
+"""Pinned host memory that stages blocks between the network and a GPU."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import bisect
 
-import numpy as np
-
-from holdfast import Region, Segments
-from holdfast.engines._core.space_handle import CLOSE_S
+from holdfast._gpu.cuda_device import BLOCKS_MAX, CudaDevice
+from holdfast._memory.region import Region
 from holdfast.errors import Unavailable, Unsupported
-from holdfast_kvstore.segments import Plane
 
+CLOSE_S = 10.0
+"""How long calls are waited for that still use memory which is being released."""
 _ALIGN_BYTES = 256
+_PIECES_AT_ONCE = 4
+"""Pieces that share the memory: while one is copied, the others are on the wire."""
+
+
+def slot_bytes_of(block_bytes: int) -> int:
+    """Returns the distance between staged blocks, which keeps them aligned for the kernel."""
+    return -(-block_bytes // _ALIGN_BYTES) * _ALIGN_BYTES
 
 
 class Staging:
-    """Slots of one block each, registered once. Not safe between threads."""
+    """The memory of one direction, allocated in ranges by first fit. It is not thread-safe."""
 
-    def __init__(self, nbytes: int, block_bytes: int, slots_max: int) -> None:
-        """nbytes: at most, in all. block_bytes: of the largest block.
-
-        Raises Unsupported when not even one block fits, or memory is short.
-        """
-        self.slot_bytes = -(-block_bytes // _ALIGN_BYTES) * _ALIGN_BYTES
-        self.slots = min(slots_max, nbytes // self.slot_bytes)
-        if not self.slots:
-            raise Unsupported(
-                f"a staging buffer of {nbytes} bytes in each direction is too small for a block "
-                f"of {block_bytes} bytes: set staging_bytes to {8 * self.slot_bytes} or more"
-            )
+    def __init__(self, device: CudaDevice, nbytes: int) -> None:
+        """Raises Unsupported if the memory cannot be allocated or pinned."""
+        self.nbytes = nbytes
+        self._device = device
+        self._taken: list[tuple[int, int]] = []
+        """The start and end of each range in use, in order."""
         try:
-            # Allocated, not merely registered: data nodes of this host can map it.
-            self.region = Region.allocated(self.nbytes, self.slot_bytes, CLOSE_S)
+            # Allocated, not merely registered, so that data nodes on this host can map it.
+            self.region = Region.allocated(nbytes, 1, CLOSE_S)
         except Unavailable as error:
             raise Unsupported(f"staging_bytes exceeds the available memory: {error}") from error
-        self.address = int(np.frombuffer(self.region.memory, np.uint8).ctypes.data)
-        """Of the first slot."""
-        self._free = list(range(self.slots))
+        try:
+            self.address = device.pin(self.region._native.address, nbytes)
+            """Of the first byte, as the GPU addresses it."""
+        except BaseException:
+            self.region.close()
+            raise
 
-    @property
-    def nbytes(self) -> int:
-        """Bytes of all slots."""
-        return self.slots * self.slot_bytes
+    def piece_blocks(self, block_bytes: int) -> int:
+        """Returns how many blocks one piece moves. Raises Unsupported if not even one fits."""
+        slot_bytes = slot_bytes_of(block_bytes)
+        if slot_bytes > self.nbytes:
+            raise Unsupported(
+                f"a staging buffer of {self.nbytes} bytes in each direction is too small for a "
+                f"block of {block_bytes} bytes: set staging_bytes to "
+                f"{2 * _PIECES_AT_ONCE * slot_bytes} or more"
+            )
+        return max(1, min(BLOCKS_MAX, self.nbytes // slot_bytes // _PIECES_AT_ONCE))
 
-    @property
-    def free(self) -> int:
-        """Slots that nobody has."""
-        return len(self._free)
+    def take(self, nbytes: int) -> int | None:
+        """Reserves a range and returns its offset, or None if there is no room at present."""
+        offset = 0
+        for start, end in self._taken:
+            if start - offset >= nbytes:
+                break
+            offset = end
+        if offset + nbytes > self.nbytes:
+            return None
+        bisect.insort(self._taken, (offset, offset + nbytes))
+        return offset
 
-    def take(self, count: int) -> list[int]:
-        """Slots for `count` blocks, of which so many are free."""
-        assert 0 < count <= len(self._free)
-        taken, self._free = self._free[:count], self._free[count:]
-        return taken
-
-    def give(self, slots: Sequence[int]) -> None:
-        """Takes slots back, which nothing uses any more."""
-        self._free.extend(slots)
-        assert len(self._free) <= self.slots
-
-    def segments(self, slots: Sequence[int], block_bytes: int) -> Segments:
-        """Blocks of `block_bytes` bytes in `slots`."""
-        return Segments.paged([Plane(self.region, 0, self.slot_bytes, block_bytes)], slots)
+    def give_back(self, offset: int) -> None:
+        """Frees the range at `offset`, which nothing uses any more."""
+        del self._taken[bisect.bisect_left(self._taken, (offset, 0))]
 
     def close(self) -> None:
-        """Lets the memory go. Raises DeadlineExceeded when calls still use it."""
+        """Releases the memory. Raises DeadlineExceeded if calls still use it."""
+        self._device.unpin(self.region._native.address)
         self.region.close()

@@ -1,14 +1,12 @@
-"""Divides a KV block into tiles, the unit that a GPU's threads copy."""
+"""Divides a block into tiles, the unit that a GPU's threads copy."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
-
-from holdfast.engines.vllm.worker.kv_memory import Page
 
 TILE_BYTES_MAX = 2_048
 """Small enough to spread one block over all threads, large enough for each to have work."""
@@ -16,29 +14,42 @@ TILE = np.dtype(
     [("address", np.int64), ("stride", np.int64), ("place", np.int64), ("nbytes", np.int64)]
 )
 """As `Tile` in paged_copy.cu: block i has its `nbytes` bytes at `address` + i * `stride` in the
-pages, and at `place` behind the begin of its slot."""
+pages, and at `place` after the start of its slot."""
 
 Tiles = npt.NDArray[Any]
 """TILE[tiles]: all of a block, in the order of its bytes."""
 
 
-def tiles_of(pages: Sequence[Page], addresses: Sequence[int]) -> Tiles:
-    """The tiles of blocks that lie in `pages`.
+class Runs(NamedTuple):
+    """A `Plane` with the address of block 0 in place of a region and an offset."""
 
-    addresses: of each storage that the pages name.
-    """
-    tiles = []
-    place = 0
-    for page in pages:
-        for run in range(page.runs):
-            begin = addresses[page.storage] + page.base + run * page.run_stride
-            for offset in range(0, page.run_bytes, TILE_BYTES_MAX):
-                nbytes = min(TILE_BYTES_MAX, page.run_bytes - offset)
-                tiles.append((begin + offset, page.stride, place + offset, nbytes))
-            place += page.run_bytes
-    return np.array(tiles, dtype=TILE)
+    address: int
+    block_stride: int
+    run_bytes: int
+    runs: int = 1
+    run_stride: int = 0
+
+
+Layout = tuple[Runs, ...]
+"""The parts of a block, in order."""
+
+
+def tiles_of(layout: Sequence[Runs]) -> Tiles:
+    """Returns the tiles of the blocks of `layout`."""
+    parts = []
+    for plane in layout:
+        offsets = np.arange(0, plane.run_bytes, TILE_BYTES_MAX)
+        part = np.empty((plane.runs, len(offsets)), TILE)
+        starts = plane.address + np.arange(plane.runs) * plane.run_stride
+        part["address"] = starts[:, np.newaxis] + offsets
+        part["stride"] = plane.block_stride
+        part["nbytes"] = np.minimum(TILE_BYTES_MAX, plane.run_bytes - offsets)
+        parts.append(part.ravel())
+    tiles = np.concatenate(parts)
+    tiles["place"] = np.cumsum(tiles["nbytes"]) - tiles["nbytes"]
+    return tiles
 
 
 def tiled_bytes(tiles: Tiles) -> int:
-    """Bytes of one block."""
+    """Returns the size of one block."""
     return int(tiles["nbytes"].sum())

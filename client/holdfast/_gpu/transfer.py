@@ -1,141 +1,155 @@
-"""One transfer of blocks between a GPU's pages and the cluster."""
+"""The state of one get or put of blocks in GPU memory."""
 
 from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from threading import Event
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 import numpy.typing as npt
 
-from holdfast import Segments
-from holdfast.engines._core.pending_call import Outcome, PendingCall
-from holdfast.engines._core.space_handle import SpaceHandle
-from holdfast.engines.vllm.step import Blocks
+from holdfast._gpu.tiles import Layout, Runs
+from holdfast._memory.segments import DeviceSegments, GpuReport, Segments
+from holdfast.errors import HoldfastError
+from holdfast_native import KeyStatus
 
 if TYPE_CHECKING:
-    from holdfast.engines.vllm.gpu.transfer_queue import TransferQueue
+    from holdfast._gpu.piece import Piece
+
+Places = npt.NDArray[np.int64]
+"""Positions of blocks among the keys of a call."""
 
 
-@dataclass(slots=True, eq=False)
-class Piece:
-    """Blocks of one move that have slots."""
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """The status and the reason of blocks that were given up."""
 
-    move: DeviceMove
-    begin: int
-    """Place of the first one in its move."""
-    blocks: Blocks
-    slots: Sequence[int]
-    call: PendingCall | None = None
-    """The call that reads into the slots or writes out of them."""
-    pages: Segments | None = None
-    """Set while NICs are to move its blocks in place; the slots wait in case that fails."""
+    status: int
+    reason: str
 
 
-class DeviceMove:
-    """A `Moving` that goes on by itself, in pieces. All but `done`, `outcome` and `cancel` belongs
-    to its queue, and is used under the queue's lock."""
+CANCELLED = Failure(KeyStatus.CANCELLED, "cancelled")
+NOT_TRIED = Failure(KeyStatus.CANCELLED, "not_tried")
+DEVICE_ERROR = Failure(KeyStatus.CANCELLED, "device_error")
+BUSY = Failure(KeyStatus.BUSY, "busy")
+TIMED_OUT = Failure(KeyStatus.TIMED_OUT, "deadline_exceeded")
+STREAM_BUSY = Failure(KeyStatus.TIMED_OUT, "stream_busy")
 
-    def __init__(
-        self,
-        queue: TransferQueue,
-        handle: SpaceHandle,
-        blocks: Blocks,
-        after: Any,
-        deadline_s: float,
-    ) -> None:
-        """after: what the engine had given the GPU to do when it asked for this."""
-        self.handle = handle
-        self.blocks = blocks
-        self.after = after
-        self.pieces: list[Piece] = []
-        """Those under way."""
-        self.begun = 0
-        """Blocks, from the first on, that are or were in a piece."""
-        self.copying = 0
-        """Pieces whose copy was given to the GPU and has not ended."""
-        self._queue = queue
-        self._good = np.zeros(len(blocks.ids), dtype=np.bool_)
-        self._reasons: Counter[str] = Counter()
-        self._open = len(blocks.ids)
-        self._ended = Event()
-        self._began = time.monotonic()
-        self._until = self._began + deadline_s
-        self._seconds = 0.0
-        self._stalled_s = queue.stalled_s()
-        self._end_if_all_reported()
 
-    # ------------------------------------------------------------------------ of the engine
-
-    def done(self) -> bool:
-        """Whether it has ended; nothing touches the engine's memory from then on."""
-        if not self._ended.is_set() and self.remaining_s() <= 0:
-            self._queue.give_up(self)
-        return self._ended.is_set()
-
-    def outcome(self) -> Outcome:
-        """What became of it; waits for its end. What is not with the cluster at its deadline is
-        given up; calls under way end then, and a copy under way with the engine's work before it.
-        """
-        if not self._ended.wait(max(0.0, self.remaining_s())):
-            self._queue.give_up(self)
-            self._ended.wait()
-        return Outcome(self._good, dict(self._reasons), self._seconds)
-
-    def cancel(self) -> None:
-        """Ends it now; nothing touches the engine's memory once this returns. Waits for a copy
-        that the GPU has begun, or that stands behind the engine's own work there."""
-        self._queue.cancel(self)
-
-    # ------------------------------------------------------------------------ of its queue
+class Results(Protocol):
+    """The results of a `NetworkCall`."""
 
     @property
-    def over(self) -> bool:
-        """Whether every block's end is known."""
-        return self._ended.is_set()
+    def statuses(self) -> npt.NDArray[np.uint8]:
+        """One status for each key."""
+
+    @property
+    def reasons(self) -> Mapping[str, int]:
+        """Why keys were not served, with counts."""
+
+
+class NetworkCall(Protocol):
+    """A `Pending` get or put of some of a transfer's keys."""
+
+    def result(self) -> Results:
+        """Waits for the call and returns its results."""
+
+    def cancel(self) -> None:
+        """Ends the call, after which it does not touch its memory."""
+
+    def add_done_callback(self, callback: Callable[[Any], object]) -> None:
+        """Calls `callback` when the call has ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What a transfer is to do."""
+
+    segments: DeviceSegments
+    is_put: bool
+    may_go_direct: bool
+    deadline_s: float
+    start_call: Callable[[Places, Segments, float], NetworkCall]
+    """Starts the call for the keys at some places, given their memory and a deadline."""
+
+
+def layout_of(segments: DeviceSegments) -> Layout:
+    """Returns where the blocks of `segments` are, by address."""
+    return tuple(
+        Runs(region.address + base, block_stride, run_bytes, runs, run_stride)
+        for region, base, block_stride, runs, run_stride, run_bytes in segments.parts
+    )
+
+
+class Transfer:
+    """A call that proceeds in pieces. Until it has ended, its queue's lock guards it."""
+
+    def __init__(self, request: Request, mark: Any, piece_blocks: int) -> None:
+        """mark: an event behind the work that the caller had given the GPU before the call."""
+        self.request = request
+        self.layout = layout_of(request.segments)
+        self.piece_blocks = piece_blocks
+        self.statuses = np.zeros(request.segments.blocks, np.uint8)
+        self.reasons: Counter[str] = Counter()
+        self.error: HoldfastError | None = None
+        """What the call raises instead of returning results."""
+        self.stopped: Failure | None = None
+        self.pieces: list[Piece] = []
+        """Those in flight."""
+        self.begun = 0
+        """The blocks before this place are or were in a piece, or were given up."""
+        self.direct_blocks = 0
+        self.staged_blocks = 0
+        self.ended = Event()
+        self.callbacks: list[Callable[[], object]] = []
+        self._mark = mark
+        self._began_s = time.monotonic()
+        self._stalled_since_s: float | None = None
+        self._stalled_s = 0.0
 
     @property
     def left(self) -> int:
-        """Blocks that were never in a piece."""
-        return len(self.blocks.ids) - self.begun
+        """The number of blocks that wait for a piece."""
+        return len(self.statuses) - self.begun
+
+    def is_ready(self) -> bool:
+        """Returns whether the caller's earlier work has ended, so that its memory may be used."""
+        if self._mark is not None and self._mark.done:
+            self._mark = None
+        return self._mark is None
+
+    def stall(self) -> None:
+        """Stops the clock of the deadline while the transfer waits for the caller's stream."""
+        if self._stalled_since_s is None:
+            self._stalled_since_s = time.monotonic()
+
+    def resume(self) -> None:
+        """Ends what `stall` began."""
+        self._stalled_s, self._stalled_since_s = self.stalled_s(), None
+
+    def stalled_s(self) -> float:
+        """Returns how long the transfer has waited for the caller's stream."""
+        since_s = self._stalled_since_s
+        return self._stalled_s + (0.0 if since_s is None else time.monotonic() - since_s)
 
     def remaining_s(self) -> float:
-        """Seconds to its deadline."""
-        return self._until - time.monotonic()
+        """Returns the time until the deadline."""
+        return self._began_s + self.request.deadline_s + self.stalled_s() - time.monotonic()
 
-    def take(self, slots: Sequence[int]) -> Piece:
-        """Its next blocks, one for each slot."""
-        begin, self.begun = self.begun, self.begun + len(slots)
-        piece = Piece(self, begin, self.blocks.part(begin, self.begun), slots)
-        self.pieces.append(piece)
-        return piece
+    def give_up_rest(self, failure: Failure) -> None:
+        """Gives up the blocks that wait for a piece."""
+        if self.left:
+            self.statuses[self.begun :] = failure.status
+            self.reasons[failure.reason] += self.left
+            self.begun = len(self.statuses)
 
-    def report(self, piece: Piece, good: npt.NDArray[np.bool_], reasons: Mapping[str, int]) -> None:
-        """`piece` has ended. good: bool[blocks of the piece]."""
-        self.pieces.remove(piece)
-        if self.over:
-            return  # cancelled: its end is told
-        self._good[piece.begin : piece.begin + len(good)] = good
-        self._reasons.update(reasons)
-        self._open -= len(good)
-        self._end_if_all_reported()
-
-    def drop(self, why: str, *, also_begun: bool) -> None:
-        """Gives up what is in no piece, or everything that has not ended."""
-        dropped = self._open if also_begun else self.left
-        self.begun = len(self.blocks.ids)
-        if dropped:
-            self._reasons[why] += dropped
-            self._open -= dropped
-            self._end_if_all_reported()
-
-    def _end_if_all_reported(self) -> None:
-        if not self._open and not self._ended.is_set():
-            # Computing the blocks would have waited for the engine's earlier work as well.
-            stalled_s = self._queue.stalled_s() - self._stalled_s
-            self._seconds = max(0.0, time.monotonic() - self._began - stalled_s)
-            self._ended.set()
+    def end(self) -> None:
+        """Releases the caller's memory and publishes the results."""
+        segments = self.request.segments
+        segments.report = GpuReport(self.direct_blocks, self.staged_blocks, self.stalled_s())
+        segments._native.release()
+        self.ended.set()

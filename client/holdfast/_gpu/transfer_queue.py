@@ -1,341 +1,287 @@
-"""A queue of transfers in one direction, which share slots of host memory."""
+"""Schedules the transfers of one direction, which share a stream and staging memory."""
 
 from __future__ import annotations
 
+import contextlib
 import logging
-import time
-from abc import ABC, abstractmethod
-from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from queue import SimpleQueue
-from threading import Condition, Thread
-from typing import Any
+from threading import Event, RLock, Thread
 
-import numpy as np
-import numpy.typing as npt
+from holdfast._gpu.piece import CallCluster, Piece, Route, Step
+from holdfast._gpu.staging import slot_bytes_of
+from holdfast._gpu.transfer import (
+    BUSY,
+    CANCELLED,
+    DEVICE_ERROR,
+    NOT_TRIED,
+    STREAM_BUSY,
+    TIMED_OUT,
+    Failure,
+    Transfer,
+)
+from holdfast._native_errors import translated
+from holdfast.errors import Busy, Closed, DeadlineExceeded, HoldfastError, Unsupported
+from holdfast_native import NativeError
 
-from holdfast import Pending, Segments, Space
-from holdfast.engines._core.counters import Counters
-from holdfast.engines._core.pending_call import Outcome, PendingCall
-from holdfast.engines._core.space_handle import SpaceHandle
-from holdfast.engines.vllm.gpu.device import BLOCKS_MAX, DeviceStream
-from holdfast.engines.vllm.gpu.device_move import DeviceMove, Piece
-from holdfast.engines.vllm.gpu.direct_pages import DirectPages
-from holdfast.engines.vllm.gpu.staging import Staging
-from holdfast.engines.vllm.step import Blocks
-from holdfast.errors import DeadlineExceeded
-
-_WAITING_MAX = 4_096
-"""Moves that wait for slots; a further one is given up at once."""
-_PIECES_AT_ONCE = 4
-"""Pieces that share the slots: while one is copied, others are on the wire."""
-SLOTS_MAX = _PIECES_AT_ONCE * BLOCKS_MAX
-"""More of them would only be more calls at once."""
-_CALL_S_MIN = 0.001
-_ON_ANY_WAY = frozenset({"absent", "busy", "cancelled"})
-"""Reasons that staging would not change."""
-_JOIN_S = 10.0
+_LOG = logging.getLogger("holdfast")
+KERNEL_S_MAX = 30.0
+"""How long a kernel is waited for. It cannot be taken back, and takes milliseconds."""
+STREAM_POLL_S = 0.0005
+_DEADLINE_POLL_S = 0.01
+_TRANSFERS_MAX = 4_096
 
 
-class TransferQueue(ABC):
-    """Moves take turns, a piece at a time, so that a large one does not keep the others waiting.
+class TransferQueue:
+    """Transfers take turns, a piece at a time, so that a large one does not delay the others.
 
-    The engine's thread starts what has slots at once and never waits; all further steps are taken
-    by a thread of the queue: it copies, and begins the next pieces. `_condition` guards moves,
-    pieces and slots; no copy is waited for while it is held.
-
-    Where NICs reach the pages, a piece is first moved in place. If a block finds no way by RDMA,
-    or has other bytes than it should, the piece goes through its slots after all.
+    Callers never wait here. A worker thread runs the steps of pieces, and blocks only on its own
+    kernels, outside the lock. A timer thread watches deadlines and polls callers' streams, so that
+    a busy stream holds up no other transfer and its own can still be cancelled.
     """
 
-    what = ""
-    """For the names of counters and threads."""
+    def __init__(self, name: str, route: Route, stream_wait_s: float, stop_at_miss: bool) -> None:
+        self.staging = route.staging
+        self.stream_wait_s = stream_wait_s
+        self.direct_blocks = 0
+        self.staged_blocks = 0
+        self._name = name
+        self._route = route
+        self._stop_at_miss = stop_at_miss
+        self._lock = RLock()
+        self._transfers: set[Transfer] = set()
+        self._waiting: dict[Transfer, None] = {}
+        """Those that wait for staging memory, in the order of their turns."""
+        self._stalled: set[Transfer] = set()
+        """Those that wait for their caller's stream."""
+        self._callbacks: list[Callable[[], object]] = []
+        """Those that are due once the lock is released."""
+        self._runnable: SimpleQueue[Piece | None] = SimpleQueue()
+        """The staging memory bounds the number of pieces."""
+        self._wake_timer = Event()
+        self._is_closed = False
+        self._has_warned = False
+        self._worker = Thread(target=self._work, name=f"holdfast-gpu-{name}", daemon=True)
+        self._timer = Thread(target=self._watch, name=f"holdfast-gpu-{name}-timer", daemon=True)
+        self._worker.start()
+        self._timer.start()
 
-    def __init__(
-        self,
-        stream: DeviceStream,
-        staging: Staging,
-        deadline_s: float,
-        counters: Counters,
-        log: logging.Logger,
-        direct: DirectPages | None,
-    ) -> None:
-        """deadline_s: of one move."""
-        self._stream = stream
-        self._staging = staging
-        self._direct = direct
-        self._deadline_s = deadline_s
-        self._counters = counters
-        self._log = log
-        self._warned = False
-        self._stalled_s = 0.0
-        self._stalled_since: float | None = None
-        self._piece_blocks = max(1, min(BLOCKS_MAX, staging.slots // _PIECES_AT_ONCE))
-        self._condition = Condition()
-        self._waiting: deque[DeviceMove] = deque()
-        self._steps: SimpleQueue[Piece | None] = SimpleQueue()
-        self._thread = Thread(target=self._run, name=f"holdfast-{self.what}", daemon=True)
-        self._thread.start()
-
-    def start(self, handle: SpaceHandle, blocks: Blocks, after: Any) -> DeviceMove:
-        """Starts to move `blocks`. after: a mark that copies wait for."""
-        move = DeviceMove(self, handle, blocks, after, self._deadline_s)
-        with self._condition:
-            if len(self._waiting) < _WAITING_MAX:
-                self._waiting.append(move)
-                self._take_turns()
+    def start(self, transfer: Transfer) -> None:
+        """Starts a transfer. Raises Busy or Closed."""
+        request = transfer.request
+        with self._changing():
+            if self._is_closed:
+                raise Closed("the Gpu object of this memory is closed: register the memory again")
+            if len(self._transfers) >= _TRANSFERS_MAX:
+                raise Busy(f"{_TRANSFERS_MAX} {self._name}s of GPU memory are already in flight")
+            try:
+                request.segments._native.acquire()
+            except NativeError as error:
+                raise translated(error) from error
+            self._transfers.add(transfer)
+            # Only a staged get can use the staging memory before the caller's work has ended.
+            if (request.is_put or request.may_go_direct) and not transfer.is_ready():
+                self._stall(transfer)
             else:
-                self._drop(move, "busy")
-        return move
+                self._waiting[transfer] = None
+            self._end_if_settled(transfer)
 
-    def stalled_s(self) -> float:
-        """Seconds that this queue's thread has waited for the engine's own work so far."""
-        with self._condition:
-            since = self._stalled_since
-            return self._stalled_s + (0.0 if since is None else time.monotonic() - since)
+    def when_done(self, transfer: Transfer, callback: Callable[[], object]) -> None:
+        """Calls `callback` once the transfer has ended, or immediately if it has."""
+        with self._lock:
+            if not transfer.ended.is_set():
+                transfer.callbacks.append(callback)
+                return
+        _call_back(callback)
 
-    def give_up(self, move: DeviceMove) -> None:
-        """The deadline of `move` is over: what is in no piece yet will not be."""
-        with self._condition:
-            self._drop(move, "deadline_exceeded")
+    def cancel(self, transfer: Transfer) -> None:
+        """Ends a transfer, and waits for its kernel if one is running. Raises DeadlineExceeded."""
+        with self._changing():
+            self._stop(transfer, CANCELLED)
+        if not transfer.ended.wait(KERNEL_S_MAX):
+            raise self.stuck()
 
-    def cancel(self, move: DeviceMove) -> None:
-        """Ends `move`; nothing touches its pages once this returns."""
-        with self._condition:
-            # Ended first, so that no further copy begins.
-            self._drop(move, "cancelled", also_begun=True)
-            for piece in move.pieces:
-                if piece.call is not None:
-                    piece.call.cancel()
-            # As long as the engine's own work on the GPU and the copy behind it: neither can be
-            # taken back.
-            self._condition.wait_for(lambda: not move.copying)
-
-    def wait_until_idle(self) -> None:
-        """A kernel may still sum the pages of a cancelled move. Raises DeadlineExceeded."""
-        staging = self._staging
-        with self._condition:
-            if not self._condition.wait_for(lambda: staging.free == staging.slots, _JOIN_S):
-                raise DeadlineExceeded(
-                    f"a {self.what} still uses the KV cache after {_JOIN_S} s: check that the GPU "
-                    "works, then try again"
-                )
+    def stuck(self) -> DeadlineExceeded:
+        """Returns the error for a kernel that does not end."""
+        return DeadlineExceeded(
+            f"a GPU kernel of a {self._name} has not ended after {KERNEL_S_MAX:g} s, and may still "
+            "use the call's memory: check that the GPU works"
+        )
 
     def close(self) -> None:
-        """Ends the thread and lets the memory go; nothing is under way any more."""
-        self._steps.put(None)
-        self._thread.join(_JOIN_S)
-        if self._thread.is_alive():
-            self._log.error("a GPU copy did not complete, so its staging memory is not released")
-            return
-        self._stream.close()
-        self._staging.close()
+        """Cancels all transfers and releases the staging memory."""
+        with self._changing():
+            self._is_closed = True
+            for transfer in list(self._transfers):
+                self._stop(transfer, CANCELLED)
+        self._runnable.put(None)
+        self._wake_timer.set()
+        self._timer.join(KERNEL_S_MAX)
+        self._worker.join(KERNEL_S_MAX)
+        if self._worker.is_alive():
+            _LOG.error("a GPU copy did not complete, so its staging memory is not released")
+        else:
+            self.staging.close()
 
-    # ------------------------------------------------------------------------ of each direction
+    # ------------------------------------------------------------------------ threads
 
-    @abstractmethod
-    def _begin(self, piece: Piece) -> None:
-        """The first step of a piece that just got its slots. Under the lock; never waits."""
+    def _work(self) -> None:
+        while (piece := self._runnable.get()) is not None:
+            self._advance(piece)
+            del piece  # It would keep the caller's memory allocated while this thread is idle.
 
-    @abstractmethod
-    def _step(self, piece: Piece) -> None:
-        """The next step of a piece, on the queue's thread; the last one ends it."""
+    def _advance(self, piece: Piece) -> None:
+        with self._lock:
+            if piece.has_ended:
+                return
+            piece.is_running = True
+        try:
+            step = next(piece.steps, None)
+            with self._changing():
+                self._take_step(piece, step)
+                piece.is_running = False
+        except Exception as error:  # CuPy has several trees of errors.
+            with self._changing():
+                self._fail(piece, error)
 
-    @abstractmethod
-    def _direct_call(self, piece: Piece, pages: Segments) -> Callable[[Space], Pending[Any]]:
-        """What moves a piece in place; the engine's work before it has ended."""
+    def _watch(self) -> None:
+        while not self._is_closed:
+            poll_s = STREAM_POLL_S if self._stalled else _DEADLINE_POLL_S
+            self._wake_timer.wait(poll_s if self._stalled or self._waiting else None)
+            self._wake_timer.clear()
+            self._check_waits()
 
-    @abstractmethod
-    def _is_intact(self, piece: Piece, pages: Segments, outcome: Outcome) -> bool:
-        """Whether the bytes that were moved in place match their checksums."""
+    def _check_waits(self) -> None:
+        with self._changing(wakes_timer=False):
+            for transfer in list(self._stalled):
+                if transfer.is_ready():
+                    self._resume(transfer)
+                elif transfer.stalled_s() > self.stream_wait_s:
+                    self._stop(transfer, STREAM_BUSY)
+            for transfer in [it for it in self._waiting if it.remaining_s() <= 0]:
+                transfer.give_up_rest(TIMED_OUT)
+                self._end_if_settled(transfer)
 
-    # ------------------------------------------------------------------------ parts of the above
+    # ------------------------------------------------------------------------ under the lock
+
+    @contextlib.contextmanager
+    def _changing(self, *, wakes_timer: bool = True) -> Iterator[None]:
+        """Takes the lock. Afterwards it starts the pieces that fit, and makes the due callbacks."""
+        with self._lock:
+            yield
+            self._take_turns()
+            if wakes_timer and (self._stalled or self._waiting):
+                self._wake_timer.set()
+            callbacks, self._callbacks = self._callbacks, []
+        for callback in callbacks:
+            _call_back(callback)
 
     def _take_turns(self) -> None:
-        while self._waiting:
-            move = self._waiting[0]
-            if move.remaining_s() <= 0:
-                self._drop(move, "deadline_exceeded")
-            count = min(self._piece_blocks, move.left)
-            if count > self._staging.free:
-                return  # whoever is next gets a whole piece: many small ones would cost more
-            self._waiting.popleft()
-            if count:
-                piece = move.take(self._staging.take(count))
-                if move.left:
-                    self._waiting.append(move)
-                if self._direct is not None and self._direct.allows_call:
-                    piece.pages = self._direct.segments(piece.blocks)
-                    self._steps.put(piece)
-                else:
-                    self._begin(piece)
+        while (transfer := next(iter(self._waiting), None)) is not None:
+            count = min(transfer.piece_blocks, transfer.left)
+            offset = self.staging.take(count * slot_bytes_of(transfer.request.segments.block_bytes))
+            if offset is None:
+                return  # The next in turn gets a whole piece: many small ones would cost more.
+            piece = Piece(transfer, count, self._route, offset)
+            transfer.pieces.append(piece)
+            transfer.begun += count
+            del self._waiting[transfer]
+            if transfer.left:
+                self._waiting[transfer] = None
+            self._runnable.put(piece)
 
-    def _called(self, piece: Piece, call: PendingCall) -> None:
-        piece.call = call
-        call.when_done(lambda: self._steps.put(piece))
-
-    def _run(self) -> None:
-        while (piece := self._steps.get()) is not None:
-            try:
-                if piece.pages is None:
-                    self._step(piece)
-                elif piece.call is None:
-                    self._begin_direct(piece, piece.pages)
-                else:
-                    self._end_direct(piece, piece.pages, piece.call)
-            except Exception as error:  # the device's own errors, of which this knows nothing
-                self._failed(piece, error)
-
-    def _wait_for_engine(self, piece: Piece) -> None:
-        with self._condition:
-            self._stalled_since = time.monotonic()
-        try:
-            self._stream.wait(piece.move.after)
-        finally:
-            with self._condition:
-                self._stalled_s, self._stalled_since = self.stalled_s(), None
-
-    def _begin_direct(self, piece: Piece, pages: Segments) -> None:
-        # A NIC knows nothing of the GPU's streams.
-        self._wait_for_engine(piece)
-        call = self._direct_call(piece, pages)
-        with self._condition:
-            if piece.move.over:
-                self._end_unmoved(piece)
+    def _take_step(self, piece: Piece, step: Step | None) -> None:
+        transfer = piece.transfer
+        if transfer.stopped is not None and not transfer.request.is_put:
+            piece.discard()  # The get was stopped before these blocks were complete.
+        if step is None or transfer.stopped is not None:
+            self._end(piece, transfer.stopped)
+        elif not isinstance(step, CallCluster):
+            if transfer.is_ready():
+                self._runnable.put(piece)
             else:
-                self._called(piece, piece.move.handle.attempt(piece.blocks.keys, call))
+                piece.is_parked = True
+                self._stall(transfer)
+        elif (remaining_s := transfer.remaining_s()) <= 0:
+            self._end(piece, TIMED_OUT)
+        else:
+            deadline_s = min(remaining_s, transfer.request.deadline_s)
+            piece.call = transfer.request.start_call(step.places, step.segments, deadline_s)
+            piece.call.add_done_callback(lambda _call: self._runnable.put(piece))
 
-    def _end_direct(self, piece: Piece, pages: Segments, call: PendingCall) -> None:
-        assert self._direct is not None
-        outcome = call.outcome()
-        is_final = outcome.reasons.keys() <= _ON_ANY_WAY
-        if not is_final:
-            self._direct.pause()
-            # A second try that runs out of time would lose what the first has got.
-            is_final = piece.move.remaining_s() < outcome.seconds
-        if is_final and call.asked and self._is_intact(piece, pages, outcome):
-            piece.move.handle.note(self.what, outcome)
-            self._counters.add(f"{self.what}_blocks_direct", int(outcome.good.sum()))
-            self._end(piece, outcome.good, outcome.reasons)
+    def _fail(self, piece: Piece, error: Exception) -> None:
+        if isinstance(error, Busy):
+            self._end(piece, BUSY)
+        elif isinstance(error, HoldfastError) and not isinstance(error, Unsupported):
+            piece.transfer.error = error
+            self._stop(piece.transfer, CANCELLED)
+            self._end(piece, CANCELLED)
+        else:
+            level = logging.DEBUG if self._has_warned else logging.ERROR
+            self._has_warned = True
+            text = "a GPU copy failed (%s): the keys of such %ss have the reason device_error"
+            _LOG.log(level, text, error, self._name)
+            self._end(piece, DEVICE_ERROR)
+
+    def _stall(self, transfer: Transfer) -> None:
+        transfer.stall()
+        self._stalled.add(transfer)
+
+    def _resume(self, transfer: Transfer) -> None:
+        transfer.resume()
+        self._stalled.remove(transfer)
+        if transfer.left:
+            self._waiting[transfer] = None
+        for piece in transfer.pieces:
+            if piece.is_parked:
+                piece.is_parked = False
+                self._runnable.put(piece)
+
+    def _stop(self, transfer: Transfer, failure: Failure) -> None:
+        """Gives up every block that is not settled. The worker ends a piece that is running."""
+        transfer.stopped = transfer.stopped or failure
+        transfer.give_up_rest(failure)
+        for piece in [it for it in transfer.pieces if not it.is_running]:
+            if piece.call is not None:
+                piece.call.cancel()
+            self._end(piece, failure)
+        self._end_if_settled(transfer)
+
+    def _end(self, piece: Piece, failure: Failure | None) -> None:
+        transfer = piece.transfer
+        if failure is not None:
+            piece.give_up(failure)
+        # Dropping both breaks the reference cycles that would keep the caller's memory allocated.
+        piece.steps.close()
+        piece.has_ended, piece.call = True, None
+        self.staging.give_back(piece.offset)
+        transfer.pieces.remove(piece)
+        transfer.statuses[piece.places] = piece.statuses
+        transfer.reasons.update(piece.reasons)
+        good_blocks = piece.good_blocks
+        transfer.direct_blocks += piece.direct_blocks
+        transfer.staged_blocks += good_blocks - piece.direct_blocks
+        if self._stop_at_miss and good_blocks < len(piece.places):
+            # After an outage the rest inherits its reason, so that the call still reads as one.
+            transfer.give_up_rest(piece.unanswered() or NOT_TRIED)
+        self._end_if_settled(transfer)
+
+    def _end_if_settled(self, transfer: Transfer) -> None:
+        if transfer.left:
             return
-        with self._condition:
-            piece.pages = piece.call = None
-            if piece.move.over:
-                self._end_unmoved(piece)
-            else:
-                self._begin(piece)
-
-    def _end_unmoved(self, piece: Piece) -> None:
-        self._end(piece, np.zeros(len(piece.slots), dtype=np.bool_), {})
-
-    def _copy(self, piece: Piece, places: Sequence[int], *, into_pages: bool) -> None:
-        """Copies the blocks at `places` of `piece`, unless its move is over."""
-        with self._condition:
-            if piece.move.over or not len(places):
-                return
-            piece.move.copying += 1
-        ids = [piece.blocks.ids[place] for place in places]
-        slots = [piece.slots[place] for place in places]
-        try:
-            if into_pages:
-                self._wait_for_engine(piece)
-            self._stream.copy(
-                piece.blocks.group, ids, slots, piece.move.after, into_pages=into_pages
-            )
-        finally:
-            with self._condition:
-                piece.move.copying -= 1
-                self._condition.notify_all()
-
-    def _end(self, piece: Piece, good: npt.NDArray[np.bool_], reasons: Mapping[str, int]) -> None:
-        with self._condition:
-            self._staging.give(piece.slots)
-            self._condition.notify_all()
-            piece.move.report(piece, good, reasons)
-            if not good.all():
-                # What stands behind a gap in a prefix is of no use.
-                self._drop(piece.move, "not_tried")
-            self._take_turns()
-
-    def _failed(self, piece: Piece, error: Exception) -> None:
-        if not self._warned:
-            self._warned = True
-            self._log.error(
-                "a GPU copy failed (%s): such %ss are counted as device_error",
-                error,
-                self.what,
-            )
-        blocks = len(piece.slots)
-        self._counters.bad(self.what, blocks, "device_error")
-        self._end(piece, np.zeros(blocks, dtype=np.bool_), {"device_error": blocks})
-
-    def _drop(self, move: DeviceMove, why: str, *, also_begun: bool = False) -> None:
-        self._counters.bad(self.what, move.left, why)  # what was begun is counted by its call
-        move.drop(why, also_begun=also_begun)
+        self._waiting.pop(transfer, None)
+        if not transfer.pieces and transfer in self._transfers:
+            self._transfers.remove(transfer)
+            self._stalled.discard(transfer)
+            self.direct_blocks += transfer.direct_blocks
+            self.staged_blocks += transfer.staged_blocks
+            transfer.end()
+            self._callbacks += transfer.callbacks
+            transfer.callbacks.clear()
 
 
-class LoadQueue(TransferQueue):
-    """Out of the cluster into slots, then into pages, and only what was found."""
-
-    what = "load"
-
-    def _begin(self, piece: Piece) -> None:
-        move = piece.move
-        segments = self._staging.segments(piece.slots, move.handle.block_bytes)
-        self._called(piece, move.handle.get(piece.blocks.keys, segments, _call_s(piece)))
-
-    def _step(self, piece: Piece) -> None:
-        assert piece.call is not None
-        outcome = piece.call.outcome()
-        self._copy(piece, np.flatnonzero(outcome.good).tolist(), into_pages=True)
-        self._end(piece, outcome.good, outcome.reasons)
-
-    def _direct_call(self, piece: Piece, pages: Segments) -> Callable[[Space], Pending[Any]]:
-        return lambda space: space.futures.get(piece.blocks.keys, pages, deadline=_call_s(piece))
-
-    def _is_intact(self, piece: Piece, pages: Segments, outcome: Outcome) -> bool:
-        found = self._stream.checksums(piece.blocks.group, piece.blocks.ids)
-        return bool(np.equal(found, pages.device_checksums())[outcome.good].all())
-
-
-class SaveQueue(TransferQueue):
-    """Out of pages into slots, then into the cluster."""
-
-    what = "save"
-
-    def _begin(self, piece: Piece) -> None:
-        self._steps.put(piece)
-
-    def _step(self, piece: Piece) -> None:
-        if piece.call is not None:
-            outcome = piece.call.outcome()
-            self._end(piece, outcome.good, outcome.reasons)
-            return
-        self._copy(piece, range(len(piece.slots)), into_pages=False)
-        with self._condition:
-            if not piece.move.over:
-                self._put(piece)
-                return
-        self._end_unmoved(piece)
-
-    def _put(self, piece: Piece) -> None:
-        move, blocks = piece.move, piece.blocks
-        segments = self._staging.segments(piece.slots, move.handle.block_bytes)
-        self._called(
-            piece, move.handle.put(blocks.keys, segments, blocks.first_position, _call_s(piece))
-        )
-
-    def _direct_call(self, piece: Piece, pages: Segments) -> Callable[[Space], Pending[Any]]:
-        blocks = piece.blocks
-        pages.set_device_checksums(self._stream.checksums(blocks.group, blocks.ids))
-        return lambda space: space.futures.put(
-            blocks.keys, pages, blocks.first_position, deadline=_call_s(piece)
-        )
-
-    def _is_intact(self, piece: Piece, pages: Segments, outcome: Outcome) -> bool:
-        return True  # data nodes have compared
-
-
-def _call_s(piece: Piece) -> float:
-    """Time of a call that begins now."""
-    return max(_CALL_S_MIN, piece.move.remaining_s())
+def _call_back(callback: Callable[[], object]) -> None:
+    try:
+        callback()
+    except Exception:
+        _LOG.exception("a done-callback failed")

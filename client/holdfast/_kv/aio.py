@@ -9,7 +9,9 @@ from typing import TypeVar
 from holdfast._completions import Completions
 from holdfast._kv.call import Call
 from holdfast._kv.calls import SpaceCalls
+from holdfast._kv.device_calls import ArrayCall
 from holdfast._kv.keys import Keys
+from holdfast._kv.pending import Pending
 from holdfast._kv.results import (
     DeleteResult,
     ExistsResult,
@@ -18,7 +20,7 @@ from holdfast._kv.results import (
     PutResult,
     StatResult,
 )
-from holdfast._memory.segments import Segments
+from holdfast._memory.segments import BlockMemory
 
 R = TypeVar("R")
 
@@ -43,7 +45,7 @@ class SpaceAio:
         return await self._awaited(self._calls.exists(keys, deadline))
 
     async def get(
-        self, keys: Keys, segments: Segments, *, deadline: float | None = None
+        self, keys: Keys, segments: BlockMemory, *, deadline: float | None = None
     ) -> GetResult:
         """See `Space.get`."""
         return await self._awaited(self._calls.get(keys, segments, deadline))
@@ -51,7 +53,7 @@ class SpaceAio:
     async def put(
         self,
         keys: Keys,
-        segments: Segments,
+        segments: BlockMemory,
         first_position: int = 0,
         *,
         deadline: float | None = None,
@@ -82,6 +84,15 @@ class SpaceAio:
                 with contextlib.suppress(RuntimeError):  # it was closed: nobody waits any more
                     loop.call_soon_threadsafe(_set, ended)
 
+        if isinstance(call, ArrayCall):
+            pending: Pending[R] = call.pending()
+            pending.add_done_callback(lambda _pending: settle())
+            try:
+                await ended
+            except BaseException:
+                pending.cancel()
+                raise
+            return pending.result()
         operation = self._completions.start(call.start, settle)
         self._completions.watch(loop)
         try:

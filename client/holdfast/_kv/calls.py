@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from holdfast._gpu.gpu import array_regions, register_array
 from holdfast._kv.call import Call
+from holdfast._kv.device_calls import ArrayCall, verified
 from holdfast._kv.keys import Keys, NativeKeys, native_keys
 from holdfast._kv.results import (
     BlockStat,
@@ -16,7 +18,8 @@ from holdfast._kv.results import (
     PutResult,
     StatResult,
 )
-from holdfast._memory.segments import Segments
+from holdfast._memory.device_arrays import is_device_array
+from holdfast._memory.segments import BlockMemory, DeviceSegments, Segments
 from holdfast._meta.space_binding import SpaceBinding
 from holdfast._session import Session
 from holdfast.errors import InvalidArgument
@@ -51,22 +54,29 @@ class SpaceCalls:
         """Asks which keys are stored."""
         return self._read_call(OperationKind.EXISTS, keys, deadline, ExistsResult)
 
-    def get(self, keys: Keys, segments: Segments, deadline: float | None) -> Call[GetResult]:
-        """Reads blocks into `segments`."""
+    def get(self, keys: Keys, memory: BlockMemory, deadline: float | None) -> Call[GetResult]:
+        """Reads blocks into `memory`."""
         ready = self._prepared(keys)
-        native = self._checked(len(ready), segments)
+        segments = self._checked(len(ready), memory)
         deadline_ms = _deadline_ms(deadline, self.get_ms)
-        return self._call(OperationKind.GET, ready, native, 0, deadline_ms, GetResult)
+        call = self._call(OperationKind.GET, ready, segments._native, 0, deadline_ms, GetResult)
+        if isinstance(segments, DeviceSegments):
+            return self._on_arrays(call, segments) or verified(call, segments, self._session)
+        return call
 
     def put(
-        self, keys: Keys, segments: Segments, first_position: int, deadline: float | None
+        self, keys: Keys, memory: BlockMemory, first_position: int, deadline: float | None
     ) -> Call[PutResult]:
-        """Writes blocks out of `segments`."""
+        """Writes blocks out of `memory`."""
         ready = self._prepared(keys)
-        native = self._checked(len(ready), segments)
+        segments = self._checked(len(ready), memory)
         check_integer("first_position", first_position, 0, _UINT32_MAX - len(ready))
         deadline_ms = _deadline_ms(deadline, self._put_ms)
-        return self._call(OperationKind.PUT, ready, native, first_position, deadline_ms, PutResult)
+        native = segments._native
+        call = self._call(OperationKind.PUT, ready, native, first_position, deadline_ms, PutResult)
+        if isinstance(segments, DeviceSegments):
+            return self._on_arrays(call, segments) or call
+        return call
 
     def pin(self, keys: Keys, seconds: float, deadline: float | None) -> Call[PinResult]:
         """Keeps blocks from eviction for `seconds`."""
@@ -104,6 +114,13 @@ class SpaceCalls:
         arguments = (kind, self._number, keys, segments, argument, deadline_ms)
         return Call(self._native, arguments, result_of, self._observe)
 
+    def _on_arrays(self, call: Call[R], segments: DeviceSegments) -> Call[R] | None:
+        """Returns None for memory of `Region.on_device`, which the native client moves alone."""
+        if not (regions := array_regions(segments)):
+            return None
+        is_cut = self._binding.redundancy.is_cut
+        return ArrayCall(call, self._session, segments, regions, is_erasure_coded=is_cut)
+
     def _prepared(self, keys: Keys) -> NativeKeys:
         if not self._session.usable:
             self._session.check_usable()
@@ -111,12 +128,8 @@ class SpaceCalls:
             self._binding.check_usable()
         return native_keys(keys)
 
-    def _checked(self, keys: int, segments: Segments) -> NativeSegments:
-        if not isinstance(segments, Segments):
-            raise InvalidArgument(
-                f"segments are a {type(segments).__name__}: pass region.blocks(...) or "
-                "Segments.paged(...)"
-            )
+    def _checked(self, keys: int, memory: BlockMemory) -> Segments:
+        segments = memory if isinstance(memory, Segments) else self._whole_array(keys, memory)
         blocks, block_bytes = segments.blocks, segments.block_bytes
         if blocks != keys:
             raise InvalidArgument(
@@ -128,7 +141,22 @@ class SpaceCalls:
                 f"the segments have blocks of {block_bytes} bytes, but space "
                 f"{self._binding.name!r} has blocks of {self._block_bytes} bytes"
             )
-        return segments._native
+        return segments
+
+    def _whole_array(self, keys: int, array: object) -> Segments:
+        if not is_device_array(array):
+            raise InvalidArgument(
+                f"segments are a {type(array).__name__}: pass region.blocks(...) or "
+                "Segments.paged(...), or an array in GPU memory"
+            )
+        close_s = self._session.timeouts.close_s
+        region = register_array(array, self._block_bytes, close_s, transient=True)
+        if region.nbytes != keys * self._block_bytes:
+            raise InvalidArgument(
+                f"the array has {region.nbytes} bytes, but {keys} blocks of space "
+                f"{self._binding.name!r} have {keys * self._block_bytes}"
+            )
+        return region.blocks()
 
 
 def _deadline_ms(deadline: float | None, default_ms: int) -> int:

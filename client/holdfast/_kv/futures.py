@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 from holdfast._completions import Completions
+from holdfast._kv.call import Call
 from holdfast._kv.calls import SpaceCalls
+from holdfast._kv.device_calls import ArrayCall
 from holdfast._kv.keys import Keys
 from holdfast._kv.pending import Pending
 from holdfast._kv.results import (
@@ -14,7 +18,9 @@ from holdfast._kv.results import (
     PutResult,
     StatResult,
 )
-from holdfast._memory.segments import Segments
+from holdfast._memory.segments import BlockMemory
+
+R = TypeVar("R")
 
 
 class SpaceFutures:
@@ -33,21 +39,21 @@ class SpaceFutures:
         return Pending(self._calls.exists(keys, deadline), self._completions)
 
     def get(
-        self, keys: Keys, segments: Segments, *, deadline: float | None = None
+        self, keys: Keys, segments: BlockMemory, *, deadline: float | None = None
     ) -> Pending[GetResult]:
         """See `Space.get`."""
-        return Pending(self._calls.get(keys, segments, deadline), self._completions)
+        return self._started(self._calls.get(keys, segments, deadline))
 
     def put(
         self,
         keys: Keys,
-        segments: Segments,
+        segments: BlockMemory,
         first_position: int = 0,
         *,
         deadline: float | None = None,
     ) -> Pending[PutResult]:
         """See `Space.put`."""
-        return Pending(self._calls.put(keys, segments, first_position, deadline), self._completions)
+        return self._started(self._calls.put(keys, segments, first_position, deadline))
 
     def pin(
         self, keys: Keys, seconds: float, *, deadline: float | None = None
@@ -62,3 +68,6 @@ class SpaceFutures:
     def stat(self, keys: Keys, *, deadline: float | None = None) -> Pending[StatResult]:
         """See `Space.stat`."""
         return Pending(self._calls.stat(keys, deadline), self._completions)
+
+    def _started(self, call: Call[R]) -> Pending[R]:
+        return call.pending() if isinstance(call, ArrayCall) else Pending(call, self._completions)

@@ -62,14 +62,7 @@ class Pending(Generic[R]):
         return cast(R, self._result)
 
     def _wait(self, timeout_s: float) -> None:
-        try:
-            possible = 0 <= timeout_s <= TIMEOUT_S_MAX
-        except (TypeError, ValueError):  # an array has no single truth
-            possible = False
-        if not possible:
-            raise InvalidArgument(
-                f"timeout is {timeout_s!r}, it must be 0 to {TIMEOUT_S_MAX} seconds, or None"
-            )
+        check_timeout(timeout_s)
         try:
             ended = self._operation.wait(int(timeout_s * 1000))
         except NativeError as error:
@@ -78,9 +71,7 @@ class Pending(Generic[R]):
             self._operation.cancel()
             raise
         if not ended:
-            raise DeadlineExceeded(
-                f"the call is still in flight after {timeout_s} s: wait longer, or cancel it"
-            )
+            raise still_in_flight(timeout_s)
 
     def cancel(self) -> None:
         """Cancels the call. Unfinished keys get `Status.CANCELLED`.
@@ -98,12 +89,35 @@ class Pending(Generic[R]):
         Args:
             callback: A short function, which may run on any thread. Its exceptions are logged.
         """
-        if not callable(callback):
-            raise InvalidArgument(
-                f"callback is a {type(callback).__name__}, it must be a function that takes the "
-                "Pending"
-            )
+        check_callback(callback)
         self._completions.call_back(self._operation, lambda: callback(self))
 
     def __repr__(self) -> str:
         return f"<Pending: {'done' if self.done() else 'in flight'}>"
+
+
+def check_timeout(timeout_s: float) -> None:
+    """Raises InvalidArgument unless `Pending.result` accepts the timeout."""
+    try:
+        possible = 0 <= timeout_s <= TIMEOUT_S_MAX
+    except (TypeError, ValueError):  # an array has no single truth
+        possible = False
+    if not possible:
+        raise InvalidArgument(
+            f"timeout is {timeout_s!r}, it must be 0 to {TIMEOUT_S_MAX} seconds, or None"
+        )
+
+
+def check_callback(callback: object) -> None:
+    """Raises InvalidArgument unless `callback` can be called."""
+    if not callable(callback):
+        raise InvalidArgument(
+            f"callback is a {type(callback).__name__}, it must be a function that takes the Pending"
+        )
+
+
+def still_in_flight(timeout_s: float) -> DeadlineExceeded:
+    """Returns the error of a wait that ended before its call."""
+    return DeadlineExceeded(
+        f"the call is still in flight after {timeout_s} s: wait longer, or cancel it"
+    )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import Any
 
+from holdfast._gpu.gpu import ArrayRegion, register_array
 from holdfast._kv.aio import SpaceAio
 from holdfast._kv.calls import SpaceCalls
 from holdfast._kv.futures import SpaceFutures
@@ -18,8 +19,9 @@ from holdfast._kv.results import (
     StatResult,
     all_hits,
 )
+from holdfast._memory.device_arrays import is_device_array
 from holdfast._memory.region import Region
-from holdfast._memory.segments import Segments
+from holdfast._memory.segments import BlockMemory, Segments
 from holdfast._meta.fault_tolerance import FaultTolerance
 from holdfast._meta.space_binding import SpaceBinding
 from holdfast._session import Session
@@ -130,16 +132,18 @@ class Space:
         must then stay mapped (no `MADV_DONTNEED`), and a fork copies them.
 
         Args:
-            buffer: C-contiguous host memory that supports the buffer protocol,
-                `__array_interface__` or DLPack. The region holds it until it is closed.
+            buffer: C-contiguous memory that supports the buffer protocol, `__array_interface__`,
+                DLPack or `__cuda_array_interface__`, on the host or on a CUDA GPU. The region holds
+                it until it is closed.
 
         Raises:
-            Unsupported: The buffer is in GPU memory.
+            Unsupported: The buffer is in GPU memory, and CuPy is missing or the GPU is not CUDA.
             InvalidArgument: The buffer is not contiguous memory.
         """
         self._session.check_usable()
         close_s = self._session.timeouts.close_s
-        return self.preregister(Region.of_buffer(buffer, self.block_bytes, close_s))
+        register = register_array if is_device_array(buffer) else Region.of_buffer
+        return self.preregister(register(buffer, self.block_bytes, close_s))
 
     def allocate(self, nbytes: int) -> Region:
         """Allocates shared memory, from which data nodes on this host copy puts directly.
@@ -166,8 +170,10 @@ class Space:
         Returns:
             The same region.
         """
-        if self._session.rdma is not None:
-            self._session.rdma.register(region._native, wait=wait)
+        if (rdma := self._session.rdma) is not None:
+            used = region.rdma_regions(rdma.choice) if isinstance(region, ArrayRegion) else [region]
+            for each in used:
+                rdma.register(each._native, wait=wait)
         return region
 
     # ------------------------------------------------------------------------ calls
@@ -180,19 +186,20 @@ class Space:
         """Returns which of `keys` are stored."""
         return self._calls.exists(keys, deadline).run()
 
-    def get(self, keys: Keys, segments: Segments, *, deadline: float | None = None) -> GetResult:
+    def get(self, keys: Keys, segments: BlockMemory, *, deadline: float | None = None) -> GetResult:
         """Reads blocks into the caller's memory and verifies their checksums.
 
             result = space.get([b"a", b"b"], region.blocks(indices=[0, 1]))
             if result.all_hit: ...
 
         Nothing writes to the memory after the call returns or raises. The memory of a key that is
-        not a hit has undefined contents.
+        not a hit has undefined contents. GPU memory is written only after the work that its current
+        stream has been given so far, and the wait for that does not count against the deadline.
 
         Args:
             keys: The keys to read.
             segments: One destination for each key. If they overlap, their contents are undefined
-                and the keys may be reported as corrupt.
+                and the keys may be reported as corrupt. A device array stands for all its blocks.
             deadline: Seconds after which the remaining keys time out.
         """
         if deadline is None and type(segments) is Segments and self._binding.failure is None:
@@ -209,7 +216,7 @@ class Space:
     def put(
         self,
         keys: Keys,
-        segments: Segments,
+        segments: BlockMemory,
         first_position: int = 0,
         *,
         deadline: float | None = None,
@@ -221,7 +228,8 @@ class Space:
 
         Args:
             keys: The keys to store.
-            segments: One source for each key. The memory must not change during the call.
+            segments: One source for each key. The memory must not change during the call. A device
+                array stands for all its blocks. GPU memory is ordered on its stream, as in `get`.
             first_position: The position of the first block in its prefix; the others follow it.
                 Among blocks of similar age, the one with the highest position is evicted first.
             deadline: Seconds after which the remaining keys time out.

@@ -7,7 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from holdfast._memory.dlpack import host_tensor
+from holdfast._memory.device_arrays import is_device_array
+from holdfast._memory.dlpack import export
 from holdfast.errors import InvalidArgument, Unsupported
 from holdfast_native import Region as NativeRegion
 
@@ -23,10 +24,10 @@ def native_region(source: Any) -> NativeRegion:
     Raises Unsupported for device memory, InvalidArgument for memory that is not C-contiguous or
     objects that have none.
     """
-    if _on_a_device(source):
+    if is_device_array(source):
         raise Unsupported(
-            f"{type(source).__name__} is in GPU memory, but only host memory can be registered: "
-            "copy it to (pinned) host memory and register that"
+            f"{type(source).__name__} is in GPU memory, but this call takes only host memory: "
+            "register it with Space.register or Gpu.register"
         )
     try:
         view = memoryview(source)
@@ -46,21 +47,13 @@ def native_region(source: Any) -> NativeRegion:
     return NativeRegion(source)
 
 
-def _on_a_device(source: Any) -> bool:
-    try:
-        return getattr(source, "__cuda_array_interface__", None) is not None
-    except Exception:
-        # torch raises its own errors here for tensors that are not on a GPU.
-        return False
-
-
 def _without_buffer_protocol(source: Any) -> NativeRegion:
     interface = getattr(source, "__array_interface__", None)
     if interface is not None:
         return _from_array_interface(source, interface)
     if hasattr(source, "__dlpack__") and hasattr(source, "__dlpack_device__"):
         try:
-            tensor = host_tensor(source)
+            tensor = export(source)
         except BufferError as error:  # DLPack's word for a tensor that cannot be handed out
             raise InvalidArgument(
                 f"{type(source).__name__} failed to export its memory through DLPack: {error}"

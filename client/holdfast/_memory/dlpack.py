@@ -14,6 +14,10 @@ from holdfast.errors import InvalidArgument, Unsupported
 
 _HOST_DEVICES = (1, 3, 11)
 """kDLCPU, kDLCUDAHost, kDLROCMHost: memory that this process reads and writes directly."""
+CUDA_DEVICES = (2, 13)
+"""kDLCUDA, kDLCUDAManaged."""
+NO_ORDERING = -1
+"""The stream of a consumer that only wants the address."""
 _DEVICE_NAMES = {2: "CUDA", 7: "Vulkan", 8: "Metal", 10: "ROCm", 13: "CUDA managed", 14: "oneAPI"}
 _READ_ONLY = 1
 _VERSION_MAX = (1, 0)
@@ -46,8 +50,8 @@ class _VersionedHead(ctypes.Structure):
 
 
 @dataclass(frozen=True, slots=True)
-class HostTensor:
-    """Contiguous host memory of a tensor, valid while `owner` lives."""
+class Tensor:
+    """Contiguous memory of a tensor, valid while `owner` lives."""
 
     address: int
     nbytes: int
@@ -55,28 +59,31 @@ class HostTensor:
     owner: object
 
 
-def host_tensor(source: Any) -> HostTensor:
-    """Where the elements of `source`, an object with `__dlpack__`, lie.
+def is_on_device(source: Any) -> bool:
+    """Returns whether `source`, an object with `__dlpack_device__`, is outside host memory."""
+    return int(source.__dlpack_device__()[0]) not in _HOST_DEVICES
 
-    Raises Unsupported for a tensor in device memory, InvalidArgument for one that is not
-    C-contiguous.
+
+def device_name(source: Any) -> str:
+    """Returns the device of `source`, such as "ROCm 0"."""
+    kind, number = map(int, source.__dlpack_device__())
+    return f"{_DEVICE_NAMES.get(kind, f'DLPack type {kind}')} {number}"
+
+
+def export(source: Any, **options: int) -> Tensor:
+    """Returns the memory of `source`. `options` are for its `__dlpack__`.
+
+    Raises InvalidArgument for a tensor that is not C-contiguous.
     """
-    device_type, device_id = source.__dlpack_device__()
-    if int(device_type) not in _HOST_DEVICES:
-        name = _DEVICE_NAMES.get(int(device_type), f"DLPack type {int(device_type)}")
-        raise Unsupported(
-            f"the tensor is in device memory ({name} {device_id}), but only host memory can be "
-            "registered: copy it to (pinned) host memory and register that"
-        )
     try:
-        capsule = source.__dlpack__(max_version=_VERSION_MAX)
+        capsule = source.__dlpack__(max_version=_VERSION_MAX, **options)
     except TypeError:
-        capsule = source.__dlpack__()
+        capsule = source.__dlpack__(**options)
     tensor, readonly = _open(capsule)
     elements = _contiguous_elements(tensor)
     bits = elements * tensor.type_bits * tensor.type_lanes
     address = (tensor.data or 0) + tensor.byte_offset
-    return HostTensor(address, (bits + 7) // 8, readonly, (capsule, source))
+    return Tensor(address, (bits + 7) // 8, readonly, (capsule, source))
 
 
 def _open(capsule: object) -> tuple[_Tensor, bool]:

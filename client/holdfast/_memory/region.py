@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Collection
-from typing import Any
+from typing import Any, Protocol
 
 from holdfast._memory.buffers import native_region
 from holdfast._memory.sealed_memory import SealedMemory
@@ -24,11 +24,19 @@ PIN_S = 600.0
 _LOOK_MS = 100
 
 
+class _Closable(Protocol):
+    def close(self) -> None: ...
+
+
 class Region:
     """Registered memory, which stays allocated for as long as a call may access it.
 
     `Space.register` and `Space.allocate` create regions. Use one as a context manager to close it.
     """
+
+    _is_on_device = False
+    _reader: _Closable | None = None
+    """What reads memory of `on_device` back to verify it. It is closed with the region."""
 
     def __init__(
         self,
@@ -47,7 +55,7 @@ class Region:
 
     @classmethod
     def of_buffer(cls, buffer: Any, block_bytes: int, close_s: float) -> Region:
-        """Registers existing memory without a space. See `Space.register`."""
+        """Registers existing host memory without a space. See `Space.register`."""
         try:
             return cls(native_region(buffer), buffer, block_bytes, close_s)
         except NativeError as error:
@@ -74,7 +82,10 @@ class Region:
 
     @classmethod
     def on_device(cls, address: int, nbytes: int, owner: object, close_s: float) -> Region:
-        """Registers GPU memory for GPUDirect RDMA. See `Segments.set_device_checksums`.
+        """Registers GPU memory by its address, for GPUDirect RDMA only. Prefer `Space.register`.
+
+        The caller synchronizes its streams, and calls `Segments.set_device_checksums` before a put.
+        A get is verified when its result is first read, so the memory must not change before that.
 
         Args:
             address: The device address of the memory.
@@ -83,9 +94,11 @@ class Region:
             close_s: The default deadline of `close`, in seconds.
         """
         try:
-            return cls(NativeRegion.on_device(address, nbytes, owner), None, 1, close_s)
+            region = cls(NativeRegion.on_device(address, nbytes, owner), None, 1, close_s)
         except NativeError as error:
             raise translated(error) from error
+        region._is_on_device = True
+        return region
 
     @property
     def memory(self) -> Any:
@@ -137,7 +150,7 @@ class Region:
         size = self._block_bytes if block_bytes is None else block_bytes
         # The checks below take longer than the rest of a small get's time in Python.
         plain = NativeSegments.plain(self._native, size, indices, offset_bytes)
-        if plain is not None:
+        if plain is not None and not self._is_on_device:
             return Segments(plain)
         check_integer("block_bytes", size, 1, _INT64_MAX)
         check_integer("offset_bytes", offset_bytes, 0, _INT64_MAX)
@@ -181,6 +194,8 @@ class Region:
                 "RDMA device is pinning it: cancel them or wait, then close it again"
             )
         self._memory = None
+        if self._reader is not None and not forked:
+            self._reader.close()
         if self._sealed is not None:
             self._sealed.close()
 

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 import numpy as np
+import numpy.typing as npt
 
+from holdfast._memory.device_arrays import stream_handle
 from holdfast._native_errors import translated
 from holdfast.errors import Closed, InvalidArgument
 from holdfast_kvstore import segments as layout
@@ -19,6 +22,20 @@ if TYPE_CHECKING:
     from holdfast._memory.region import Region
 
 Indices = layout.Indices
+_Part = tuple[NativeRegion, int, int, int, int, int]
+"""A plane as native code takes it: region, base, block_stride, runs, run_stride, run_bytes."""
+
+
+@dataclass(frozen=True, slots=True)
+class GpuReport:
+    """How a call on device arrays moved the blocks that it read or kept."""
+
+    direct_blocks: int
+    """The number of blocks that went by GPUDirect RDMA."""
+    staged_blocks: int
+    """The number of blocks that went through pinned host memory."""
+    stream_wait_s: float
+    """How long the call waited for earlier work in the caller's stream."""
 
 
 class Segments:
@@ -68,19 +85,37 @@ class Segments:
             for plane in checked.planes
         ]
         try:
-            return cls(NativeSegments(parts, checked.indices.data))
+            native = NativeSegments(parts, checked.indices.data)
         except NativeError as error:
             raise translated(error) from error
+        regions = cast("list[Region]", [plane.region for plane in checked.planes])
+        if any(region._is_on_device for region in regions):
+            return DeviceSegments(native, parts, checked.indices, list(dict.fromkeys(regions)))
+        return cls(native)
+
+    def on_stream(self, stream: Any) -> Segments:
+        """Returns the same blocks of device arrays, for calls that are ordered behind `stream`
+        instead of the arrays' current stream.
+
+        Args:
+            stream: A stream of CuPy or PyTorch, an object with `__cuda_stream__`, or a
+                `cudaStream_t` as an integer.
+        """
+        raise InvalidArgument("only the segments of registered device arrays can have a stream")
+
+    def gpu_report(self) -> GpuReport | None:
+        """Returns how the last call that ended moved these blocks, if they are in device arrays."""
+        return None
 
     def set_device_checksums(self, checksums: Sequence[int]) -> None:
-        """Sets each block's CRC-32C before a put from GPU memory, which the client cannot read."""
+        """Sets each block's CRC-32C before a put from memory of `Region.on_device`."""
         try:
             self._native.set_device_checksums(checksums)
         except NativeError as error:
             raise translated(error) from error
 
     def device_checksums(self) -> list[int]:
-        """Returns each block's stored CRC-32C after a get into GPU memory, to verify it there."""
+        """Returns each block's stored CRC-32C after a get into memory of `Region.on_device`."""
         return self._native.device_checksums()
 
     def __len__(self) -> int:
@@ -88,6 +123,51 @@ class Segments:
 
     def __repr__(self) -> str:
         return f"<Segments: {self.blocks} blocks of {self.block_bytes} bytes>"
+
+
+class DeviceSegments(Segments):
+    """Segments with planes in GPU memory. They keep their layout, which kernels need too."""
+
+    __slots__ = ("indices", "parts", "regions", "report", "stream")
+
+    def __init__(
+        self,
+        native: NativeSegments,
+        parts: Sequence[_Part],
+        indices: npt.NDArray[np.int64],
+        regions: Sequence[Region],
+        stream: int | None = None,
+    ) -> None:
+        super().__init__(native)
+        self.parts = parts
+        self.indices = indices
+        self.regions = regions
+        self.stream = stream
+        self.report: GpuReport | None = None
+
+    def on_stream(self, stream: Any) -> Segments:
+        """See `Segments.on_stream`."""
+        if any(region.memory is None for region in self.regions):
+            return super().on_stream(stream)
+        handle = stream_handle(stream)
+        return DeviceSegments(self._native, self.parts, self.indices, self.regions, handle)
+
+    def gpu_report(self) -> GpuReport | None:
+        """See `Segments.gpu_report`."""
+        return self.report
+
+
+class _Dlpack(Protocol):
+    def __dlpack_device__(self) -> Any: ...
+
+
+class _CudaArray(Protocol):
+    @property
+    def __cuda_array_interface__(self) -> Any: ...
+
+
+BlockMemory = Segments | _Dlpack | _CudaArray
+"""The memory of a get or put: segments, or a device array that holds the blocks back to back."""
 
 
 def _native_region(plane: Plane) -> NativeRegion:

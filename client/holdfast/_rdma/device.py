@@ -7,6 +7,7 @@ import os
 from threading import Lock
 from typing import Any
 
+from holdfast._rdma.gpu_memory import register_gpu_memory
 from holdfast._rdma.verbs import Verbs, borrow_domain, open_channel
 from holdfast_native import RdmaRegistration
 
@@ -26,7 +27,7 @@ os.register_at_fork(after_in_child=_free_lock_in_child)
 
 
 class Device:
-    """An opened device. Only the driver's thread calls it, but for `register`."""
+    """An opened device. Only the driver's thread calls it, but for registrations."""
 
     def __init__(self, verbs: Verbs, name: str, number: int) -> None:
         """Raises Unsupported, or what pyverbs raises, when it cannot be opened."""
@@ -60,6 +61,12 @@ class Device:
     def register(self, address: int, nbytes: int, *, readonly: bool) -> RdmaRegistration:
         """Opens memory to data nodes; other threads run meanwhile. Raises OSError."""
         return self._borrowed.register(address, nbytes, readonly)
+
+    def register_gpu_memory(
+        self, address: int, nbytes: int, *, readonly: bool
+    ) -> tuple[RdmaRegistration, str]:
+        """The same for GPU memory, and also returns the mechanism. Raises Unsupported."""
+        return register_gpu_memory(self._borrowed, address, nbytes, readonly=readonly)
 
     def take(self) -> list[Any]:
         """What has ended since the last call, after the descriptor became readable."""

@@ -60,7 +60,7 @@ class RdmaDriver:
         self._link = RdmaLink(native)
         self._verbs = verbs
         self._deadline_s = deadline_s
-        self._choice = choice
+        self.choice = choice
         self._turns = itertools.count()
         self._ports: dict[str, tuple[float, list[Port]]] = {}
         """By local address: until when they count, and the ports."""
@@ -166,7 +166,7 @@ class RdmaDriver:
             case "open":
                 self._open(*arguments)
             case "connect":
-                self._connect(arguments[0], Endpoint(*arguments[1]), is_found=not self._choice)
+                self._connect(arguments[0], Endpoint(*arguments[1]), is_found=not self.choice)
             case "register":
                 self._begin_to_register(*arguments)
             case "close":
@@ -209,7 +209,7 @@ class RdmaDriver:
     def _ports_of(self, address: str) -> list[Port]:
         until_s, ports = self._ports.get(address, (0.0, []))
         if time.monotonic() >= until_s:
-            ports = rdma_ports(self._choice, address)
+            ports = rdma_ports(self.choice, address)
             self._ports[address] = time.monotonic() + _PORTS_S, ports
         return ports
 
@@ -263,19 +263,27 @@ class RdmaDriver:
         except RuntimeError:  # The process may have no more threads.
             self._register(domain, *memory)
 
-    def _register(self, domain: int, address: int, nbytes: int, readonly: bool) -> None:
+    def _register(
+        self, domain: int, address: int, nbytes: int, readonly: bool, on_device: bool
+    ) -> None:
         with self._devices_lock:
             device = next((it for it in self._devices.values() if it.number == domain), None)
         if device is None:
             self._link.not_registered(domain, "the RDMA device has failed")
         else:
             try:
-                self._link.registered(domain, device.register(address, nbytes, readonly=readonly))
-            except OSError as error:
-                why = (
-                    f"failed to register {nbytes} bytes with {device.name} "
+                if on_device:
+                    registered, _ = device.register_gpu_memory(address, nbytes, readonly=readonly)
+                else:
+                    registered = device.register(address, nbytes, readonly=readonly)
+                self._link.registered(domain, registered)
+            except (OSError, Unsupported) as error:
+                cause = (
                     f"({error.strerror}){_ADVICE.get(error.errno, '')}"
+                    if isinstance(error, OSError)
+                    else f"as GPU memory ({error})"
                 )
+                why = f"failed to register {nbytes} bytes with {device.name} {cause}"
                 self._link.not_registered(domain, why)
                 self._warn(why)
         with self._registered:

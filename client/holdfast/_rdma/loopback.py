@@ -9,9 +9,11 @@ from collections.abc import Iterator
 
 from holdfast._rdma import verbs as v
 from holdfast._rdma.device import Device
-from holdfast._rdma.queue_pair import Port, QueuePair
-from holdfast.errors import DeadlineExceeded, Unavailable
+from holdfast._rdma.queue_pair import MESSAGE_BYTES, Port, QueuePair
+from holdfast.errors import DeadlineExceeded, Unavailable, Unsupported
+from holdfast_native import rdma_ports
 
+TRANSFER_BYTES_MAX = MESSAGE_BYTES
 _DEADLINE_S = 20.0
 """Of one transfer; a NIC gives up by itself within half of it."""
 
@@ -50,6 +52,15 @@ class Loopback(QueuePair):
                 raise DeadlineExceeded(f"an RDMA transfer did not complete within {_DEADLINE_S} s")
         if ended[0].status:
             raise Unavailable(f"an RDMA transfer failed (status {ended[0].status})")
+
+
+def usable_ports(rdma_device: str = "") -> list[Port]:
+    """Returns the ports that `rdma_device` (see `connect`) selects. Raises Unsupported if none."""
+    v.find_verbs(required=True)
+    ports = rdma_ports(rdma_device)
+    if not ports:
+        raise Unsupported("no RDMA port of this machine has an address: see `holdfast doctor`")
+    return ports
 
 
 @contextlib.contextmanager

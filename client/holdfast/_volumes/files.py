@@ -63,7 +63,7 @@ class Files:
         Args:
             path: The file.
             memory: A `Region`, which is filled by RDMA where that is in use, or any writable
-                buffer, array or CPU tensor. It is filled from its start.
+                buffer, array or tensor, on the host or a GPU. It is filled from its start.
             offset: The first byte of the file to read.
             length: The most bytes to read; by default as many as fit.
         """
@@ -156,8 +156,8 @@ class Files:
 
         Args:
             path: The file.
-            data: Bytes, any buffer, array or CPU tensor, a `Region`, or a binary file object, which
-                is streamed from its position to its end.
+            data: Bytes, any buffer, array or tensor on the host or a GPU, a `Region`, or a binary
+                file object, which is streamed from its position to its end.
             if_absent: Only create the file.
             if_match: Only replace the file that has this ETag.
             attributes: `metadata`, `mode`, `uid`, `gid`, `mtime_ns`, `atime_ns`, `tags`, `xattrs`.

@@ -147,7 +147,7 @@ class WritableFile(io.BufferedIOBase):
                 self._position += nbytes
                 return nbytes
             with Memory(data) as memory:
-                self._buffer += memory.view
+                self._buffer += memory.view[:]
                 nbytes = len(memory.view)
         except BaseException:
             self.discard()  # a later close must not store a file with a gap

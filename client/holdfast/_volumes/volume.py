@@ -112,6 +112,10 @@ class Volume(Files):
         """Registers existing memory for `read_into` and `put`. See `Space.register`."""
         return self._data_space().register(buffer)
 
+    def preregister(self, region: Region) -> Region:
+        """Registers a region with this cluster's RDMA devices. See `Space.preregister`."""
+        return self._data_space().preregister(region)
+
     def _data_space(self) -> Space:
         return self._namespace.space(self._record.spaces[-1])
 

@@ -20,15 +20,13 @@ import numpy.typing as npt
 from holdfast._memory.region import Region
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
-from holdfast.engines.vllm.gpu.device_memory import DeviceMemory
-from holdfast.engines.vllm.gpu.tiles import tiles_of
 from holdfast.engines.vllm.model.shard import Shard
 from holdfast.engines.vllm.scheduler.groups import KvGroup
 from holdfast.engines.vllm.scheduler.record import BoundaryState
 from holdfast.engines.vllm.scheduler.scheduler_side import SchedulerSide
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.step import Report, Step
-from holdfast.engines.vllm.worker.kv_memory import HostMemory, KvMemory, Page, joined
+from holdfast.engines.vllm.worker.kv_memory import HostMemory, KvMemory, Page
 from holdfast.engines.vllm.worker.worker_side import Received, WorkerSide
 from tests.engines.vllm.gpu.host_device import HostDevice
 
@@ -129,17 +127,11 @@ class Worker:
             ]
             for group in groups
         }
-        self.device = HostDevice(
-            {
-                group: tiles_of(joined(each), [self.memory.ctypes.data])
-                for group, each in pages.items()
-            }
-        )
+        self.device = HostDevice()
         memory: KvMemory = HostMemory({0: region}, pages)
         if engine.on_device:
-            sizes = dict.fromkeys(pages, LAYERS * PAGE_BYTES)
-            memory = DeviceMemory(
-                self.device, sizes, blocks, engine.settings, engine.counters, _LOG
+            memory = self.device.memory(
+                [self.memory], blocks, pages, engine.settings, engine.counters, _LOG
             )
         self.shards = [
             Shard(

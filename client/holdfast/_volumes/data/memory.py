@@ -5,7 +5,9 @@ from __future__ import annotations
 import ctypes
 from typing import Any
 
+from holdfast._gpu.gpu import ArrayRegion
 from holdfast._memory.region import Region
+from holdfast._volumes.data.device_view import DeviceView, is_on_gpu
 from holdfast.errors import InvalidArgument, Unsupported
 
 _CLOSE_S = 5.0
@@ -17,11 +19,19 @@ class Memory:
     def __init__(self, source: Any) -> None:
         if isinstance(source, str):
             raise InvalidArgument("the data is a str: encode it to bytes")
+        self.view: memoryview | DeviceView
+        if isinstance(source, DeviceView) or is_on_gpu(source):
+            self.view = source if isinstance(source, DeviceView) else DeviceView(source)
+            self.view.wait_for_stream()
+            source = self.view.region
         self._source = source
         self._region = source if isinstance(source, Region) else None
         if self._region is not None and self._region.memory is None:
-            raise Unsupported("files cannot be moved to or from GPU memory: use host memory")
-        self.view = self._flat_view(source if self._region is None else self._region.memory)
+            raise Unsupported(
+                "files cannot be moved to or from GPU memory of Region.on_device: pass the array"
+            )
+        if not isinstance(source, ArrayRegion):
+            self.view = self._flat_view(source if self._region is None else self._region.memory)
 
     @property
     def region(self) -> Region:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from holdfast._volumes.batcher import Outcome
+from holdfast._volumes.data.device_view import DeviceView
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import Lease, now_s
@@ -189,7 +190,7 @@ class Reader:
 class _Staging:
     """Fetches chunks into a buffer of its own, and copies the wanted parts out of it."""
 
-    def __init__(self, transfer: Transfer, view: memoryview) -> None:
+    def __init__(self, transfer: Transfer, view: memoryview | DeviceView) -> None:
         self._transfer = transfer
         self._view = view
         self._wanted: dict[int, dict[bytes, list[tuple[int, int, int]]]] = defaultdict(dict)
@@ -244,7 +245,7 @@ def _read_extent(
     staging.add(extent, last * chunk_bytes, end, target + last * chunk_bytes - start)
 
 
-def _fill_gaps(wanted: Range, view: memoryview) -> None:
+def _fill_gaps(wanted: Range, view: memoryview | DeviceView) -> None:
     """Writes what no extent covers: inline data, and zeros."""
     inline, shift = wanted.file.entry.inode.inline, wanted.target - wanted.start
     extents = layout.clip(wanted.file.extents, wanted.start, wanted.end)

@@ -49,7 +49,12 @@ class _Call:
 
     def statuses(self) -> bytes:
         """Waits for the data nodes."""
-        return self.pending.result().raw if self.pending else _BUSY * len(self.keys)
+        if self.pending is None:
+            return _BUSY * len(self.keys)
+        result = self.pending.result()
+        if "device_error" in result.reasons:
+            raise Unavailable("a copy from or to GPU memory failed: see the log of `holdfast`")
+        return result.raw
 
 
 class Transfer:

@@ -51,7 +51,7 @@ class Writer:
                 memory = large[index] = Memory(data)
                 _check_size(operation.offset + len(memory.view))
                 if _fits_inline(operation, len(memory.view)):
-                    operation.inline = bytes(memory.view)
+                    operation.inline = bytes(memory.view[:])
                     large.pop(index).close()
             operations = [operation for operation, _ in items]
             return (

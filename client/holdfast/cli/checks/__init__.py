@@ -5,6 +5,7 @@ from holdfast.cli.checks.clock import check_clock
 from holdfast.cli.checks.devices import check_direct_io, check_io_uring
 from holdfast.cli.checks.finding import Finding, Level
 from holdfast.cli.checks.fuse import check_fuse
+from holdfast.cli.checks.gpu import check_gpu
 from holdfast.cli.checks.memory import check_huge_pages, check_limits, check_memory
 from holdfast.cli.checks.network import check_ports, check_reachable
 from holdfast.cli.checks.problems import check_problems
@@ -18,6 +19,7 @@ __all__ = [
     "check_direct_io",
     "check_durable_capacity",
     "check_fuse",
+    "check_gpu",
     "check_huge_pages",
     "check_io_uring",
     "check_limits",

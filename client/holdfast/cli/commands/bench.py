@@ -13,6 +13,7 @@ import numpy.typing as npt
 import typer
 
 from holdfast import Space, Status, Transport
+from holdfast.cli.commands.bench_gpu import gpu
 from holdfast.cli.connection import connection_of
 from holdfast.cli.options import AsJson, duration, size
 from holdfast.cli.output.console import inform, print_json, progress_bars, table
@@ -98,6 +99,9 @@ def kv(
         print_json([asdict(row) for row in rows])
     else:
         table(("call", "GB/s", "keys/s", "p50", "p99", "served"), [row.cells() for row in rows])
+
+
+app.command("gpu")(gpu)
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ def doctor(
     ] = Path(),
     as_json: AsJson = False,
 ) -> None:
-    """Check memory, limits, io_uring, direct I/O, RDMA, FUSE, clock, ports and the cluster.
+    """Check memory, limits, io_uring, direct I/O, RDMA, GPU, FUSE, clock, ports and the cluster.
 
     The exit status is 6 if there is a problem. Notes are only advice.
 
@@ -51,6 +51,7 @@ def _examine(connection: ConnectionOptions, flash: Path) -> list[Finding]:
         *checks.check_io_uring(),
         *checks.check_direct_io(flash),
         *checks.check_rdma(),
+        *checks.check_gpu(),
         *checks.check_fuse(),
         *checks.check_clock(),
         *checks.check_ports(),

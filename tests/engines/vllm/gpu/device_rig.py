@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import logging
 import time
@@ -13,14 +14,12 @@ import numpy.typing as npt
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._identity.fingerprint import Fingerprint
-from holdfast.engines.vllm.gpu.device_memory import DeviceMemory
-from holdfast.engines.vllm.gpu.direct_pages import Allocation, DirectPages
-from holdfast.engines.vllm.gpu.tiles import tiled_bytes, tiles_of
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.step import Blocks
 from holdfast.engines.vllm.worker.kv_memory import Page
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.vllm.gpu.host_device import WAIT_S, HostDevice
+from tests.engines.vllm.gpu.host_device import HostDevice
+from tests.support.host_cupy import WAIT_S
 
 LOG = logging.getLogger("tests.engines.device_memory")
 BLOCKS = 128
@@ -46,26 +45,17 @@ class Rig:
             Page(0, number * layer, RUN_BYTES, RUN_BYTES, RUNS, BLOCKS * RUN_BYTES)
             for number in range(LAYERS)
         ]
-        tiles = tiles_of(pages, [self.kv.ctypes.data])
-        self.block_bytes = tiled_bytes(tiles)
-        self.device = HostDevice({0: tiles})
+        self.device = HostDevice()
+        self._installed = contextlib.ExitStack()
+        self._installed.enter_context(self.device.installed())
         self.counters = Counters()
+        self.memory = self.device.memory(
+            [self.kv], BLOCKS, {0: pages}, self.settings, self.counters, LOG
+        )
+        self.block_bytes = self.memory.block_bytes(0)
         self.connection = Connection(self.settings, self.counters, LOG)
         fields = Fingerprint({"test": "device", "rig": next(_names), "time": time.time_ns()})
         self.handle = self.connection.open("device", fields, self.block_bytes)
-        self.allocations = [Allocation(self.kv.ctypes.data, self.kv.nbytes, self.kv)]
-        self.direct = (
-            DirectPages(self.allocations, {0: pages}) if self.settings.gpu_direct else None
-        )
-        self.memory = DeviceMemory(
-            self.device,
-            {0: self.block_bytes},
-            BLOCKS,
-            self.settings,
-            self.counters,
-            LOG,
-            self.direct,
-        )
         wait_for("the space", lambda: self.handle.ready, WAIT_S)
 
     def close(self) -> None:
@@ -73,6 +63,7 @@ class Rig:
         self.device.let_copies_go()
         self.connection.close()
         self.memory.close()
+        self._installed.close()
 
     def content(self, key: int) -> npt.NDArray[np.uint8]:
         """What a block under `key` holds, [layers, runs, bytes]."""

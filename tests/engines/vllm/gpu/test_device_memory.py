@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import random
 import time
 from collections.abc import Iterator
@@ -14,15 +15,15 @@ import numpy.typing as npt
 import pytest
 
 from holdfast.engines._core.counters import Counters
-from holdfast.engines.vllm.gpu.device_memory import DeviceMemory
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.step import Blocks
-from holdfast.engines.vllm.worker.kv_memory import Moving
+from holdfast.engines.vllm.worker.kv_memory import Moving, Page
 from holdfast.errors import Unsupported
 from holdfast.local_cluster.waiting import wait_for
 from tests.engines.vllm.gpu.device_rig import BLOCKS, LOG, SLOTS, STAGING_BYTES, Rig
-from tests.engines.vllm.gpu.host_device import WAIT_S, HostDevice
+from tests.engines.vllm.gpu.host_device import HostDevice
 from tests.rounds import draw_seed, rounds
+from tests.support.host_cupy import WAIT_S
 
 SOON_S = WAIT_S / 2
 """Longest time of what must not wait for a copy, which is held until it fails."""
@@ -36,6 +37,13 @@ def rig(reach: dict[str, Any]) -> Iterator[Rig]:
 
 
 pytestmark = pytest.mark.process
+
+
+def wait_until_staged(rig: Rig, blocks: Blocks) -> None:
+    """Until the last block of a load has arrived in the staging memory for loads, pinned first."""
+    address, nbytes = next(iter(rig.device.pinned.items()))
+    last = rig.content(int(blocks.keys[-1])).tobytes()
+    wait_for("the read", lambda: last in ctypes.string_at(address, nbytes), WAIT_S)
 
 
 def start_cancel(moving: Moving) -> Thread:
@@ -102,7 +110,7 @@ def test_the_time_of_a_load_leaves_out_the_engines_forward_pass(rig: Rig) -> Non
     rig.device.work()
     began = time.monotonic()
     loading = rig.memory.load(rig.handle, blocks)
-    wait_for("the read", lambda: rig.counters.total("load_blocks_good") == 3, WAIT_S)
+    wait_until_staged(rig, blocks)
     read = time.monotonic()
     wait_for("the forward pass", lambda: time.monotonic() > read + forward_s, WAIT_S)
     rig.device.end_work()
@@ -113,7 +121,7 @@ def test_a_load_waits_for_work_that_may_use_its_pages(rig: Rig) -> None:
     blocks = rig.stored(range(3))
     rig.device.work()
     loading = rig.memory.load(rig.handle, blocks)
-    wait_for("the read", lambda: rig.counters.total("load_blocks_good") == 3, WAIT_S)
+    wait_until_staged(rig, blocks)
     assert not loading.done()
     assert rig.empty(blocks)
     rig.device.end_work()
@@ -188,9 +196,9 @@ def test_cancelling_waits_for_a_copy_under_way(rig: Rig, direction: str) -> None
     moving = getattr(rig.memory, direction)(rig.handle, blocks)
     rig.device.wait_until_halfway()
     thread = start_cancel(moving)
-    wait_for("the end", moving.done, WAIT_S)
     thread.join(0.05)
     assert thread.is_alive()
+    assert not moving.done()
     rig.device.let_copies_go()
     thread.join(WAIT_S)
     assert not thread.is_alive()
@@ -210,14 +218,14 @@ def test_a_broken_device_costs_misses_and_one_line(
     rig: Rig, caplog: pytest.LogCaptureFixture
 ) -> None:
     blocks = rig.stored(range(2 * SLOTS))
-    rig.device.broken = True
+    rig.device.is_broken = True
     for move in (rig.memory.load, rig.memory.save, rig.memory.load):
         outcome = move(rig.handle, blocks).outcome()
         assert not outcome.good.any()
         assert outcome.reasons["device_error"] >= 4
     assert rig.empty(blocks)
     assert sum("the device is broken" in line for line in caplog.messages) == 2
-    rig.device.broken = False
+    rig.device.is_broken = False
     assert rig.memory.load(rig.handle, blocks).outcome().good.all()
     assert all(rig.right(blocks))
 
@@ -249,10 +257,10 @@ def test_a_cluster_that_is_gone_costs_misses(reach: dict[str, Any]) -> None:
 
 
 def test_too_little_staging_is_refused_with_the_setting() -> None:
-    device = HostDevice({})
+    kv, pages = np.zeros((8, STAGING_BYTES), np.uint8), [Page(0, 0, STAGING_BYTES, STAGING_BYTES)]
     settings = VllmSettings.of({"staging_bytes": STAGING_BYTES})
     with pytest.raises(Unsupported, match="set staging_bytes to 16777216 or more"):
-        DeviceMemory(device, {0: STAGING_BYTES}, 8, settings, Counters(), LOG)
+        HostDevice().memory([kv], 8, {0: pages}, settings, Counters(), LOG)
 
 
 @pytest.mark.parametrize("round_number", range(rounds(1, 3)))
@@ -310,10 +318,29 @@ def test_pages_that_no_card_moves_are_staged_after_all(
     settings = {"gpu_direct": True, "transport": transport, "redundancy": redundancy}
     with contextlib.closing(Rig(reach, **settings)) as rig:
         blocks = rig.stored(range(SLOTS))
-        wait_for("the next try", lambda: bool(rig.direct and rig.direct.allows_call), WAIT_S)
         assert rig.memory.load(rig.handle, blocks).outcome().good.all()
         assert all(rig.right(blocks))
         counted = {
             name: count for name, count in rig.counters.totals().items() if "_blocks" in name
         }
         assert counted == {"save_blocks_good": SLOTS, "load_blocks_good": SLOTS}
+
+
+def test_dozens_of_groups_keep_their_own_strided_runs(reach: dict[str, Any]) -> None:
+    groups, runs, run_bytes = 40, 2, 100
+    kv = np.random.default_rng(1).integers(0, 256, (runs, 4, groups, run_bytes), np.uint8)
+    then, stride = kv.copy(), groups * run_bytes
+    pages = {
+        7 * group: [Page(0, group * run_bytes, stride, run_bytes, runs, 4 * stride)]
+        for group in range(groups)
+    }
+    with contextlib.closing(Rig(reach)) as rig:
+        handle = rig.connection.open("groups", rig.handle.fingerprint, runs * run_bytes)
+        wait_for("the space", lambda: handle.ready, WAIT_S)
+        memory = rig.device.memory([kv], 4, pages, rig.settings, Counters(), LOG)
+        with contextlib.closing(memory):
+            for move, ids in ((memory.save, (0, 1)), (memory.load, (3, 2))):
+                for group in pages:
+                    blocks = Blocks(group, (b"a%d" % group, b"b%d" % group), ids, 0)
+                    assert move(handle, blocks).outcome().good.all()
+    assert np.array_equal(kv, then[:, [0, 1, 1, 0]])

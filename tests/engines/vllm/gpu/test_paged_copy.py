@@ -8,11 +8,11 @@ import numpy as np
 import numpy.typing as npt
 import pytest
 
-from holdfast.engines.vllm.gpu.tiles import TILE, TILE_BYTES_MAX, tiled_bytes, tiles_of
+from holdfast._gpu.tiles import TILE, TILE_BYTES_MAX, Runs, Tiles, tiled_bytes, tiles_of
 from holdfast.engines.vllm.worker.kv_memory import Page, joined
 from holdfast_kvstore.segments import Plane, Segments
-from tests.engines.vllm.gpu.host_kernel import launch
 from tests.rounds import draw_seed
+from tests.support.host_kernel import launch
 
 BLOCKS_MAX = 256
 MOVES = np.dtype([("block", np.int32, (BLOCKS_MAX,)), ("slot", np.int32, (BLOCKS_MAX,))])
@@ -28,6 +28,15 @@ class Memory:
         # Allocations begin at a multiple of 256 on a GPU; here, where the test says.
         begin = -whole.ctypes.data % 16 + offset
         self.bytes: Bytes = whole[begin : begin + nbytes]
+
+
+def tiles_of_pages(pages: list[Page], addresses: list[int]) -> Tiles:
+    return tiles_of(
+        [
+            Runs(addresses[it.storage] + it.base, it.stride, it.run_bytes, it.runs, it.run_stride)
+            for it in pages
+        ]
+    )
 
 
 def copy(
@@ -120,7 +129,7 @@ def test_random_layouts_are_copied_exactly(into_pages: bool) -> None:
     chance = random.Random(seed)
     for _ in range(300):
         pages, memories, blocks = random_layout(chance)
-        tiles = tiles_of(joined(pages), [memory.bytes.ctypes.data for memory in memories])
+        tiles = tiles_of_pages(joined(pages), [memory.bytes.ctypes.data for memory in memories])
         block_bytes = tiled_bytes(tiles)
         slot_bytes = block_bytes + chance.choice([0, 1, 16]) - block_bytes % 16 + 16
         slots = blocks + chance.randint(0, 3)
@@ -154,7 +163,7 @@ def test_a_launch_copies_as_many_blocks_as_fit_in_its_parameters() -> None:
     page = 48
     kv = Memory(BLOCKS_MAX * page, 0)
     staging = Memory(BLOCKS_MAX * page, 0)
-    tiles = tiles_of([Page(0, 0, page, page)], [kv.bytes.ctypes.data])
+    tiles = tiles_of_pages([Page(0, 0, page, page)], [kv.bytes.ctypes.data])
     moves = [(block, BLOCKS_MAX - 1 - block) for block in range(BLOCKS_MAX)]
     copy(tiles, staging.bytes, page, moves, into_pages=False)
     assert np.array_equal(
@@ -164,7 +173,7 @@ def test_a_launch_copies_as_many_blocks_as_fit_in_its_parameters() -> None:
 
 def test_layers_that_lie_side_by_side_are_cut_into_whole_tiles() -> None:
     pages = [Page(0, layer * 6_144, 4 * 6_144, 6_144) for layer in range(4)]
-    tiles = tiles_of(joined(pages), [1 << 20])
+    tiles = tiles_of_pages(joined(pages), [1 << 20])
     assert tiles.dtype == TILE
     assert tiles["nbytes"].tolist() == [TILE_BYTES_MAX] * 12
     assert tiles["place"].tolist() == list(range(0, 24_576, TILE_BYTES_MAX))

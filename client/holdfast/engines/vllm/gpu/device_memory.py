@@ -2,99 +2,119 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Mapping
-from typing import TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from threading import Lock
+from typing import Any
 
+from holdfast import Gpu, Region, Segments
 from holdfast.engines._core.counters import Counters
+from holdfast.engines._core.pending_call import Outcome, PendingCall
 from holdfast.engines._core.space_handle import SpaceHandle
-from holdfast.engines.vllm.gpu.device import Device
-from holdfast.engines.vllm.gpu.device_move import DeviceMove
-from holdfast.engines.vllm.gpu.direct_pages import DirectPages
-from holdfast.engines.vllm.gpu.staging import Staging
-from holdfast.engines.vllm.gpu.transfer_queue import SLOTS_MAX, LoadQueue, SaveQueue, TransferQueue
-from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.step import Blocks
-from holdfast.errors import Unsupported
-
-L = TypeVar("L", bound=TransferQueue)
+from holdfast.engines.vllm.worker.kv_memory import Page, planes_of
 
 
 class DeviceMemory:
-    """KV on a GPU: blocks travel through pinned host memory of a fixed size, half of it each way.
+    """KV on a GPU, which the client library moves.
 
-    Loads and saves have a stream and slots each, so that neither waits for the other. Copies out
-    of and into pages stand behind what the engine had given the GPU to do when it asked: a page
-    may be in use until then. A load has ended when its blocks are in their pages, and the engine's
-    next work may read them.
+    A transfer stands behind the work that the engine had given the GPU when it asked, because a
+    page may be in use until then. Once a load has ended, the engine's next work may read its pages.
     """
 
     def __init__(
         self,
-        device: Device,
-        block_bytes: Mapping[int, int],
+        gpu: Gpu,
+        storages: Sequence[Any],
         blocks: int,
-        settings: VllmSettings,
+        pages: Mapping[int, Sequence[Page]],
+        stream: Callable[[], Any],
         counters: Counters,
-        log: logging.Logger,
-        direct: DirectPages | None = None,
     ) -> None:
-        """block_bytes: by KV group. blocks: that the engine counts. direct: the same pages,
-        where NICs reach them: then only what they cannot move is staged.
+        """Takes ownership of `gpu`. Raises Unsupported if a block exceeds its staging memory.
 
-        Raises Unsupported when the staging memory cannot be had.
+        Args:
+            gpu: The GPU of the storages.
+            storages: The engine's allocations as device arrays, as the pages number them.
+            blocks: The number of blocks that the engine counts.
+            pages: For each number that a transfer names, the parts of a block in order.
+            stream: Returns the stream that the engine's thread gives its work to.
+            counters: Where the blocks that moved by GPUDirect are counted.
         """
-        self._device = device
-        self._block_bytes = dict(block_bytes)
+        self._gpu = gpu
+        self._storages = storages
         self._blocks = blocks
-        self._direct = direct
-        self.regions = list(direct.regions.values()) if direct else []
-
-        def queue(kind: type[L], deadline_ms: int) -> L:
-            largest = max(self._block_bytes.values())
-            staging = Staging(settings.staging_bytes // 2, largest, SLOTS_MAX)
-            try:
-                stream = device.stream(staging)
-            except Unsupported:
-                staging.close()
-                raise
-            self.regions.append(staging.region)
-            return kind(stream, staging, deadline_ms / 1000, counters, log, direct)
-
-        self._loads = queue(LoadQueue, settings.load_deadline_ms)
+        self._pages = pages
+        self._stream = stream
+        self._counters = counters
         try:
-            self._saves = queue(SaveQueue, settings.save_deadline_ms)
-        except Unsupported:
-            self._loads.close()
+            self._register()
+        except BaseException:
+            gpu.close()
             raise
+        # Not renewed by `unregister`: opening a space must not pin memory that is unmapped.
+        self.regions = list(self._regions.values())
 
     def block_bytes(self, group: int) -> int:
         """Bytes of one block of `group`."""
-        return self._block_bytes[group]
+        return sum(page.runs * page.run_bytes for page in self._pages[group])
 
     def load(self, handle: SpaceHandle, blocks: Blocks) -> DeviceMove:
         """Starts to read `blocks`."""
-        return self._started(self._loads, handle, blocks)
+        segments = self._segments(blocks)
+        return DeviceMove("load", handle.get(blocks.keys, segments), segments, self._counters)
 
     def save(self, handle: SpaceHandle, blocks: Blocks) -> DeviceMove:
         """Starts to write `blocks`, whose pages stay as they are until it ends."""
-        return self._started(self._saves, handle, blocks)
+        segments = self._segments(blocks)
+        call = handle.put(blocks.keys, segments, blocks.first_position)
+        return DeviceMove("save", call, segments, self._counters)
 
     def unregister(self) -> None:
         """No kernel and no NIC has the pages until the next move. Raises DeadlineExceeded."""
-        self._loads.wait_until_idle()
-        self._saves.wait_until_idle()
-        if self._direct is not None:
-            self._direct.unregister()
+        Region.close_all(self._regions.values())
+        self._register()
 
     def close(self) -> None:
-        """Lets the memory go; nothing is under way any more."""
-        self._loads.close()
-        self._saves.close()
-        if self._direct is not None:
-            self._direct.close()
+        """Releases the memory; nothing is in flight any more."""
+        self._gpu.close()
+        Region.close_all(self._regions.values())
 
-    def _started(self, queue: TransferQueue, handle: SpaceHandle, blocks: Blocks) -> DeviceMove:
-        # The GPU checks nothing: a number beyond the pages would be somebody else's memory.
+    def _register(self) -> None:
+        """NICs register the regions only when a call or `Space.preregister` names them."""
+        largest = max(map(self.block_bytes, self._pages))
+        self._regions = {
+            number: self._gpu.register(storage, largest)
+            for number, storage in enumerate(self._storages)
+        }
+        self._planes = {group: planes_of(it, self._regions) for group, it in self._pages.items()}
+
+    def _segments(self, blocks: Blocks) -> Segments:
+        # A number beyond the pages could still lie in the allocation, in another layer.
         assert all(0 <= number < self._blocks for number in blocks.ids)
-        return queue.start(handle, blocks, self._device.mark())
+        return Segments.paged(self._planes[blocks.group], blocks.ids).on_stream(self._stream())
+
+
+class DeviceMove:
+    """A `Moving` of blocks in GPU memory."""
+
+    def __init__(
+        self, what: str, call: PendingCall, segments: Segments, counters: Counters
+    ) -> None:
+        self.done = call.done
+        self.cancel = call.cancel
+        self._what = what
+        self._call = call
+        self._segments = segments
+        self._counters = counters
+        self._uncounted = Lock()
+
+    def outcome(self) -> Outcome:
+        """Waits for the end and returns what became of the blocks."""
+        outcome, report = self._call.outcome(), self._segments.gpu_report()
+        if report is None:  # The call was never made.
+            return outcome
+        if report.direct_blocks and self._uncounted.acquire(blocking=False):
+            self._counters.add(f"{self._what}_blocks_direct", report.direct_blocks)
+        # Computing the blocks would have waited for the engine's earlier work as well.
+        return replace(outcome, seconds=max(0.0, outcome.seconds - report.stream_wait_s))

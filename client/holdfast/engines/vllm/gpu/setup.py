@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
-import torch
-
+from holdfast import Gpu
 from holdfast.engines._core.counters import Counters
-from holdfast.engines.vllm.gpu.cuda_device import CudaDevice
 from holdfast.engines.vllm.gpu.device_memory import DeviceMemory
-from holdfast.engines.vllm.gpu.direct_pages import Allocation, DirectPages, check_gpu_direct
-from holdfast.engines.vllm.gpu.tiles import tiled_bytes, tiles_of
 from holdfast.engines.vllm.settings import VllmSettings
-from holdfast.engines.vllm.worker.kv_memory import Page, joined
+from holdfast.engines.vllm.worker.kv_memory import Page
 from holdfast.errors import Unsupported
+
+if TYPE_CHECKING:
+    import torch
 
 
 def device_memory_of(
@@ -26,24 +26,31 @@ def device_memory_of(
     log: logging.Logger,
 ) -> DeviceMemory:
     """storages: the engine's allocations as bytes. Raises Unsupported for other devices."""
+    import torch
+
     places = {storage.device for storage in storages}
     if len(places) != 1 or next(iter(places)).type != "cuda":
         raise Unsupported(
             f"the KV cache is on unsupported devices: {', '.join(sorted(map(str, places)))}"
         )
     index = next(iter(places)).index
-    addresses = [storage.data_ptr() for storage in storages]
-    tables = {group: tiles_of(joined(each), addresses) for group, each in pages.items()}
-    device = CudaDevice(index, lambda: torch.cuda.current_stream(index).cuda_stream, tables)
-    block_bytes = {group: tiled_bytes(tiles) for group, tiles in tables.items()}
-    direct = None
+    gpu = open_gpu(index, settings, log)
+    return DeviceMemory(
+        gpu, storages, blocks, pages, lambda: torch.cuda.current_stream(index), counters
+    )
+
+
+def open_gpu(index: int, settings: VllmSettings, log: logging.Logger) -> Gpu:
+    """Returns a GPU with the connector's settings. Tests GPUDirect now, so that no request waits
+    for the test."""
+    gpu = Gpu(
+        index, staging_bytes=settings.staging_bytes, direct=settings.gpu_direct, stop_at_miss=True
+    )
     if settings.gpu_direct:
-        allocations = [Allocation(it.data_ptr(), it.numel(), it) for it in storages]
         try:
-            check_gpu_direct(device, allocations, settings.rdma_device)
-            direct = DirectPages(allocations, pages)
+            gpu.check_direct(settings.rdma_device)
         except Unsupported as error:
             log.warning(
                 "gpu_direct is disabled, so blocks are copied through host memory: %s", error
             )
-    return DeviceMemory(device, block_bytes, blocks, settings, counters, log, direct)
+    return gpu

@@ -1,0 +1,1 @@
+"""Transfers between GPU memory and the cluster, by GPUDirect RDMA or through pinned memory."""

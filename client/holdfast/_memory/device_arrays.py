@@ -1,0 +1,120 @@
+"""Finds the memory and the stream of an array on a GPU.
+
+The protocols are DLPack and https://numba.readthedocs.io/en/stable/cuda/cuda_array_interface.html
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from holdfast._memory.dlpack import (
+    CUDA_DEVICES,
+    NO_ORDERING,
+    Tensor,
+    device_name,
+    export,
+    is_on_device,
+)
+from holdfast.errors import InvalidArgument, Unsupported
+
+LEGACY_STREAM = 1
+"""CUDA's default stream, as both protocols name it."""
+
+
+def is_device_array(source: Any) -> bool:
+    """Returns whether `source` says that its memory is on a GPU."""
+    if isinstance(source, (bytes, bytearray, memoryview, str)):
+        return False
+    try:
+        if hasattr(source, "__dlpack_device__"):
+            return is_on_device(source)
+        return getattr(source, "__cuda_array_interface__", None) is not None
+    except Exception:  # Libraries raise errors of their own for memory that has no address.
+        return False
+
+
+def cuda_index(source: Any) -> int | None:
+    """Returns the CUDA device that `source` names through DLPack, if it does."""
+    if not (is_device_array(source) and hasattr(source, "__dlpack_device__")):
+        return None
+    kind, index = map(int, source.__dlpack_device__())
+    return index if kind in CUDA_DEVICES else None
+
+
+def device_tensor(source: Any) -> Tensor:
+    """Returns the memory of a device array. Raises InvalidArgument or Unsupported."""
+    if not is_device_array(source):
+        raise InvalidArgument(
+            f"{type(source).__name__} is not an array in GPU memory that supports DLPack or "
+            "__cuda_array_interface__"
+        )
+    if not hasattr(source, "__dlpack_device__"):
+        return _from_interface(source)
+    if cuda_index(source) is None:
+        raise Unsupported(
+            f"the array is on {device_name(source)}, but only CUDA devices are supported: copy it "
+            "to host memory"
+        )
+    return _exported(source, NO_ORDERING)
+
+
+def order_behind(source: Any, stream: int) -> int | None:
+    """Asks the library of a device array to make `stream` wait for its work on the array.
+
+    An array without DLPack cannot do that. Its own stream is returned instead, if it has one.
+    """
+    if hasattr(source, "__dlpack_device__"):
+        _exported(source, stream)
+        return None
+    interface = source.__cuda_array_interface__
+    if interface.get("version", 0) < 3:  # Earlier versions do not name a stream.
+        return LEGACY_STREAM
+    named = interface.get("stream")
+    return None if named is None else stream_handle(named)
+
+
+def stream_handle(stream: Any) -> int:
+    """Returns the `cudaStream_t` of a stream of any library. Raises InvalidArgument."""
+    if hasattr(stream, "__cuda_stream__"):
+        handle = stream.__cuda_stream__()[1]
+    else:
+        handle = getattr(stream, "cuda_stream", getattr(stream, "ptr", stream))
+    if type(handle) is not int or not 0 <= handle < 2**63:
+        raise InvalidArgument(
+            f"the stream is {stream!r}, it must be a stream of CuPy or PyTorch, an object with "
+            "__cuda_stream__, or a cudaStream_t as an integer"
+        )
+    return handle or LEGACY_STREAM
+
+
+def _exported(source: Any, stream: int) -> Tensor:
+    try:
+        return export(source, stream=stream)
+    except (BufferError, RuntimeError, TypeError, ValueError) as error:
+        raise InvalidArgument(
+            f"{type(source).__name__} failed to export its memory through DLPack: {error}"
+        ) from error
+
+
+def _from_interface(source: Any) -> Tensor:
+    interface = source.__cuda_array_interface__
+    try:
+        address, readonly = interface["data"]
+        shape, strides = tuple(interface["shape"]), interface.get("strides")
+        # Not through NumPy, which knows neither bfloat16 nor float8.
+        item_bytes = int(interface["typestr"][2:].partition("[")[0])
+    except (KeyError, TypeError, ValueError) as error:
+        raise InvalidArgument(
+            f"__cuda_array_interface__ of {type(source).__name__} has no valid data, shape and "
+            f"typestr: {error!r}"
+        ) from error
+    if interface.get("mask") is not None:
+        raise InvalidArgument("a masked array cannot be registered: register its data")
+    for axis, (length, stride) in enumerate(zip(shape, strides or (), strict=False)):
+        if length > 1 and stride != item_bytes * math.prod(shape[axis + 1 :]):
+            raise InvalidArgument(
+                f"the array of shape {shape} and strides {strides} is not C-contiguous: register "
+                "the whole array that it is a view of, or a contiguous copy"
+            )
+    return Tensor(address, item_bytes * math.prod(shape), bool(readonly), source)

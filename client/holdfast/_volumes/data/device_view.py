@@ -1,0 +1,96 @@
+"""A device array as the memory of a volume's call."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator, Mapping
+from threading import Event
+from typing import Any
+
+from holdfast._gpu.gpu import ArrayRegion, register_array
+from holdfast._gpu.staging import CLOSE_S
+from holdfast._gpu.transfer_queue import STREAM_POLL_S
+from holdfast._memory.device_arrays import is_device_array
+from holdfast._native_errors import translated
+from holdfast.errors import DeadlineExceeded, Unavailable
+from holdfast_native import NativeError
+
+
+class DeviceView:
+    """Stands in for a flat `memoryview` of a device array: its slices are copied from and to the
+    GPU. Whole chunks do not pass through here, but move as blocks of `region`."""
+
+    def __init__(self, source: Any) -> None:
+        """Notes the work that this thread's stream has been given so far."""
+        self.region: ArrayRegion = (
+            source
+            if isinstance(source, ArrayRegion)
+            else register_array(source, 1, CLOSE_S, transient=True)
+        )
+        self.readonly = self.region.readonly
+        self._device = self.region.gpu._device
+        self._mark = self._device.mark([self.region.memory])
+
+    def wait_for_stream(self) -> None:
+        """Returns once that work has ended. Raises DeadlineExceeded."""
+        limit_s = self.region.gpu._stream_wait_s
+        until_s = time.monotonic() + limit_s
+        while not self._mark.done:
+            if time.monotonic() > until_s:
+                raise DeadlineExceeded(
+                    f"the array's stream has not finished its earlier work after {limit_s:g} s: "
+                    "synchronize it before this call"
+                )
+            Event().wait(STREAM_POLL_S)
+
+    def __len__(self) -> int:
+        return self.region.nbytes
+
+    def __getitem__(self, part: slice) -> bytes:
+        start, end, _ = part.indices(len(self))
+        if start >= end:
+            return b""
+        with self._in_use() as address:
+            return self._device.control.read(address + start, end - start)
+
+    def __setitem__(self, part: slice, data: bytes | memoryview) -> None:
+        start, end, _ = part.indices(len(self))
+        assert end - start == len(data) and not self.readonly
+        with self._in_use() as address:
+            self._device.control.write(address + start, data)
+
+    def release(self) -> None:
+        """Does nothing: unlike a `memoryview`, it exports no buffer."""
+
+    @contextlib.contextmanager
+    def _in_use(self) -> Iterator[int]:
+        """Keeps the region from being closed, and yields its address."""
+        native = self.region.blocks(1, [0])._native
+        try:
+            native.acquire()
+        except NativeError as error:
+            raise translated(error) from error
+        try:
+            yield self.region._native.address
+        except Exception as error:  # CuPy has several trees of errors.
+            raise Unavailable(f"a copy from or to GPU memory failed: {error}") from error
+        finally:
+            native.release()
+
+
+def is_on_gpu(source: Any) -> bool:
+    """Returns whether `source` is a device array, registered or not."""
+    return isinstance(source, ArrayRegion) or is_device_array(source)
+
+
+def with_device_views(argument: Any) -> Any:
+    """Replaces the device arrays in an argument of a call that another thread will make, because
+    the current stream belongs to the calling thread."""
+    if type(argument) in (list, tuple):
+        return type(argument)(map(with_device_views, argument))
+    if type(argument) is dict or (
+        isinstance(argument, Mapping) and any(map(is_on_gpu, argument.values()))
+    ):
+        return {key: with_device_views(value) for key, value in argument.items()}
+    return DeviceView(argument) if is_on_gpu(argument) else argument

@@ -1,0 +1,47 @@
+"""A stand-in GPU, and one cluster with flash and enough nodes for ec:4+2."""
+
+import pytest
+
+import holdfast
+from tests.patience import PATIENT
+from tests.support.host_cupy import HostCupy
+
+
+@pytest.fixture(scope="session")
+def wide_cluster():
+    layout = holdfast.LocalLayout(data_nodes=6, arena_mib=128, flash_mib=128, down_after_ms=120_000)
+    with holdfast.LocalCluster(layout) as running:
+        yield running
+
+
+@pytest.fixture(scope="session")
+def client(wide_cluster):
+    with wide_cluster.connect(transport="tcp", timeouts=PATIENT) as opened:
+        yield opened
+
+
+@pytest.fixture
+def cupy():
+    with HostCupy().installed() as module:
+        yield module
+
+
+@pytest.fixture
+def gpu(cupy):
+    """With so little staging memory that most calls need several pieces."""
+    with holdfast.Gpu(0, staging_bytes=1 << 20) as opened:
+        yield opened
+
+
+@pytest.fixture
+def shared_gpu(cupy):
+    """The object that `Space.register` uses, which must not outlive its stand-in."""
+    with holdfast.Gpu.shared(0) as shared:
+        yield shared
+
+
+@pytest.fixture
+def stream(cupy):
+    """The current stream, which is not the default one."""
+    with cupy.cuda.Stream(non_blocking=True) as current:
+        yield current
