@@ -218,12 +218,12 @@ class CudaStream:
 
 def cuda_device(index: int) -> CudaDevice:
     """Returns the GPU with this number. Raises Unsupported, with what to do."""
-    return _opened(_cupy(), index, os.getpid())
+    return _opened(load_cupy(), index, os.getpid())
 
 
-def locate(address: int) -> tuple[int, int]:
+def locate(cupy: Any, address: int) -> tuple[int, int]:
     """Returns the GPU that an address belongs to and its `cudaMemoryType`. Raises Unsupported."""
-    runtime = _cupy().cuda.runtime
+    runtime = cupy.cuda.runtime
     try:
         attributes = runtime.pointerGetAttributes(address)
     except runtime.CUDARuntimeError as error:
@@ -237,7 +237,8 @@ def _opened(cupy: Any, index: int, _process: int) -> CudaDevice:
     return CudaDevice(cupy, index)
 
 
-def _cupy() -> Any:
+def load_cupy() -> Any:
+    """Returns CuPy. Raises Unsupported, with what to install."""
     try:
         import cupy
     except ImportError as error:

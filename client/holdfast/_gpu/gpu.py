@@ -14,6 +14,7 @@ from holdfast._gpu.cuda_device import (
     UNREGISTERED_MEMORY,
     CudaStream,
     cuda_device,
+    load_cupy,
     locate,
 )
 from holdfast._gpu.piece import DirectPath, Route
@@ -210,10 +211,14 @@ def register_array(
 
     A transient region serves one call, which is not worth a registration with the NICs.
     """
-    with _device_of(array):
+    cupy = gpu._device.cupy if gpu else load_cupy()
+    # PyTorch exports a tensor only while its GPU is the current one.
+    named = cuda_index(array)
+    with contextlib.nullcontext() if named is None else cupy.cuda.Device(named):
         tensor = device_tensor(array)
-    # An empty array has no address.
-    index, kind = locate(tensor.address) if tensor.nbytes else (gpu.index if gpu else 0, None)
+    index, kind = gpu.index if gpu else named or 0, DEVICE_MEMORY
+    if tensor.nbytes:  # An empty array has no address.
+        index, kind = locate(cupy, tensor.address)
     if kind == UNREGISTERED_MEMORY:
         raise InvalidArgument(f"the address {tensor.address:#x} of the array is not GPU memory")
     gpu = gpu or Gpu.shared(index)
@@ -222,14 +227,8 @@ def register_array(
     gpu._gets.staging.piece_blocks(block_bytes)
     region = ArrayRegion(array, tensor, block_bytes, close_s, gpu)
     # Managed memory migrates, so a NIC cannot pin it.
-    region.may_go_direct = kind == DEVICE_MEMORY and not transient
+    region.may_go_direct = kind == DEVICE_MEMORY and tensor.nbytes > 0 and not transient
     return region
-
-
-def _device_of(array: Any) -> contextlib.AbstractContextManager[object]:
-    """PyTorch exports a tensor only while its GPU is the current one."""
-    index = cuda_index(array)
-    return contextlib.nullcontext() if index is None else cuda_device(index).current()
 
 
 def array_regions(segments: DeviceSegments) -> list[ArrayRegion]:

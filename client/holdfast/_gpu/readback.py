@@ -11,7 +11,14 @@ import logging
 from collections.abc import Iterator
 from threading import Lock
 
-from holdfast._gpu.cuda_device import BLOCKS_MAX, DEVICE_MEMORY, CudaDevice, cuda_device, locate
+from holdfast._gpu.cuda_device import (
+    BLOCKS_MAX,
+    DEVICE_MEMORY,
+    CudaDevice,
+    cuda_device,
+    load_cupy,
+    locate,
+)
 from holdfast._gpu.transfer import Places, layout_of
 from holdfast._memory.region import Region
 from holdfast._memory.segments import DeviceSegments
@@ -46,7 +53,9 @@ def checksums_in_place(segments: DeviceSegments, places: Places, rdma_device: st
 def _device_of(segments: DeviceSegments) -> CudaDevice | None:
     """Returns the GPU whose kernels can read all of `segments`, if there is one."""
     with contextlib.suppress(Unsupported):
-        (index, kind), *others = {locate(it._native.address) for it in segments.regions}
+        (index, kind), *others = {
+            locate(load_cupy(), it._native.address) for it in segments.regions
+        }
         if kind == DEVICE_MEMORY and not others:
             return cuda_device(index)
     return None
