@@ -19,7 +19,7 @@ SOURCE = Path(tiles.__file__).with_name("paged_copy.cu")
 HARNESS = Path(__file__).with_name("kernel_on_host.cpp")
 _COMPILERS = ("c++", "g++", "clang++")
 _COMPILE_S = 240
-_LIBRARY = "host_kernel.so"
+_LIBRARY = "libpaged_copy.so"
 
 
 @cache
