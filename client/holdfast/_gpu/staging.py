@@ -1,0 +1,74 @@
+"""Pinned host memory that stages blocks between the network and a GPU."""
+
+from __future__ import annotations
+
+import bisect
+
+from holdfast._gpu.cuda_device import BLOCKS_MAX, CudaDevice
+from holdfast._memory.region import Region
+from holdfast.errors import Unavailable, Unsupported
+
+CLOSE_S = 10.0
+"""How long calls are waited for that still use memory which is being released."""
+_ALIGN_BYTES = 256
+_PIECES_AT_ONCE = 4
+"""Pieces that share the memory: while one is copied, the others are on the wire."""
+
+
+def slot_bytes_of(block_bytes: int) -> int:
+    """Returns the distance between staged blocks, which keeps them aligned for the kernel."""
+    return -(-block_bytes // _ALIGN_BYTES) * _ALIGN_BYTES
+
+
+class Staging:
+    """The memory of one direction, allocated in ranges by first fit. It is not thread-safe."""
+
+    def __init__(self, device: CudaDevice, nbytes: int) -> None:
+        """Raises Unsupported if the memory cannot be allocated or pinned."""
+        self.nbytes = nbytes
+        self._device = device
+        self._taken: list[tuple[int, int]] = []
+        """The start and end of each range in use, in order."""
+        try:
+            # Allocated, not merely registered, so that data nodes on this host can map it.
+            self.region = Region.allocated(nbytes, 1, CLOSE_S)
+        except Unavailable as error:
+            raise Unsupported(f"staging_bytes exceeds the available memory: {error}") from error
+        try:
+            self.address = device.pin(self.region._native.address, nbytes)
+            """Of the first byte, as the GPU addresses it."""
+        except BaseException:
+            self.region.close()
+            raise
+
+    def piece_blocks(self, block_bytes: int) -> int:
+        """Returns how many blocks one piece moves. Raises Unsupported if not even one fits."""
+        slot_bytes = slot_bytes_of(block_bytes)
+        if slot_bytes > self.nbytes:
+            raise Unsupported(
+                f"a staging buffer of {self.nbytes} bytes in each direction is too small for a "
+                f"block of {block_bytes} bytes: set staging_bytes to "
+                f"{2 * _PIECES_AT_ONCE * slot_bytes} or more"
+            )
+        return max(1, min(BLOCKS_MAX, self.nbytes // slot_bytes // _PIECES_AT_ONCE))
+
+    def take(self, nbytes: int) -> int | None:
+        """Reserves a range and returns its offset, or None if there is no room at present."""
+        offset = 0
+        for start, end in self._taken:
+            if start - offset >= nbytes:
+                break
+            offset = end
+        if offset + nbytes > self.nbytes:
+            return None
+        bisect.insort(self._taken, (offset, offset + nbytes))
+        return offset
+
+    def give_back(self, offset: int) -> None:
+        """Frees the range at `offset`, which nothing uses any more."""
+        del self._taken[bisect.bisect_left(self._taken, (offset, 0))]
+
+    def close(self) -> None:
+        """Releases the memory. Raises DeadlineExceeded if calls still use it."""
+        self._device.unpin(self.region._native.address)
+        self.region.close()

@@ -1,0 +1,155 @@
+"""The state of one get or put of blocks in GPU memory."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from threading import Event
+from typing import TYPE_CHECKING, Any, Protocol
+
+import numpy as np
+import numpy.typing as npt
+
+from holdfast._gpu.tiles import Layout, Runs
+from holdfast._memory.segments import DeviceSegments, GpuReport, Segments
+from holdfast.errors import HoldfastError
+from holdfast_native import KeyStatus
+
+if TYPE_CHECKING:
+    from holdfast._gpu.piece import Piece
+
+Places = npt.NDArray[np.int64]
+"""Positions of blocks among the keys of a call."""
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """The status and the reason of blocks that were given up."""
+
+    status: int
+    reason: str
+
+
+CANCELLED = Failure(KeyStatus.CANCELLED, "cancelled")
+NOT_TRIED = Failure(KeyStatus.CANCELLED, "not_tried")
+DEVICE_ERROR = Failure(KeyStatus.CANCELLED, "device_error")
+BUSY = Failure(KeyStatus.BUSY, "busy")
+TIMED_OUT = Failure(KeyStatus.TIMED_OUT, "deadline_exceeded")
+STREAM_BUSY = Failure(KeyStatus.TIMED_OUT, "stream_busy")
+
+
+class Results(Protocol):
+    """The results of a `NetworkCall`."""
+
+    @property
+    def statuses(self) -> npt.NDArray[np.uint8]:
+        """One status for each key."""
+
+    @property
+    def reasons(self) -> Mapping[str, int]:
+        """Why keys were not served, with counts."""
+
+
+class NetworkCall(Protocol):
+    """A `Pending` get or put of some of a transfer's keys."""
+
+    def result(self) -> Results:
+        """Waits for the call and returns its results."""
+
+    def cancel(self) -> None:
+        """Ends the call, after which it does not touch its memory."""
+
+    def add_done_callback(self, callback: Callable[[Any], object]) -> None:
+        """Calls `callback` when the call has ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What a transfer is to do."""
+
+    segments: DeviceSegments
+    is_put: bool
+    may_go_direct: bool
+    deadline_s: float
+    start_call: Callable[[Places, Segments, float], NetworkCall]
+    """Starts the call for the keys at some places, given their memory and a deadline."""
+
+
+def layout_of(segments: DeviceSegments) -> Layout:
+    """Returns where the blocks of `segments` are, by address."""
+    return tuple(
+        Runs(region.address + base, block_stride, run_bytes, runs, run_stride)
+        for region, base, block_stride, runs, run_stride, run_bytes in segments.parts
+    )
+
+
+class Transfer:
+    """A call that proceeds in pieces. Until it has ended, its queue's lock guards it."""
+
+    def __init__(self, request: Request, mark: Any, piece_blocks: int) -> None:
+        """mark: an event behind the work that the caller had given the GPU before the call."""
+        self.request = request
+        self.layout = layout_of(request.segments)
+        self.piece_blocks = piece_blocks
+        self.statuses = np.zeros(request.segments.blocks, np.uint8)
+        self.reasons: Counter[str] = Counter()
+        self.error: HoldfastError | None = None
+        """What the call raises instead of returning results."""
+        self.stopped: Failure | None = None
+        self.pieces: list[Piece] = []
+        """Those in flight."""
+        self.begun = 0
+        """The blocks before this place are or were in a piece, or were given up."""
+        self.direct_blocks = 0
+        self.staged_blocks = 0
+        self.ended = Event()
+        self.callbacks: list[Callable[[], object]] = []
+        self._mark = mark
+        self._began_s = time.monotonic()
+        self._stalled_since_s: float | None = None
+        self._stalled_s = 0.0
+
+    @property
+    def left(self) -> int:
+        """The number of blocks that wait for a piece."""
+        return len(self.statuses) - self.begun
+
+    def is_ready(self) -> bool:
+        """Returns whether the caller's earlier work has ended, so that its memory may be used."""
+        if self._mark is not None and self._mark.done:
+            self._mark = None
+        return self._mark is None
+
+    def stall(self) -> None:
+        """Stops the clock of the deadline while the transfer waits for the caller's stream."""
+        if self._stalled_since_s is None:
+            self._stalled_since_s = time.monotonic()
+
+    def resume(self) -> None:
+        """Ends what `stall` began."""
+        self._stalled_s, self._stalled_since_s = self.stalled_s(), None
+
+    def stalled_s(self) -> float:
+        """Returns how long the transfer has waited for the caller's stream."""
+        since_s = self._stalled_since_s
+        return self._stalled_s + (0.0 if since_s is None else time.monotonic() - since_s)
+
+    def remaining_s(self) -> float:
+        """Returns the time until the deadline."""
+        return self._began_s + self.request.deadline_s + self.stalled_s() - time.monotonic()
+
+    def give_up_rest(self, failure: Failure) -> None:
+        """Gives up the blocks that wait for a piece."""
+        if self.left:
+            self.statuses[self.begun :] = failure.status
+            self.reasons[failure.reason] += self.left
+            self.begun = len(self.statuses)
+
+    def end(self) -> None:
+        """Releases the caller's memory and publishes the results."""
+        segments = self.request.segments
+        segments.report = GpuReport(self.direct_blocks, self.staged_blocks, self.stalled_s())
+        segments._native.release()
+        self.ended.set()

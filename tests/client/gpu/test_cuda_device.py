@@ -1,0 +1,104 @@
+"""The kernels and copies through CuPy: on the stand-in, and on a real GPU where there is one."""
+
+import sys
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+import holdfast
+from holdfast._gpu.cuda_device import Slots, cuda_device
+from holdfast._gpu.staging import Staging
+from holdfast._gpu.tiles import Runs
+from holdfast._memory import cuda_driver
+from holdfast_native import crc32c
+
+BLOCKS = 64
+
+
+@pytest.fixture(params=["stand-in", "real"])
+def either(request):
+    if request.param == "stand-in":
+        return request.getfixturevalue("cupy")
+    try:
+        import cupy
+
+        count = cupy.cuda.runtime.getDeviceCount()
+    except Exception as error:  # of whatever is missing: CuPy, a driver, a GPU
+        pytest.skip(f"needs an NVIDIA GPU with its driver, and CuPy: {error}")
+    if not count:
+        pytest.skip("needs an NVIDIA GPU: the driver knows of none")
+    return cupy
+
+
+def paged(cupy, run_bytes):
+    """Returns uint8[runs, blocks, run_bytes] on the host and on the GPU, and its layout there."""
+    values = np.random.default_rng(run_bytes).integers(0, 256, (3, BLOCKS, run_bytes), np.uint8)
+    array = cupy.asarray(values)
+    cupy.cuda.get_current_stream().synchronize()
+    address = array.__cuda_array_interface__["data"][0]
+    return values, array, (Runs(address, run_bytes, run_bytes, 3, BLOCKS * run_bytes),)
+
+
+def test_blocks_go_out_and_back_and_no_others_change(either):
+    values, array, layout = paged(either, 6_000)
+    device = cuda_device(0)
+    staging = Staging(device, 1 << 20)
+    copy = device.control.copy
+    copy(layout, [9, 4, 63], Slots(staging.address, 18_176, [2, 0, 5]), into_pages=False)
+    copy(layout, [10, 11, 0], Slots(staging.address, 18_176, [5, 2, 0]), into_pages=True)
+    staging.close()
+    values[:, [10, 11, 0]] = values[:, [63, 9, 4]]
+    assert np.array_equal(either.asnumpy(array), values)
+
+
+@pytest.mark.parametrize("run_bytes", [1, 3, 4, 2_047, 2_048, 2_050, 6_000])
+def test_the_kernels_checksums_are_those_of_data_nodes(either, run_bytes):
+    values, _array, layout = paged(either, run_bytes)
+    for blocks in ([9, 4, 63], [0], [*range(BLOCKS)] * 4):
+        expected = [crc32c(values[:, block].tobytes()) for block in blocks]
+        assert cuda_device(0).control.checksums(layout, blocks) == expected
+
+
+def test_remote_writes_are_flushed_before_they_are_read(cupy, monkeypatch):
+    values, array, layout = paged(cupy, 16)
+    cupy.writes_ordering = 0
+    array.host[:] = 0
+
+    def flush(target, scope):
+        assert (target, scope) == (0, 100)
+        array.host[:] = values
+        return 0
+
+    driver = SimpleNamespace(cuFlushGPUDirectRDMAWrites=flush, cuGetErrorName=lambda *_: 1)
+    monkeypatch.setattr(cuda_driver, "library", lambda: driver)
+    assert cuda_device(0).control.checksums(layout, [1]) == [crc32c(values[:, 1].tobytes())]
+    driver.cuFlushGPUDirectRDMAWrites = lambda *_: 801
+    with pytest.raises(
+        holdfast.Unsupported, match="cuFlushGPUDirectRDMAWrites failed with error 801"
+    ):
+        cuda_device(0).control.checksums(layout, [1])
+
+
+def test_a_machine_without_cupy_is_told_what_to_install(monkeypatch):
+    monkeypatch.setitem(sys.modules, "cupy", None)
+    with pytest.raises(holdfast.Unsupported, match=r"install cupy-cuda13x.*holdfast\[cuda13\]"):
+        holdfast.Gpu()
+
+
+def test_a_kernel_that_cannot_be_built_is_unsupported(cupy):
+    cupy.build_error = RuntimeError("no libnvrtc.so.12")
+    with pytest.raises(holdfast.Unsupported, match=r"no libnvrtc\.so\.12"):
+        holdfast.Gpu()
+
+
+def test_memory_that_cannot_be_pinned_is_unsupported_with_the_setting(cupy):
+    cupy.refuses_to_pin = True
+    with pytest.raises(holdfast.Unsupported, match="lower staging_bytes"):
+        holdfast.Gpu(staging_bytes=1 << 20)
+
+
+def test_closing_unpins_the_staging_memory(cupy, gpu):
+    assert sum(cupy.pinned.values()) == 1 << 20
+    gpu.close()
+    assert not cupy.pinned
