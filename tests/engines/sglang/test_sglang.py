@@ -157,6 +157,14 @@ OTHERS: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
     ("a format of its own", {"storage_format_tag": "token-major"}, {}),
     ("other weights", {}, {"settings": {"weights_id": "others"}}),
     ("an fp8 cache", {}, {"engine": Engine({"kv_cache_dtype": "fp8_e5m2"})}),
+    ("looped layers", {}, {"engine": Engine({}, arguments={"training_free_loop": '{"k": 2}'})}),
+    (
+        "another cache format",
+        {},
+        {"engine": Engine({}, environment={"SGLANG_DSV4_KV_LAYOUT": "x"})},
+    ),
+    ("another variant of fp8", {}, {"config": Config(model_name="m-dtype_float8_e4m3fnuz")}),
+    ("states of another type of the same size", {"temporal_dtype": "torch.float16"}, {}),
     ("another rotary embedding", {}, {"engine": Engine({"json_model_override_args": "{}"})}),
 ]
 
@@ -178,6 +186,23 @@ def test_what_changes_the_bytes_is_never_shared(
     other = make(other_pool, **{**backend, "settings": {**weights, **backend.get("settings", {})}})
     assert other.match_prefix(keys, []).pages == 0
     assert other.load("kv", keys, other_pool.slots([0, 1])) == [False, False]
+
+
+def test_an_unknown_hit_policy_turns_offloading_off(
+    make: Make, caplog: pytest.LogCaptureFixture
+) -> None:
+    stored, place = mha_pool(seed=1), mha_pool(seed=2)
+    weights = {"weights_id": f"shared-{next(_numbers)}"}
+    keys = page_keys(2)
+    assert make(stored, settings=weights).save("kv", keys, stored.slots([0, 1]), 0) == [True] * 2
+    reader, before = make(place, settings=weights), place.page_bytes(0)
+    assert reader.match_prefix(keys, []).pages == 2
+    for _ in range(2):
+        assert reader.match_prefix(keys, [Transfer("swa", "every_other_page", 0)]).pages == 0
+    assert reader.load("kv", keys, place.slots([0, 1])) == [False] * 2
+    assert place.page_bytes(0) == before
+    assert reader.save("kv", page_keys(1, "more"), place.slots([0]), 0) == [False]
+    assert caplog.text.count("unknown hit policy every_other_page") == 1
 
 
 def test_a_page_larger_than_a_block_is_stored_in_parts() -> None:

@@ -37,6 +37,7 @@ _KV = "kv"
 _NOWHERE = RestorablePrefix(0, {}, [])
 _ALL_PAGES = "all_pages"
 _TRAILING_PAGES = "trailing_pages"
+_BLOCK_GROUPS = "block_groups"
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +76,7 @@ class Backend:
         self._weights_in_use = weights_in_use
         self._tracker = tracker or WeightTracker(weights_in_use())
         self._paused = False
+        self._disabled = False
         self._log = log
         self._connection = Connection(settings, Counters(), log)
         self._slow = LazyFields(self._connection, lambda: {"weights": weights()})
@@ -86,11 +88,20 @@ class Backend:
         """What was counted since the start."""
         return self._connection.counters
 
+    def disable(self, reason: str) -> None:
+        """Turns offloading off for good. Only the first reason is logged."""
+        if not self._disabled:
+            self._disabled = True
+            self.counters.add("unsupported")
+            self._log.warning("serving continues without the cluster: %s", reason)
+
     def add_pool(self, name: str, pool: Any, as_indices: Callable[[Numbers], Any]) -> None:
         """Registers the memory of a host pool. One that cannot be served is said in the log.
 
         as_indices: makes the kind of indices that the pool takes.
         """
+        if self._disabled:
+            return
         try:
             store = self._store_of(name, pool, as_indices)
         except HoldfastError as error:
@@ -199,8 +210,11 @@ class Backend:
         for transfer in transfers:
             if pages == 0:
                 break
-            if transfer.policy not in (_ALL_PAGES, _TRAILING_PAGES):
+            if transfer.policy == _BLOCK_GROUPS:
                 continue  # it gates nothing, and what is not told is taken as not stored
+            if transfer.policy not in (_ALL_PAGES, _TRAILING_PAGES):
+                self.disable(f"pool {transfer.pool} has the unknown hit policy {transfer.policy}")
+                return _NOWHERE
             store = self._stores.get(transfer.pool)
             stored = np.zeros(pages, np.bool_) if store is None else store.exist(keys[:pages])
             trailing = max(1, transfer.keys) if transfer.policy == _TRAILING_PAGES else None
@@ -222,7 +236,7 @@ class Backend:
     def _guarded(self, otherwise: T, keys: Sequence[str], call: Callable[[Sequence[str]], T]) -> T:
         """Calls `call` with the keys of the present weights. An exception would end a thread of
         SGLang's that is never started again."""
-        generation = self._generation()
+        generation = None if self._disabled else self._generation()
         if generation is None:
             return otherwise
         try:

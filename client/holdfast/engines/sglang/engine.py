@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from holdfast.engines._identity.checkpoint import Checkpoint, weights_named
 from holdfast.engines._identity.fingerprint import Fields, FieldValue
+from holdfast.engines.sglang.arguments import argument_fields
 from holdfast.engines.sglang.settings import SglangSettings
 
 _MODEL = ("kv_cache_dtype", "dtype", "quantization", "quantization_param_path", "qsa_indexer_dtype",
@@ -32,6 +33,10 @@ class Engine:
     """A wall-clock time before the engine read its weights."""
     context_layout: str | None = None
     """How context-parallel ranks divide the KV, where an operator says so."""
+    arguments: Mapping[str, Any] = field(default_factory=dict)
+    """The server arguments that were given and differ from their defaults."""
+    environment: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The engine's environment variables."""
 
     @property
     def fields(self) -> Fields:
@@ -44,7 +49,7 @@ class Engine:
             fields["layer_partition"] = self.layer_partition
         if self.context_layout:
             fields["context_layout"] = self.context_layout
-        return fields
+        return {**fields, **argument_fields(self.arguments, self.environment)}
 
 
 @dataclass(frozen=True, slots=True)

@@ -89,8 +89,23 @@ def pool_fields(pool_name: str, pool: Any, layout: PageLayout, config: Any) -> F
         "page_tokens": layout.page_tokens,
         "pieces": pieces,
         **{name: int(getattr(pool, name)) for name in _SIZES if getattr(pool, name, None)},
+        **_number_formats(pool, config),
         **shard_fields(pool_name, pool, config),
     }
+
+
+def _number_formats(pool: Any, config: Any) -> dict[str, str]:
+    """Returns the formats that neither the pool's `dtype` nor the size of its pages reveals. The
+    usual format of each size has no field."""
+    formats = {}
+    # SGLang keeps FP8 as uint8 and appends the real type to the name. Some AMD GPUs read the same
+    # --kv-cache-dtype as a variant with another exponent bias.
+    if (config.model_name or "").endswith("fnuz"):
+        formats["fp8_variant"] = "fnuz"
+    # A state pool's `dtype` is that of its convolution states alone.
+    if str(getattr(pool, "temporal_dtype", None)) == "torch.float16":
+        formats["state_dtype"] = "float16"
+    return formats
 
 
 def label_of(fields: Fields) -> str:

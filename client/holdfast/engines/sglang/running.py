@@ -6,7 +6,15 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from sglang.srt.runtime_context import get_lora, get_model, get_parallel, get_serving, get_spec
+from sglang.srt.arg_groups.arg_utils import record_fields
+from sglang.srt.runtime_context import (
+    get_context,
+    get_lora,
+    get_model,
+    get_parallel,
+    get_serving,
+    get_spec,
+)
 
 from holdfast.engines._identity.file_watch import process_start_ns
 from holdfast.engines.sglang.engine import Engine, WeightsInUse
@@ -30,7 +38,25 @@ def running_engine() -> Engine:
         layer_partition=os.environ.get("SGLANG_PP_LAYER_PARTITION") or None,
         started_ns=process_start_ns(),
         context_layout=_value(get_parallel, "cp_kv_layout"),
+        arguments=changed_fields(_value(get_context, "server_args")),
+        environment=os.environ,
     )
+
+
+def changed_fields(record: Any) -> dict[str, Any]:
+    """Returns the fields of a dataclass or msgspec struct that differ from their defaults.
+
+    Of server arguments, these are the values that were given. SGLang derives many others from the
+    model and the hardware, and keeps those apart.
+    """
+    given = getattr(record, "_raw_input", None) or {}
+    changed = {}
+    for field in record_fields(type(record)):
+        value = given.get(field.name, getattr(record, field.name))
+        default = field.default_factory() if callable(field.default_factory) else field.default
+        if value != default:
+            changed[field.name] = value
+    return changed
 
 
 def weights_in_use() -> WeightsInUse:

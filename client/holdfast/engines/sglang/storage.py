@@ -17,9 +17,10 @@ from sglang.srt.mem_cache.hicache_storage import (
 )
 from sglang.srt.observability.metrics_collector import StorageMetrics
 
+from holdfast.engines.sglang.arguments import is_known_pool, unproven_settings
 from holdfast.engines.sglang.backend import Backend, Transfer
 from holdfast.engines.sglang.page_layout import Numbers
-from holdfast.engines.sglang.running import running_engine, weights_in_use
+from holdfast.engines.sglang.running import changed_fields, running_engine, weights_in_use
 from holdfast.engines.sglang.settings import SglangSettings
 from holdfast.engines.sglang.weight_updates import watch_updates
 
@@ -34,18 +35,24 @@ class HoldfastStorage(HiCacheStorage):
     invalid settings, and for engines whose keys do not identify their pages.
     """
 
+    rank_keyed_mha_drafts = True
+    """Makes every rank store its own heads of a drafter whose target has MLA."""
+
     def __init__(
         self, storage_config: HiCacheStorageConfig, options: dict[str, Any] | None = None
     ) -> None:
         settings = SglangSettings.of_extra_config(storage_config.extra_config)
+        engine = running_engine()
         self.backend = Backend(
             settings,
             storage_config,
-            running_engine(),
+            engine,
             weights_in_use,
             logging.getLogger("sglang.holdfast"),
             watch_updates(settings),
         )
+        if reasons := unproven_settings(engine.arguments, changed_fields(storage_config)):
+            self.backend.disable("; ".join(reasons))
         self._metrics_wanted = bool(storage_config.enable_storage_metrics)
 
     # ------------------------------------------------------------------------ pools
@@ -53,13 +60,19 @@ class HoldfastStorage(HiCacheStorage):
     def register_mem_pool_host(self, mem_pool_host: Any) -> None:
         """See HiCacheStorage."""
         super().register_mem_pool_host(mem_pool_host)
-        self.backend.add_pool(_KV, mem_pool_host, torch.from_numpy)
+        self._add_pool(_KV, mem_pool_host)
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: Any) -> None:
         """See HiCacheStorage."""
         super().register_mem_host_pool_v2(host_pool, host_pool_name)
         if str(host_pool_name) != _KV:  # registered above
-            self.backend.add_pool(str(host_pool_name), host_pool, torch.from_numpy)
+            self._add_pool(str(host_pool_name), host_pool)
+
+    def _add_pool(self, name: str, pool: Any) -> None:
+        if is_known_pool(pool):
+            self.backend.add_pool(name, pool, torch.from_numpy)
+        else:
+            self.backend.disable(f"host pool {name} has the unknown class {type(pool).__name__}")
 
     # ------------------------------------------------------------------------ pages of the KV pool
 

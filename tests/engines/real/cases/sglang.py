@@ -33,7 +33,9 @@ class Side:
         self._bed = bed
         self._model = model
 
-    def open(self, name: str, kind: str, layout: str, rank: int = 0, ranks: int = 1) -> Any:
+    def open(
+        self, name: str, kind: str, layout: str, rank: int = 0, ranks: int = 1, **arguments: Any
+    ) -> Any:
         """Caches of one rank; see the driver."""
         asked = {
             "do": "open",
@@ -43,6 +45,7 @@ class Side:
             "rank": rank,
             "ranks": ranks,
             "model": self._model,
+            "arguments": arguments,
             "config": _config(self._bed),
         }
         if self._driven is None:
@@ -53,6 +56,11 @@ class Side:
     def ask(self, do: str, name: str, **more: Any) -> Any:
         """One request to caches that are open."""
         return self._asked({"do": do, "name": name, **more})
+
+    def times_logged(self, pattern: str) -> int:
+        """How often the driver's log matches a regular expression."""
+        assert self._driven is not None
+        return self._driven.times_said(pattern)
 
     def _asked(self, request: dict[str, Any]) -> Any:
         assert self._driven is not None
@@ -83,6 +91,8 @@ def run(bed: Bed) -> Iterator[Row]:
     yield _store_fresh_load(storing, loading)
     yield _several_pools(storing, loading)
     yield _latents_once(storing, loading)
+    yield _drafter_heads(storing, loading)
+    yield _settings(storing, loading)
     yield _node_killed(bed, storing, loading)
 
 
@@ -143,6 +153,49 @@ def _latents_once(storing: Side, loading: Side) -> Row:
         side.ask("counters", "latents").get("save_blocks_good", 0) for side in (storing, loading)
     ]
     verdict.equal("blocks that each rank stored", saves, [PAGES, 0])
+    return verdict.row()
+
+
+def _drafter_heads(storing: Side, loading: Side) -> Row:
+    """The target's KV is replicated, but each rank holds other heads of the drafter's."""
+    verdict = Verdict("sglang_each_rank_loads_its_own_drafter_heads")
+    stored = []
+    for rank in range(2):
+        name = f"drafter {rank}"
+        for side in (storing, loading):
+            side.open(name, "mla with a drafter", "page_first", rank=rank, ranks=2)
+        stored.append(storing.ask("store", name, prompt=310, pages=PAGES, seed=name))
+    for rank in range(2):
+        found = loading.ask("fetch", f"drafter {rank}", prompt=310, pages=PAGES)
+        verdict.equal(f"the target's pages on rank {rank}", found["pages"], stored[0]["pages"])
+        verdict.equal(
+            f"the drafter's pages on rank {rank}", found["window"], stored[rank]["window"]
+        )
+    return verdict.row()
+
+
+def _settings(storing: Side, loading: Side) -> Row:
+    """Engines share pages only if their settings are known to give the same KV."""
+    verdict = Verdict("sglang_offloads_only_what_is_proven")
+    looped = {"training_free_loop": '{"start": 0, "end": 1}'}
+    storing.open("looped", "mha", "page_first", **looped)
+    plain = storing.ask("store", "mha page_first", prompt=320, pages=PAGES, seed="plain")
+    other = storing.ask("store", "looped", prompt=320, pages=PAGES, seed="looped")
+    engines: list[tuple[str, str, dict[str, Any], list[str]]] = [
+        ("tuned", "mha", {"max_running_requests": 7, "log_level": "debug"}, plain["pages"]),
+        ("looped", "mha", looped, other["pages"]),
+        ("--rotate-keys", "mha", {"rotate_keys": True}, []),
+        ("NewerPoolHost", "unknown pool", {}, []),
+    ]
+    for name, kind, arguments, pages in engines:
+        loading.open(name, kind, "page_first", **arguments)
+        found = loading.ask("fetch", name, prompt=320, pages=PAGES)
+        verdict.equal(f"pages, {name}", found["pages"], pages)
+        if not pages:
+            stored = loading.ask("store", name, prompt=321, pages=PAGES, seed=name)
+            verdict.equal(f"tokens stored, {name}", stored["tokens"], 0)
+            warnings = loading.times_logged(f"without the cluster: .*{name}")
+            verdict.equal(f"warnings that name {name}", warnings, 1)
     return verdict.row()
 
 

@@ -16,7 +16,9 @@ import threading
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
+from unittest import mock
 
 import torch
 from sglang.srt.mem_cache.allocator import PagedTokenToKVPoolAllocator
@@ -31,6 +33,7 @@ from sglang.srt.mem_cache.pool_host.mha import get_mha_host_pool_cls
 from sglang.srt.mem_cache.pool_host.mla import MLATokenToKVPoolHost
 from sglang.srt.mem_cache.utils import get_storage_hash_str
 from sglang.srt.runtime_context import get_context, get_parallel
+from sglang.srt.server_args import ServerArgs
 
 RESULT = "HOLDFAST_RESULT "
 PAGE = 16
@@ -45,12 +48,19 @@ WINDOW_PAGES = 2
 ANSWER_S = 60.0
 
 
+class NewerServerArgs(ServerArgs):
+    """The arguments of a release that Holdfast does not know."""
+
+    rotate_keys: bool = False
+
+
 @dataclass
 class Cache:
     """One rank's caches."""
 
     group: HostPoolGroup
     controller: HybridCacheController
+    second: PoolName
 
     @property
     def kv(self) -> Any:
@@ -59,13 +69,14 @@ class Cache:
 
     @property
     def window(self) -> Any:
-        """The sliding-window pool; None without one."""
-        entry = self.group.entry_map.get(PoolName.SWA)
+        """The second pool, of a sliding window or a drafter; None without one."""
+        entry = self.group.entry_map.get(self.second)
         return entry and entry.host_pool
 
 
 def open_cache(asked: dict[str, Any]) -> Cache:
-    """asked: kind ("mha", "mla" or "hybrid"), layout, rank, ranks, model, config."""
+    """asked: kind ("mha", "mla", "hybrid", "mla with a drafter" or "unknown pool"), layout, rank,
+    ranks, model, config, and the server's further arguments."""
     rank, ranks = asked.get("rank", 0), asked.get("ranks", 1)
     override = get_context().override_server_args(
         model_path=asked["model"],
@@ -74,16 +85,18 @@ def open_cache(asked: dict[str, Any]) -> Cache:
         hicache_ratio=2.0,
         hicache_size=0,
     )
-    override.install()
+    given = partial(NewerServerArgs, **asked.get("arguments", {}))
+    with mock.patch("sglang.srt.server_args.ServerArgs", given):
+        override.install()
     places = {"tp_rank": rank, "pp_rank": 0, "attn_tp_rank": rank, "attn_dp_rank": 0}
     with get_parallel().override(**places, attn_dcp_rank=0):
         pools = [device_pool(asked["kind"])]
-        if asked["kind"] == "hybrid":
+        if asked["kind"] in ("hybrid", "mla with a drafter"):
             pools.append(device_pool("mha"))
-        names = [PoolName.KV, PoolName.SWA]
+        names = [PoolName.KV, PoolName.SWA if asked["kind"] == "hybrid" else PoolName.DRAFT]
         group = HostPoolGroup(
             [
-                entry_of(name, pool, asked["layout"])
+                entry_of(name, pool, asked["layout"], unknown=asked["kind"] == "unknown pool")
                 for name, pool in zip(names, pools, strict=False)
             ]
         )
@@ -105,13 +118,13 @@ def open_cache(asked: dict[str, Any]) -> Cache:
             transfer_layer_id_max=LAYERS,
             enable_storage_metrics=True,
         )
-    return Cache(group, controller)
+    return Cache(group, controller, names[1])
 
 
 def device_pool(kind: str) -> Any:
     """A small device pool on the CPU."""
     common = {"dtype": torch.bfloat16, "layer_num": LAYERS, "device": "cpu"}
-    if kind == "mla":
+    if kind.startswith("mla"):
         return MLATokenToKVPool(
             TOKENS,
             PAGE,
@@ -125,7 +138,7 @@ def device_pool(kind: str) -> Any:
     )
 
 
-def entry_of(name: PoolName, pool: Any, layout: str) -> Any:
+def entry_of(name: PoolName, pool: Any, layout: str, *, unknown: bool) -> Any:
     """Its host pool, as SGLang's server makes it, but in memory that no GPU has pinned."""
     info = pool.get_device_pool_infos()[0].buffer_info
     kinds: dict[str, Any] = {}
@@ -134,6 +147,8 @@ def entry_of(name: PoolName, pool: Any, layout: str) -> Any:
         kinds["target_layer_num"] = pool.layer_num
     else:
         kind = get_mha_host_pool_cls(info)
+    if unknown:
+        kind = type("NewerPoolHost", (kind,), {})
     with host_memory_budget_scope(HOST_BYTES_MAX):
         host = kind(
             info,
@@ -223,7 +238,7 @@ def fetch(cache: Cache, prompt: int, pages: int) -> dict[str, Any]:
         while not ended:
             ack = cache.controller.ack_prefetch_queue.get(timeout=ANSWER_S)
             told["loaded"] = max(told["loaded"], ack.completed_tokens or 0)
-            told["window_hits"] = (ack.pool_hits or {}).get(PoolName.SWA.value, 0) or told.get(
+            told["window_hits"] = (ack.pool_hits or {}).get(cache.second.value, 0) or told.get(
                 "window_hits", 0
             )
             ended = bool(ack.completed_req)
@@ -240,7 +255,7 @@ def window_transfer(cache: Cache, keys: Sequence[str]) -> PoolTransfer:
     slots = cache.window.alloc(WINDOW_PAGES * PAGE)
     wipe(cache.window, slots)
     return PoolTransfer(
-        PoolName.SWA,
+        cache.second,
         host_indices=slots,
         keys=list(keys[-WINDOW_PAGES:]),
         hit_policy=PoolHitPolicy.TRAILING_PAGES,

@@ -14,11 +14,15 @@ from typing import Any
 from unittest import mock
 
 import torch
+from sglang.srt.environ import envs
 from sglang.srt.managers import io_struct
 from sglang.srt.managers.scheduler import Scheduler
 from sglang.srt.model_executor.model_runner_components.weight_updater import WeightUpdater
 from sglang.srt.runtime_context import get_context, get_parallel
+from sglang.srt.server_args import ServerArgs
 
+from holdfast.engines.sglang.arguments import FINGERPRINTED, REFUSED, VARIABLES
+from holdfast.engines.sglang.known_arguments import KNOWN
 from holdfast.engines.sglang.running import running_engine
 from tests.engines.real.drivers.sglang_cache import PAGE, RESULT, fetch, open_cache, store
 
@@ -126,6 +130,17 @@ def settings_are_read() -> dict[str, Any]:
     return {"settings": ((*seen, engine.draft_model_path), (told, True, "draft"))}
 
 
+def settings_are_listed() -> dict[str, Any]:
+    """The lists of settings match this version of SGLang."""
+    names = {name for name in ServerArgs.__struct_fields__ if not name.startswith("_")}
+    special = FINGERPRINTED | REFUSED.keys()
+    return {
+        "arguments in no list": (sorted(names - KNOWN - special), []),
+        "listed arguments that do not exist": (sorted(special - names), []),
+        "variables that do not exist": ([it for it in VARIABLES if not hasattr(envs, it)], []),
+    }
+
+
 def main() -> None:
     """Runs every check."""
     asked = json.loads(sys.stdin.readline())
@@ -137,7 +152,7 @@ def main() -> None:
         group = SimpleNamespace(cpu_group=world, world_size=1, rank_in_group=0)
         checks = {"a late attach is refused": (late_attach_is_refused(asked), True)}
         with get_parallel().override(tp_group=group):
-            checks |= updates(asked) | settings_are_read()
+            checks |= updates(asked) | settings_are_read() | settings_are_listed()
         torch.distributed.destroy_process_group()
     sys.stdout.write(RESULT + json.dumps(checks) + "\n")
 
