@@ -190,6 +190,22 @@ def test_names_that_differ_share_nothing(start: Start, model: str, other: dict[s
     assert caller.found(keys(model, 2, **other)) == [False] * 2
 
 
+@pytest.mark.parametrize(("rank", "shared"), [(0x01000100, True), (0x02010201, False)])
+def test_shapes_keep_shards_apart_only_if_there_are_several(
+    start: Start, model: str, rank: int, shared: bool
+) -> None:
+    names = keys(model, 2, rank=rank)
+    writer, alike, other = start(), start(), start()
+    for caller, shapes in ((writer, "half the heads"), (alike, "half the heads"), (other, "half")):
+        caller.plugin.shapes.learn(model, rank, 0, shapes, overwrite=True)
+    alike.plugin.shapes.learn(model, rank, 0, "flattened", overwrite=False)
+    data, place = save_known(writer, names), bytearray(2 * SIZE)
+    assert other.load(names, slices(place, 2, SIZE)) == [shared] * 2
+    place = bytearray(2 * SIZE)
+    assert alike.load(names, slices(place, 2, SIZE)) == [True] * 2
+    assert place == data
+
+
 def test_the_same_name_in_another_size_is_another_object(start: Start, model: str) -> None:
     names = keys(model, 2)
     caller = start()

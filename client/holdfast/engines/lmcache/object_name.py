@@ -44,6 +44,12 @@ class ObjectName:
             raise UnfitNameError("unstable_hash")
         return cls(key, model, f"{model}@{rank}@{group}")
 
+    def with_suffix(self, suffix: bytes) -> ObjectName:
+        """Returns the name with a longer key. Raises UnfitNameError if the key gets too long."""
+        if len(self.key) + len(suffix) > _NAME_BYTES_MAX:
+            raise UnfitNameError("unknown_form")
+        return ObjectName(self.key + suffix, self.model, self.family)
+
     def part(self, number: int, parts: int) -> bytes:
         """Key of one of the blocks into which an object is cut."""
         return self.key if parts == 1 else self.key + b"#" + str(number).encode()

@@ -22,6 +22,7 @@ from holdfast.engines.lmcache.hash_start import starts_at_random
 from holdfast.engines.lmcache.object_name import ObjectName, UnfitNameError
 from holdfast.engines.lmcache.pool import Pool
 from holdfast.engines.lmcache.settings import LmcacheSettings
+from holdfast.engines.lmcache.shard_shapes import ShardShapes
 from holdfast.errors import DeadlineExceeded
 from holdfast_native import rdma_devices
 
@@ -60,6 +61,8 @@ class HoldfastPlugin:
         settings = LmcacheSettings.of(params)
         self.counters = Counters()
         """Sums since the start: blocks, outages, objects refused, by reason."""
+        self.shapes = ShardShapes()
+        """`HoldfastAdapter` fills it. LMCache does not pass shapes to a `native_plugin`."""
         self._settings = settings
         self._completions = CompletionQueue()
         self._numbers = itertools.count(1)
@@ -212,7 +215,7 @@ class HoldfastPlugin:
 
     def _name(self, key: str) -> ObjectName | None:
         try:
-            return ObjectName.parse(key)
+            return self.shapes.tagged(ObjectName.parse(key))
         except UnfitNameError as unfit:
             self._log_unfit(unfit.reason, 1)
             return None

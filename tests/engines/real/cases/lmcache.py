@@ -38,6 +38,7 @@ def run(bed: Bed) -> Iterator[Row]:
         yield _fresh_server_loads_what_another_stored(bed, driven)
         yield _a_node_is_killed(bed, driven)
         yield _benchmark(bed, driven)
+        yield _shards_of_one_size(bed, driven)
     finally:
         driven.close()
 
@@ -78,6 +79,22 @@ def _fresh_server_loads_what_another_stored(bed: Bed, driven: Driven) -> Row:
     verdict.equal("chunks of a prompt that nobody stored", loaded["chunks"]["4"], 0)
     verdict.holds("every byte is the stored one", _same(stored, loaded, prompts))
     verdict.holds("LMCache loaded what it had found", all(loaded["loaded"].values()))
+    return verdict.row()
+
+
+def _shards_of_one_size(bed: Bed, driven: Driven) -> Row:
+    """Two workers with half of the heads each, and two with half of the layers each."""
+    verdict = Verdict("lmcache_tensor_and_pipeline_shards_stay_apart")
+    tensor = {"params": _params(bed), "workers": 2, "heads": 4, "layers": 4}
+    _ask(driven, "server", **tensor)
+    stored = _ask(driven, "store", prompts=[5], seed=6)
+    _ask(driven, "server", **{**tensor, "heads": 8, "layers": 2})
+    other = _ask(driven, "load", prompts=[5], seed=7)
+    verdict.equal("chunks of other shards", other["chunks"]["5"], 0)
+    _ask(driven, "server", **tensor)
+    loaded = _ask(driven, "load", prompts=[5], seed=8)
+    verdict.hits(CHUNK_TOKENS * loaded["chunks"]["5"], CHUNK_TOKENS * CHUNKS)
+    verdict.holds("every byte is the stored one", _same(stored, loaded, [5]))
     return verdict.row()
 
 

@@ -34,7 +34,7 @@ CHUNK_TOKENS = 64
 BLOCK_TOKENS = 16
 BLOCKS = 1024
 LAYERS = 4
-SHAPE = f"(2,{BLOCKS},{BLOCK_TOKENS},8,64):float16:{LAYERS}"
+HEADS = 8
 PROMPT_TOKENS = 8 * CHUNK_TOKENS
 QUIET = {**os.environ, "LMCACHE_TRACK_USAGE": "false", "LMCACHE_DISABLE_BANNER": "1"}
 CLASSES = {"plugin": "HoldfastAdapter", "native_plugin": "HoldfastPlugin"}
@@ -64,7 +64,9 @@ class Server:
     client: ServerBenchClient
 
     @classmethod
-    def start(cls, params: dict[str, Any], number: int) -> Server:
+    def start(cls, asked: dict[str, Any], number: int) -> Server:
+        """asked: the adapter's params; optionally the workers, and the heads and layers of each."""
+        heads, layers = asked.get("heads", HEADS), asked.get("layers", LAYERS)
         rpc, http, prometheus = free_ports(3)
         log = Path(f"lmcache-server-{number}.log").absolute()
         command = [
@@ -72,7 +74,7 @@ class Server:
             *("--http-host", "127.0.0.1", "--http-port", str(http)),
             *("--prometheus-port", str(prometheus), "--supported-transfer-mode", "auto"),
             *("--chunk-size", str(CHUNK_TOKENS), "--l1-size-gb", "0.25"),
-            *("--eviction-policy", "LRU", "--l2-adapter", adapter(params)),
+            *("--eviction-policy", "LRU", "--l2-adapter", adapter(asked["params"])),
         ]
         with log.open("wb") as out:
             process = subprocess.Popen(command, stdout=out, stderr=out, env=QUIET)
@@ -83,10 +85,10 @@ class Server:
             http_url=url,
             mode="cpu",
             transfer_mode="engine_driven",
-            tp_size=1,
+            tp_size=asked.get("workers", 1),
             use_mla=False,
             num_tokens=PROMPT_TOKENS,
-            kvcache_shape_spec=SHAPE,
+            kvcache_shape_spec=f"(2,{BLOCKS},{BLOCK_TOKENS},{heads},64):float16:{layers}",
             num_blocks=BLOCKS,
             block_size=BLOCK_TOKENS,
         )
@@ -246,7 +248,7 @@ def main() -> None:
                 if server is not None:
                     server.stop()
                 servers += 1
-                server = Server.start(request["params"], servers)
+                server = Server.start(request, servers)
                 answer = {"port": server.port}
             elif server is not None:
                 answer = {"store": store, "load": load, "forget": forget, "settle": settle}[

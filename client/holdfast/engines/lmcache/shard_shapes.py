@@ -1,0 +1,47 @@
+"""Tells apart the shards of engines that have as many workers but divide the KV differently."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import OrderedDict
+from threading import Lock
+
+from holdfast.engines.lmcache.object_name import ObjectName
+from holdfast.engines.lmcache.spaces import FAMILIES_MAX
+
+_WORLD_SIZE_SHIFT = 24
+"""LMCache packs the number of shards into the top byte of a name's rank."""
+_TAG_BYTES = 8
+
+
+class ShardShapes:
+    """Adds a digest of an object's tensor shapes to its key, if its engine has several shards.
+
+    LMCache names a shard by its number and the number of shards. Half of the heads (tensor
+    parallelism) and half of the layers (pipeline parallelism) therefore have the same name and the
+    same size, and differ only in shape.
+    """
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._tags: OrderedDict[str, bytes] = OrderedDict()
+        """By family."""
+
+    def learn(self, model: str, rank: int, group: int, shapes: str, *, overwrite: bool) -> None:
+        """Records the shapes of a family's objects. overwrite: also if they are known already."""
+        if rank >> _WORLD_SIZE_SHIFT <= 1:
+            return
+        family = f"{model}@{rank:08x}@{group:x}"
+        tag = b"/" + hashlib.sha256(shapes.encode()).digest()[:_TAG_BYTES]
+        with self._lock:
+            if overwrite or family not in self._tags:
+                self._tags[family] = tag
+            self._tags.move_to_end(family)
+            if len(self._tags) > FAMILIES_MAX:
+                self._tags.popitem(last=False)
+
+    def tagged(self, name: ObjectName) -> ObjectName:
+        """Returns the name with its family's digest. Raises UnfitNameError if that is too long."""
+        with self._lock:
+            tag = self._tags.get(name.family)
+        return name if tag is None else name.with_suffix(tag)
