@@ -100,6 +100,7 @@ test-native: install
 test-python: install build/compiler.stamp
 	@$(PYTHON) -m ops.programs test $(if $(filter 1,$(HOLDFAST_FULL)),full) \
 		|| echo "the tests that need these programs will fail"
+	@$(PYTHON) ops/engines/vllm_sources.py || echo "the tests that need vLLM's sources will fail"
 	@echo "== Python tests"
 	@$(PYTHON) -m pytest -q $(parallel)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from typing import Any, Generic, Self, TypeVar
 
 from holdfast._volumes.data.memory import Memory
@@ -48,6 +49,17 @@ class PinnedFile(Generic[Info]):
             else:
                 ranges.append((extent.offset, extent.end))
         return ranges
+
+    def content_id(self) -> str:
+        """Returns an id that no file with other bytes has, in any cluster. No data is read.
+
+        Unlike an ETag, a writer cannot choose it. Snapshots, clones, renames and copies that share
+        the data keep it. The same bytes get another id when they are written again.
+        """
+        inode = self._layout.entry.inode
+        # The extents name slices, which are immutable and have random ids.
+        sizes = f"{inode.size} {len(inode.inline)} ".encode()
+        return hashlib.sha256(sizes + inode.inline + inode.extents).hexdigest()
 
     def close(self) -> None:
         """Lets garbage collection have the data, if nothing else refers to it."""

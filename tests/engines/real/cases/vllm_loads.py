@@ -85,7 +85,7 @@ def whole_blocks(bed: Bed) -> Iterator[Row]:
 
 
 def synchronous(bed: Bed) -> Iterator[Row]:
-    """`load: sync`, which this vLLM runs as `async`; chunked prefill; preemption for want of blocks."""
+    """`load: sync`, which this vLLM runs as `async`; chunked prefill; preemption."""
     fleet = bed.fleet
     engine = fleet.start(
         "sync",

@@ -109,7 +109,7 @@ class Engine:
         worker = HoldfastConnector(self.config, KVConnectorRole.WORKER, cache)
         caches = self.ranks[rank]
         found = (caches, Rank(rank, caches.replicas))
-        with mock.patch.object(worker_setup, "caches_of", lambda *_: found):
+        with mock.patch.object(worker_setup, "caches_of", return_value=found):
             worker.register_kv_caches({})
         if self._deployment.lost and rank == self._deployment.ranks - 1:
             memory = worker._worker._memory
