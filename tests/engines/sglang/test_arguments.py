@@ -69,3 +69,9 @@ def test_an_unproven_setting_is_named(
 ) -> None:
     (reason,) = unproven_settings({**HARMLESS, **arguments}, storage)
     assert named in reason
+
+
+def test_an_operator_can_vouch_for_unknown_settings_but_not_for_refused_ones():
+    harmless = ("--rotate-keys", "expert_rank", "--dllm-algorithm")
+    assert unproven_settings({"rotate_keys": True}, {"expert_rank": 1}, harmless) == []
+    assert len(unproven_settings({"dllm_algorithm": "LowConfidence"}, {}, harmless)) == 1

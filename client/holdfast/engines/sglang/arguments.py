@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from holdfast.engines._identity.fingerprint import Fields
@@ -99,24 +99,30 @@ def argument_fields(arguments: Mapping[str, Any], environment: Mapping[str, str]
     return fields | {name: environment[name] for name in VARIABLES if environment.get(name)}
 
 
-def unproven_settings(arguments: Mapping[str, Any], storage: Mapping[str, Any]) -> list[str]:
+def unproven_settings(
+    arguments: Mapping[str, Any], storage: Mapping[str, Any], harmless: Collection[str] = ()
+) -> list[str]:
     """Returns the reasons not to offload.
 
     Args:
         arguments: The server arguments that differ from their defaults.
         storage: The fields of SGLang's HiCacheStorageConfig that differ from their defaults.
+        harmless: The setting `harmless_settings`.
     """
     reasons = []
     for name in sorted(arguments):
         flag = "--" + name.replace("_", "-")
         if name in REFUSED:
             reasons.append(f"{flag} is set, and {REFUSED[name]}")
-        elif name not in KNOWN and name not in FINGERPRINTED and not name.startswith("_"):
-            reasons.append(f"{flag} is set, and its effect on KV is unknown")
+        elif not (name in KNOWN or name in FINGERPRINTED or name[0] == "_" or flag in harmless):
+            reasons.append(
+                f"{flag} is set, and its effect on KV is unknown "
+                "(if it has none, add it to the setting harmless_settings)"
+            )
     drafter = str(arguments.get("speculative_algorithm")).upper()
     if drafter not in _DRAFTERS:
         reasons.append(f"--speculative-algorithm {drafter} is unknown")
-    unknown = sorted(storage.keys() - _STORAGE_FIELDS)
+    unknown = sorted(storage.keys() - _STORAGE_FIELDS - set(harmless))
     return reasons + [f"the storage configuration has the unknown field {it}" for it in unknown]
 
 

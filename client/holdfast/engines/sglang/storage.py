@@ -51,7 +51,8 @@ class HoldfastStorage(HiCacheStorage):
             logging.getLogger("sglang.holdfast"),
             watch_updates(settings),
         )
-        if reasons := unproven_settings(engine.arguments, changed_fields(storage_config)):
+        storage = changed_fields(storage_config)
+        if reasons := unproven_settings(engine.arguments, storage, settings.harmless_settings):
             self.backend.disable("; ".join(reasons))
         self._metrics_wanted = bool(storage_config.enable_storage_metrics)
 
