@@ -63,7 +63,7 @@ def _options() -> argparse.Namespace:
         help="just this suite",
     )
     parser.add_argument("--load", choices=["async", "sync"], default="async",
-                        help="the connector's setting of that name")  # fmt: skip
+                        help="the connector's setting; sync needs vLLM 0.36")  # fmt: skip
     parser.add_argument("--transport", choices=["tcp", "shm"], default="tcp")
     parser.add_argument("--seed", type=int, default=2026, help="of the prompts")
     parser.add_argument("--out", type=Path, default=ROOT / "build" / "bench-engines.json")
