@@ -19,7 +19,7 @@ __all__ = ["Bed", "Driven", "DriverError"]
 
 ROOT = Path(__file__).resolve().parents[3]
 DRIVERS = Path(__file__).resolve().parent / "drivers"
-PROCESSES_MAX = 36
+PROCESSES_MAX = 40
 """Engine processes of a whole run: each costs most of a minute."""
 LOOKUP_DEADLINE_MS = 2_000
 """Engines and nodes share two cores here: what is stored must be found all the same."""
