@@ -32,6 +32,16 @@ def test_another_image_at_the_same_place_is_computed(serve, processor_cache, loa
     assert serve(Model(), *deployments) == [[0], *([each] for each in loaded)]
 
 
+def test_an_engine_without_an_encoder_tells_embeddings_of_other_images_apart(serve):
+    def only_embeddings(config, cache):
+        media = config.model_config.multimodal_config
+        media.language_model_only = media.enable_mm_embeds = True
+
+    first = Deployment(prefix_caching=False, processor_cache=False)
+    deployments = [replace(first, prompts=(Prompt(90, image=(40, it)),)) for it in (1, 2)]
+    assert serve(Model(), *deployments, edit=only_embeddings) == [[0], [32]]
+
+
 def test_other_options_of_the_image_processor_share_nothing(serve):
     first = Deployment((Prompt(90, image=(4, 1)),))
     other = replace(first, image_pixels=100)

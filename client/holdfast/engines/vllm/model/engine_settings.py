@@ -73,9 +73,9 @@ def lookahead_tokens(vllm_config: Any) -> int:
 
 
 def takes_media(vllm_config: Any) -> bool:
-    """Whether prompts can have images, audio or video."""
+    """Whether prompts can have images, audio or video, or their embeddings."""
     media = getattr(vllm_config.model_config, "multimodal_config", None)
-    return media is not None and not media.language_model_only
+    return media is not None and (media.enable_mm_embeds or not media.language_model_only)
 
 
 def names_media_by_counter(vllm_config: Any) -> bool:
