@@ -56,9 +56,9 @@ def mean_pooling(config, cache):
     config.model_config.is_prefix_caching_supported = False
 
 
-def drafting(method):
+def drafting(method, **more):
     def edit(config, cache):
-        config.speculative_config = Partial(method=method, max_num_new_slots_for_drafting=0)
+        config.speculative_config = Partial(method=method, max_num_new_slots_for_drafting=0, **more)
         config.speculative_config.use_eagle = config.speculative_config.use_eagle_block_drop = bool
 
     return edit
@@ -75,6 +75,8 @@ REFUSALS = {
     "use_non_causal": setting("attention_config", vllm_config.AttentionConfig(use_non_causal=True)),
     "pooling model": mean_pooling,
     "method dflash": drafting("dflash"),
+    "method plugin.Drafter": drafting(None, custom_method="plugin.Drafter"),
+    "method plugin.Ngram": drafting("ngram", custom_method="plugin.Ngram"),
     **({"RingSpec": unknown_spec} if HAS_MANAGERS else {"non_causal=True": non_causal_spec}),
     **({} if RELEASE >= (0, 35) else {"eagle drafter": drafting("eagle")}),
 }

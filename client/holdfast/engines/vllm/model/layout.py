@@ -79,17 +79,11 @@ def recovers_from_sync_loads() -> bool:
 
 def check_engine(vllm_config: Any) -> None:
     """Raises Unsupported for options of the engine that rule out offloading."""
+    check_drafter(vllm_config)
     parallel = vllm_config.parallel_config
-    method = getattr(vllm_config.speculative_config, "method", None)
     cache = vllm_config.cache_config
     refused = {
         "prefill context parallelism is not supported": parallel.prefill_context_parallel_size > 1,
-        f"before vLLM 0.35, block hashes do not identify the KV of the {method} drafter": (
-            method in DRAFTS_FROM_HIDDEN_STATES and release_of(vllm.__version__) < (0, 35)
-        ),
-        f"speculative decoding with the method {method} is not supported": (
-            method not in (None, *_DRAFTS_FROM_TOKENS, *DRAFTS_FROM_HIDDEN_STATES)
-        ),
         "before vLLM 0.33, sleep mode frees the KV cache without notifying connectors": (
             vllm_config.model_config.enable_sleep_mode
             and not hasattr(KVConnectorBase_V1, "unregister_kv_caches")
@@ -101,6 +95,21 @@ def check_engine(vllm_config: Any) -> None:
     for why, holds in refused.items():
         if holds:
             raise Unsupported(why)
+
+
+def check_drafter(vllm_config: Any) -> None:
+    """Raises Unsupported for speculative decoding whose KV the block hashes may not identify."""
+    speculative = vllm_config.speculative_config
+    if speculative is None:
+        return
+    # For a plugin's speculator, `method` is that of the class that it extends, or None.
+    method = getattr(speculative, "custom_method", None) or speculative.method
+    if method not in (*_DRAFTS_FROM_TOKENS, *DRAFTS_FROM_HIDDEN_STATES):
+        raise Unsupported(f"speculative decoding with the method {method} is not supported")
+    if method in DRAFTS_FROM_HIDDEN_STATES and release_of(vllm.__version__) < (0, 35):
+        raise Unsupported(
+            f"before vLLM 0.35, block hashes do not identify the KV of the {method} drafter"
+        )
 
 
 def _group(number: int, engine_group: Any, context_ranks: int) -> KvGroup:
