@@ -99,6 +99,13 @@ def test_what_is_unknown_and_has_its_default_changes_nothing(serve, edit):
     assert serve(Model(), TWO_RANKS, TWO_RANKS, edit=edit) == [[0], [32]]
 
 
+@pytest.mark.parametrize("name", ["quantization", "kv_cache_dtype"])
+def test_a_drafter_with_another_precision_shares_nothing(serve, name):
+    edits = iter(drafting("draft_model", **{name: it}) for it in (None, "fp8", "fp8"))
+    loaded = serve(Model(), *[TWO_RANKS] * 3, edit=lambda *configs: next(edits)(*configs))
+    assert loaded == [[0], [0], [32]]
+
+
 def test_the_operator_can_vouch_for_an_unknown_setting(serve):
     vouched = dataclasses.replace(TWO_RANKS, settings={"harmless_settings": ["cache_config.drop"]})
     assert serve(Model(), vouched, vouched, edit=unknown_setting(1)) == [[0], [32]]
