@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
@@ -33,12 +33,6 @@ from holdfast.engines._core.opening import Opening
 from holdfast.engines._core.space_handle import CLOSE_S
 from holdfast.engines._identity.fingerprint import Fields
 from holdfast.engines._identity.lazy_fields import LazyFields
-from holdfast.engines.vllm.model.cache_groups import check_group
-from holdfast.engines.vllm.model.engine_settings import (
-    check_settings,
-    names_media_by_counter,
-    settings_fields,
-)
 from holdfast.engines.vllm.model.model_info import (
     check_scales,
     hash_fields,
@@ -46,13 +40,14 @@ from holdfast.engines.vllm.model.model_info import (
     model_fields,
     name_of_weights,
 )
+from holdfast.engines.vllm_tier.checked_fields import checked_fields
 from holdfast.engines.vllm_tier.identity import kernel_fields, row_fields
 from holdfast.engines.vllm_tier.lookup_cache import LookupState
 from holdfast.engines.vllm_tier.rows import Rows, RowShape
 from holdfast.engines.vllm_tier.settings import TierSettings
 from holdfast.engines.vllm_tier.tier import Tier
 from holdfast.engines.vllm_tier.weight_orders import engine_digest, watch_orders
-from holdfast.errors import ConfigInvalid, Unsupported
+from holdfast.errors import ConfigInvalid
 
 _RESULTS = {
     LookupState.HIT: LookupResult.HIT,
@@ -103,7 +98,7 @@ class HoldfastTier(SecondaryTierManager):
         self._counters = connection.counters
         self._used_bytes = shape.used_bytes
         cache = getattr(caller_of(KVConnectorBase_V1), "_kv_cache_config", None)
-        slow = LazyFields(connection, partial(_slow_fields, engine, cache, settings, weights))
+        slow = LazyFields(connection, partial(checked_fields, engine, cache, settings, weights))
         label = f"{label_of(engine)}.tier"
         opening = Opening(connection, label, fields, slow, shape.part_bytes)
         self.tier = Tier(settings, connection, rows, opening.handle)
@@ -247,26 +242,6 @@ def _fields(engine: Any, offloading: Any, settings: TierSettings) -> Fields:
         "device": current_platform.device_type,
         "instructions": _instructions(),
     }
-
-
-def _slow_fields(
-    engine: Any, cache: Any, settings: TierSettings, weights: Callable[[], str]
-) -> Fields:
-    """Raises Unsupported, which turns the tier off, if keys may not identify their blocks.
-
-    cache: the engine's KVCacheConfig; None if it was not found.
-    """
-    check_settings(engine, settings)
-    if cache is None:
-        raise Unsupported("this version of vLLM creates its tiers in an unsupported way")
-    for number in cache.prefix_cacheable_group_ids:
-        check_group(number, cache.kv_cache_groups[number])
-    if names_media_by_counter(engine):
-        raise Unsupported(
-            "vLLM names media by a counter, so requests would get the KV of other images: set "
-            "--enable-prefix-caching, or --mm-processor-cache-gb above 0"
-        )
-    return {"weights": weights(), **settings_fields(engine)}
 
 
 def _instructions() -> list[Any]:

@@ -73,13 +73,10 @@ def layer_specs(group: Any) -> dict[str, Any]:
 
 
 def check_group(number: int, group: Any) -> None:
-    """Raises Unsupported, naming it, for a spec or a field that Holdfast does not know."""
+    """Raises Unsupported, naming it, for an unknown spec, field or hit policy."""
     specs = _specs(group)
     for name in sorted({type(spec).__name__ for spec in specs} - _SPECS):
-        raise Unsupported(
-            f"this model has layers with a kind of cache that Holdfast cannot store yet "
-            f"({name} in KV group {number})"
-        )
+        raise _unknown_kind(name, number)
     params = [group.manager_config.params] if hasattr(group, "manager_config") else []
     known = set(_FIELDS.split())
     for each in (group, *params, *specs):
@@ -89,6 +86,15 @@ def check_group(number: int, group: Any) -> None:
                     f"Holdfast cannot store KV with {type(each).__qualname__}.{field.name}="
                     f"{getattr(each, field.name)!r} (KV group {number})"
                 )
+    if (read := read_group(group)).kind is None:
+        raise _unknown_kind(read.description, number)
+
+
+def _unknown_kind(name: str, number: int) -> Unsupported:
+    return Unsupported(
+        "this model has layers with a kind of cache that Holdfast cannot store yet "
+        f"({name} in KV group {number})"
+    )
 
 
 def _specs(group: Any) -> list[Any]:

@@ -83,7 +83,7 @@ def shard_of(
         "span": span,
         "heads": [first, end, total],
         "spec": _spec_name(spec, kv_group.kind),
-        "kv_dtype": _states(specs) if is_state else _kv_dtype(spec, vllm_config),
+        "kv_dtype": states_digest(specs) if is_state else _kv_dtype(spec, vllm_config),
         "block_tokens": kv_group.block_tokens,
         "canary": canary[:32],
     }
@@ -108,7 +108,7 @@ def _kv_dtype(spec: Any, vllm_config: Any) -> str:
     return f"{spec.dtype}/{vllm_config.cache_config.cache_dtype}"
 
 
-def _states(specs: Sequence[Any]) -> str:
+def states_digest(specs: Sequence[Any]) -> str:
     """Digest of each layer's kind of state, and of its arrays' shapes and types in their order."""
     specs = specs[:1] if len(set(specs)) == 1 else specs
     content = [

@@ -115,14 +115,10 @@ def check_drafter(vllm_config: Any) -> None:
 def _group(number: int, engine_group: Any, context_ranks: int) -> KvGroup:
     check_group(number, engine_group)
     group = read_group(engine_group)
+    assert group.kind is not None, "check_group refuses a group of an unknown kind"
     if group.replays:
         raise Unsupported(
             f"vLLM recomputes the last tokens of every cache hit for this model (KV group {number})"
-        )
-    if group.kind is None:
-        raise Unsupported(
-            "this model has layers with a kind of cache that Holdfast cannot store yet "
-            f"({group.description} in KV group {number})"
         )
     if group.kind == "state" and not group.aligned_states:
         raise Unsupported(
