@@ -370,9 +370,9 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             return
         from vllm.v1.worker.worker_base import WorkerBase
 
-        from holdfast.engines._identity.tensor_digest import worker_digest
         from holdfast.engines.vllm.model.adapter_loads import watch_adapters
         from holdfast.engines.vllm.model.weight_changes import watch_weights
+        from holdfast.engines.vllm.model.worker_models import models_digest
         from holdfast.engines.vllm.worker.worker_setup import caches_of
 
         engine_worker = caller_of(WorkerBase)
@@ -392,7 +392,7 @@ class HoldfastConnector(KVConnectorBase_V1, SupportsHMA):
             watch_weights(self._worker.weights_changed)
             if loras is not None:
                 self._worker.pins = watch_adapters(loras, self._worker.adapters)
-            self._worker.digest_weights = partial(worker_digest, engine_worker)
+            self._worker.digest_weights = partial(models_digest, engine_worker)
         except Unsupported as error:
             self._shards = HoldfastShards((), str(error))
 

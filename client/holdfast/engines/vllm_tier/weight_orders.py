@@ -9,8 +9,8 @@ from typing import Any
 
 from vllm.v1.engine.core import EngineCore
 
-from holdfast.engines._identity.tensor_digest import worker_digest
 from holdfast.engines.vllm.model.weight_changes import CHANGING, Listeners
+from holdfast.engines.vllm.model.worker_models import models_digest
 from holdfast.errors import Unsupported
 
 _changed = Listeners()
@@ -47,7 +47,7 @@ def engine_digest(engine: Any) -> bytes:
 def _digest_or_reason(worker: Any) -> bytes | str:
     """Runs in a worker. After an exception vLLM would leave the other workers' responses unread."""
     try:
-        return worker_digest(worker)
+        return models_digest(worker)
     except Exception as error:
         return str(error)
 

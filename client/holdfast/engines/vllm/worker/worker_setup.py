@@ -8,6 +8,7 @@ import torch
 from vllm.distributed import get_tensor_model_parallel_rank
 
 from holdfast.engines.vllm.model.heads import replicas_by_layer
+from holdfast.engines.vllm.model.worker_models import models_of
 from holdfast.engines.vllm.worker.shards import LayerCaches, Rank
 from holdfast.engines.vllm.worker.tensors import KvTensors
 
@@ -17,8 +18,7 @@ def caches_of(
 ) -> tuple[LayerCaches, Rank]:
     """engine_worker: vLLM's, or None if it was not found. Raises Unsupported."""
     modules = vllm_config.compilation_config.static_forward_context
-    getters = (getattr(engine_worker, name, None) for name in ("get_model", "get_draft_model"))
-    models = [model for get in getters if get is not None and (model := get()) is not None]
+    models = models_of(engine_worker)
     size = vllm_config.parallel_config.tensor_parallel_size
     rank = Rank(get_tensor_model_parallel_rank(), replicas_by_layer(models, modules, size))
     return KvTensors(kv_caches, blocks, modules, vllm_config.model_config.dtype), rank

@@ -1,0 +1,24 @@
+"""The models that one of vLLM's workers runs: its target, and a drafter if it has one."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any
+
+from holdfast.engines._identity.tensor_digest import model_digest, worker_digest
+
+
+def models_of(worker: Any) -> list[Any]:
+    """Returns the torch modules of `worker`, the target first. None has no modules."""
+    getters = (getattr(worker, name, None) for name in ("get_model", "get_draft_model"))
+    # vLLM returns whatever a proposer of the method `custom_class` calls its model.
+    return [model for get in getters if get is not None and hasattr(model := get(), "modules")]
+
+
+def models_digest(worker: Any) -> bytes:
+    """As `worker_digest`, but it also covers the drafter. Blocks hold its KV too, and its weights
+    can be updated apart from the target's."""
+    digest = worker_digest(worker)
+    for drafter in models_of(worker)[1:]:
+        digest = hashlib.sha256(digest + model_digest(drafter).encode()).digest()
+    return digest
