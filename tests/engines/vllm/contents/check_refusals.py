@@ -13,7 +13,7 @@ from holdfast.engines.vllm.model.engine_settings import NOT_CAUSAL
 from holdfast.engines.vllm.model.known_settings import ACCOUNTED_FOR, FINGERPRINTED, REFUSED
 from holdfast.errors import ConfigInvalid
 from tests.engines.vllm.contents.configs import HAS_MANAGERS, RELEASE, Partial
-from tests.engines.vllm.contents.scenario import Deployment, Model, Prompt
+from tests.engines.vllm.contents.scenario import Deployment, Group, Model, Prompt
 
 TWO_RANKS = Deployment((Prompt(40),), ranks=2)
 
@@ -101,9 +101,18 @@ def test_what_is_unknown_and_has_its_default_changes_nothing(serve, edit):
 
 @pytest.mark.parametrize("name", ["quantization", "kv_cache_dtype"])
 def test_a_drafter_with_another_precision_shares_nothing(serve, name):
-    edits = iter(drafting("draft_model", **{name: it}) for it in (None, "fp8", "fp8"))
-    loaded = serve(Model(), *[TWO_RANKS] * 3, edit=lambda *configs: next(edits)(*configs))
-    assert loaded == [[0], [0], [32]]
+    values = iter((None, "fp8", "fp8"))
+
+    def edit(config, cache):
+        drafting("draft_model", **{name: next(values)})(config, cache)
+
+    assert serve(Model(), *[TWO_RANKS] * 3, edit=edit) == [[0], [0], [32]]
+
+
+def test_recurrent_states_are_refused_with_a_drafter_that_reserves_no_states(serve, caplog):
+    model, first = Model((Group(), Group("state"))), Deployment((Prompt(70),), step_tokens=32)
+    assert serve(model, first, first, edit=drafting("ngram")) == [[0], [0]]
+    assert ["recurrent states" in each for each in warnings_in(caplog)] == [True, True]
 
 
 def test_the_operator_can_vouch_for_an_unknown_setting(serve):

@@ -60,7 +60,6 @@ class CacheGroup:
     """Whether vLLM recomputes the end of every hit."""
     aligned_states: bool
     """Whether recurrent states are kept at the ends of blocks."""
-    speculative_states: bool
 
 
 def layer_specs(group: Any) -> dict[str, Any]:
@@ -119,7 +118,6 @@ def _by_manager(group: Any) -> CacheGroup:
         group.dcp_sharded,
         bool(group.prefix_replay_tokens),
         kind == "state" and params.enable_prefix_caching,
-        kind == "state" and bool(params.num_speculative_blocks),
     )
 
 
@@ -140,5 +138,4 @@ def _by_specs(group: Any) -> CacheGroup:
         group.kv_cache_spec.dcp_sharded,
         any(spec.prefix_replay_tokens for spec in specs),
         kind == "state" and all(spec.mamba_cache_mode == "align" for spec in specs),
-        kind == "state" and any(spec.num_speculative_blocks for spec in specs),
     )

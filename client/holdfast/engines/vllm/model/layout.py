@@ -51,9 +51,8 @@ def layout_of(vllm_config: Any, kv_cache_config: Any, settings: CheckpointSettin
     check_scales(vllm_config)
     check_engine(vllm_config)
     check_settings(vllm_config, settings)
-    context_ranks = vllm_config.parallel_config.decode_context_parallel_size
     kinds = [
-        _group(number, group, context_ranks)
+        _group(number, group, vllm_config)
         for number, group in enumerate(kv_cache_config.kv_cache_groups)
     ]
     apart = set(range(len(kinds))) - set(kv_cache_config.prefix_cacheable_group_ids)
@@ -112,7 +111,7 @@ def check_drafter(vllm_config: Any) -> None:
         )
 
 
-def _group(number: int, engine_group: Any, context_ranks: int) -> KvGroup:
+def _group(number: int, engine_group: Any, vllm_config: Any) -> KvGroup:
     check_group(number, engine_group)
     group = read_group(engine_group)
     assert group.kind is not None, "check_group refuses a group of an unknown kind"
@@ -125,10 +124,10 @@ def _group(number: int, engine_group: Any, context_ranks: int) -> KvGroup:
             f"recurrent states (KV group {number}) are kept at the ends of blocks only with "
             "--enable-prefix-caching, which sets --mamba-cache-mode align"
         )
-    if group.speculative_states:
+    if group.kind == "state" and vllm_config.speculative_config is not None:
         raise Unsupported(
             f"speculative decoding may take back this model's recurrent states "
             f"(KV group {number}); turn it off to offload"
         )
-    ranks = context_ranks if group.dcp_sharded else 1
+    ranks = vllm_config.parallel_config.decode_context_parallel_size if group.dcp_sharded else 1
     return KvGroup(number, group.block_tokens * ranks, group.kind, group.window or 0, ranks)
