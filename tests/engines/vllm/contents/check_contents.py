@@ -109,3 +109,15 @@ def test_a_drafters_blocks_need_the_tokens_after_them(serve, lookahead, overlaps
 def test_recurrent_states(serve):
     first = asking(70, ranks=2, step_tokens=32)
     assert serve(Model((Group(), Group("state"))), first, first) == [[0], [64]]
+
+
+def test_local_hits_that_end_inside_a_block(serve):
+    def finer_hashes(config, cache):
+        config.cache_config.prefix_match_unit = 4
+
+    deployments = [
+        Deployment(tuple(Prompt(it, arrives=1000) for it in lengths), step_tokens=32)
+        for lengths in ((70, 45, 107), (29, 107), (70, 107))
+    ]
+    loaded = serve(Model((Group(), Group("state"))), *deployments, edit=finer_hashes)
+    assert loaded[1][1] == loaded[2][1] == 96

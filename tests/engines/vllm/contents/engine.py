@@ -173,6 +173,8 @@ class Engine:
             worker.bind_connector_metadata(metadata)
             if waits:
                 worker.start_load_kv(None)
+        for copy, rank in itertools.product(scheduled.kv_cache_block_copies or (), self.ranks):
+            rank.copy_block(*copy)
         sampled = self._forward(scheduled)
         outputs = []
         for worker in self.workers:

@@ -105,6 +105,11 @@ class RankCaches:
     def memory(self, pages, *_):
         return HostMemory({0: Region.of_buffer(self._bytes.view(np.uint8), 1, 10.0)}, pages)
 
+    def copy_block(self, source, destination):
+        """vLLM copies a block of which a request reuses only the first tokens."""
+        for layer in self.layers.values():
+            layer.array[destination] = layer.array[source]
+
     def write(self, work, *, is_right):
         """Writes the KV of the tokens that `work` computes."""
         for layer in self.layers.values():
