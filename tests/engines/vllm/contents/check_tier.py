@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from holdfast.engines._identity.fingerprint import Fingerprint
-from holdfast.engines.vllm_tier.checked_fields import checked_fields
+from holdfast.engines.vllm_tier.adapter import _slow_fields
 from holdfast.engines.vllm_tier.settings import TierSettings
 from holdfast.errors import Unsupported
 from tests.engines.vllm.contents.check_refusals import TWO_RANKS, drafting, setting
@@ -26,7 +26,7 @@ SPREAD = Deployment(ranks=2, context_ranks=2)
 def fields(edit=lambda config, cache: None, model=HYBRID, deployment=TWO_RANKS):
     config, cache = engine_config(model, deployment, {}), cache_config(model, deployment, 8)
     edit(config, cache)
-    return checked_fields(config, for_scheduler(cache), TierSettings.of({}), lambda: "weights")
+    return _slow_fields(config, for_scheduler(cache), TierSettings.of({}), lambda: "weights")
 
 
 def states_with(**changes):
