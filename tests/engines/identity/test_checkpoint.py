@@ -89,6 +89,18 @@ def test_weights_are_those_of_the_model_and_its_drafts(tmp_path: Path) -> None:
     assert named(Checkpoint("no/such/model"), of_draft, weights=model) == both
 
 
+def test_a_draft_inherits_the_load_format_even_if_the_models_folder_is_given(
+    tmp_path: Path,
+) -> None:
+    folder = checkpoint(tmp_path / "a")
+    model, draft = Checkpoint(str(folder)), Checkpoint(str(checkpoint(tmp_path / "b")))
+    with pytest.raises(ConfigInvalid, match=r"remote_instance.*draft model"):
+        named(model, draft, load_format="remote_instance", weights=folder)
+    assert named(model, model, load_format="remote_instance", weights=folder) == named(model)
+    local = Checkpoint(draft.name, load_format="auto")
+    assert named(model, local, load_format="remote_instance", weights=folder) == named(model, draft)
+
+
 def test_an_operator_may_name_weights() -> None:
     lost = Checkpoint("s3://bucket/llama")
     assert named(lost, weights_id="llama@7f3a") == "id:llama@7f3a"

@@ -248,6 +248,23 @@ def test_weights_are_those_that_the_engine_tells_of(tmp_path: Path) -> None:
             name(engine)
 
 
+@pytest.mark.parametrize("load_format", ["dummy", "remote_instance"])
+@pytest.mark.parametrize("has_path", [True, False])
+def test_a_drafts_own_load_format_is_checked(
+    tmp_path: Path, load_format: str, has_path: bool
+) -> None:
+    model, draft = (str(checkpoint(tmp_path / name, {"name": name})) for name in "ab")
+
+    def name(draft_load_format: str | None) -> str:
+        path = draft if has_path else None
+        engine = Engine({"model_path": model}, path, draft_load_format=draft_load_format)
+        return name_of_weights(engine, None, SglangSettings.of({"interface_v1": 1}))()
+
+    assert name("safetensors") == name(None)
+    with pytest.raises(ConfigInvalid, match=f"load format {load_format}"):
+        name(load_format)
+
+
 # ------------------------------------------------------------------------ speeds
 
 

@@ -6,7 +6,7 @@ import hashlib
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -115,21 +115,24 @@ def weights_named(
         name = f"id:{settings.weights_id}"
         return lambda: name
     drafts = [draft for draft in drafts if draft != model]
-    if "dummy" in (load_format, *(draft.load_format for draft in drafts)):
+    draft_formats = [draft.load_format or load_format for draft in drafts]
+    if "dummy" in (load_format, *draft_formats):
         raise ConfigInvalid(
             "this engine has random weights (load format dummy), which are not in any file: "
             "identify them with the setting weights_id"
         )
     own = settings.weights
-    if own is not None:
+    if own is None:  # The model's digest also covers a draft that is read from the same files.
+        drafts = [draft for draft in drafts if replace(draft, load_format=None) != model]
+    else:
         load_format = None  # The operator says which files have the weights.
     first = model.source(since_ns) if own is None else (own, FileWatch(own, since_ns))
     sources = [first, *(draft.source(since_ns) for draft in drafts)]
 
     def digest() -> str:
         _check_load_format(load_format, "set weights to a folder with the same weights, or set")
-        for draft in drafts:
-            _check_load_format(draft.load_format, "for a draft model, set")
+        for draft_format in draft_formats:
+            _check_load_format(draft_format, "for a draft model, set")
         digests = [
             source if isinstance(source, str) else checkpoint_digest(source[0], tokens_max)
             for source in sources

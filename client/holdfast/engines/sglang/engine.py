@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from holdfast.engines._identity.checkpoint import Checkpoint, weights_named
@@ -25,6 +25,8 @@ class Engine:
     draft_model_path: str | None = None
     """Of speculative decoding."""
     draft_revision: str | None = None
+    draft_load_format: str | None = None
+    """None: the draft model is read as the target is."""
     serves_lora: bool = False
     """Whether requests may name an adapter."""
     layer_partition: str | None = None
@@ -72,14 +74,14 @@ def name_of_weights(
         engine.model.get("model_path") or model_name or "a model without a name",
         engine.model.get("revision"),
     )
-    drafts = []
+    draft = model  # Without a path, a drafter's weights are in the target's checkpoint.
     if engine.draft_model_path:
-        drafts.append(Checkpoint(engine.draft_model_path, engine.draft_revision))
+        draft = Checkpoint(engine.draft_model_path, engine.draft_revision)
     content = engine.model.get("load_format")
     return weights_named(
         settings,
         model,
-        drafts,
+        [replace(draft, load_format=engine.draft_load_format)],
         None if content is None else str(content),
         engine.model.get("context_length"),
         engine.started_ns,

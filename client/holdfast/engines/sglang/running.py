@@ -34,6 +34,7 @@ def running_engine() -> Engine:
         model=model,
         draft_model_path=str(draft) if draft else None,
         draft_revision=_value(get_spec, "speculative_draft_model_revision"),
+        draft_load_format=_value(get_spec, "speculative_draft_load_format"),
         serves_lora=bool(_value(get_lora, "enable_lora") or _value(get_lora, "lora_paths")),
         layer_partition=os.environ.get("SGLANG_PP_LAYER_PARTITION") or None,
         started_ns=process_start_ns(),

@@ -124,10 +124,14 @@ def settings_are_read() -> dict[str, Any]:
     """A setting that SGLang renamed would read as not set."""
     model = running_engine().model.keys() - {"model_path"}
     told = {name: f"told {name}" for name in model}
-    get_context().override("test", **told, enable_lora=True, speculative_draft_model_path="draft")
+    draft = {"speculative_draft_model_path": "draft", "speculative_draft_load_format": "pt"}
+    get_context().override("test", **told, **draft, enable_lora=True)
     engine = running_engine()
     seen = ({name: engine.model[name] for name in model}, engine.serves_lora)
-    return {"settings": ((*seen, engine.draft_model_path), (told, True, "draft"))}
+    return {
+        "settings": ((*seen, engine.draft_model_path), (told, True, "draft")),
+        "the draft's load format": (engine.draft_load_format, "pt"),
+    }
 
 
 def settings_are_listed() -> dict[str, Any]:
