@@ -186,6 +186,7 @@ def test_weights_count_by_their_contents(start: Start, model: str, tmp_path: Any
 @pytest.mark.parametrize("other", [{"salt": "user-2"}, {"rank": 0x02000200}, {"group": 1}])
 def test_names_that_differ_share_nothing(start: Start, model: str, other: dict[str, Any]) -> None:
     caller = start()
+    caller.plugin.shapes.learn(model, 0x02000200, 0, "half the heads", overwrite=True)
     save_known(caller, keys(model, 2))
     assert caller.found(keys(model, 2, **other)) == [False] * 2
 
@@ -204,6 +205,15 @@ def test_shapes_keep_shards_apart_only_if_there_are_several(
     place = bytearray(2 * SIZE)
     assert alike.load(names, slices(place, 2, SIZE)) == [True] * 2
     assert place == data
+
+
+def test_one_of_several_shards_is_refused_if_its_shapes_are_unknown(
+    start: Start, model: str
+) -> None:
+    names, caller = keys(model, 2, rank=0x02010201), start()
+    assert not caller.save(names, slices(bytearray(2 * SIZE), 2, SIZE))[0]
+    assert caller.load(names, slices(bytearray(2 * SIZE), 2, SIZE)) == [False] * 2
+    assert caller.plugin.counters.total("objects_refused/unknown_shapes") == 4
 
 
 def test_the_same_name_in_another_size_is_another_object(start: Start, model: str) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from holdfast_kvstore.policies import LIMITS
 
@@ -31,6 +31,8 @@ class ObjectName:
     """Name of the model."""
     family: str
     """Model, rank and group: objects that agree in these are of one size."""
+    rank: int
+    """LMCache's `kv_rank`, which packs the shard's number and the number of shards."""
 
     @classmethod
     def parse(cls, text: str) -> ObjectName:
@@ -42,13 +44,16 @@ class ObjectName:
         model, rank, group, digest = fields[:4]
         if len(digest) < HASH_CHARACTERS_MIN:
             raise UnfitNameError("unstable_hash")
-        return cls(key, model, f"{model}@{rank}@{group}")
+        try:
+            return cls(key, model, f"{model}@{rank}@{group}", int(rank, 16))
+        except ValueError:
+            raise UnfitNameError("unknown_form") from None
 
     def with_suffix(self, suffix: bytes) -> ObjectName:
         """Returns the name with a longer key. Raises UnfitNameError if the key gets too long."""
         if len(self.key) + len(suffix) > _NAME_BYTES_MAX:
             raise UnfitNameError("unknown_form")
-        return ObjectName(self.key + suffix, self.model, self.family)
+        return replace(self, key=self.key + suffix)
 
     def part(self, number: int, parts: int) -> bytes:
         """Key of one of the blocks into which an object is cut."""

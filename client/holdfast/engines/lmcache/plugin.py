@@ -38,6 +38,10 @@ _UNFIT_MESSAGES = {
         "chunk hashes have a seed that is random in each process: start `lmcache server` with "
         "PYTHONHASHSEED=0 in its environment"
     ),
+    "unknown_shapes": (
+        "an engine divides its KV among several workers, and the names do not say whether by heads "
+        'or by layers: use "type": "plugin" with "class_name": "HoldfastAdapter"'
+    ),
     "unknown_form": "LMCache's object names have an unsupported format",
 }
 

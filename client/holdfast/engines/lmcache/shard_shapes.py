@@ -6,7 +6,7 @@ import hashlib
 from collections import OrderedDict
 from threading import Lock
 
-from holdfast.engines.lmcache.object_name import ObjectName
+from holdfast.engines.lmcache.object_name import ObjectName, UnfitNameError
 from holdfast.engines.lmcache.spaces import FAMILIES_MAX
 
 _WORLD_SIZE_SHIFT = 24
@@ -41,7 +41,14 @@ class ShardShapes:
                 self._tags.popitem(last=False)
 
     def tagged(self, name: ObjectName) -> ObjectName:
-        """Returns the name with its family's digest. Raises UnfitNameError if that is too long."""
+        """Returns the name with its family's digest.
+
+        Raises UnfitNameError if that is too long, or if the name needs a digest that is unknown.
+        """
+        if name.rank >> _WORLD_SIZE_SHIFT <= 1:
+            return name
         with self._lock:
             tag = self._tags.get(name.family)
-        return name if tag is None else name.with_suffix(tag)
+        if tag is None:
+            raise UnfitNameError("unknown_shapes")
+        return name.with_suffix(tag)
