@@ -206,13 +206,16 @@ def dtypes() -> Checks:
 def without_kernels(engines: Engines, folders: dict[str, str]) -> Checks:
     """What the sources of a newer vLLM can run: its configuration and the loader."""
     import torch
+    from vllm.config import ModelConfig
     from vllm.model_executor.model_loader import get_model_loader
     from vllm.platforms import current_platform
 
-    def tensors(model: str) -> dict[str, Any]:
+    def tensors(model: str, *, as_own_draft: bool = False) -> dict[str, Any]:
         config = engines.config(model)
-        loader = get_model_loader(config.load_config)
-        return dict(loader.get_all_weights(config.model_config, torch.nn.Module()))
+        loader, source = get_model_loader(config.load_config), config.model_config
+        if as_own_draft:  # The method dspark names its draft by the target's local folder.
+            source = ModelConfig(model=source.model, runner="draft", skip_tokenizer_init=True)
+        return dict(loader.get_all_weights(source, torch.nn.Module()))
 
     # The platform's check demands CPU kernels that newer sources lack.
     with mock.patch.object(type(current_platform), "check_and_update_config"):
@@ -221,6 +224,10 @@ def without_kernels(engines: Engines, folders: dict[str, str]) -> Checks:
         return {
             "the default loader's names": (sorted(read), sorted(wanted)),
             "tensors that differ": (differing, []),
+            "a draft within its target": (
+                sorted(tensors(FIRST, as_own_draft=True)),
+                sorted(wanted),
+            ),
             **identities(engines),
             **refusals(engines, folders),
         }

@@ -40,10 +40,16 @@ def install() -> None:
 
 
 def _pulling(pull: Callable[[Any, str, str], None]) -> Callable[[Any, str, str], None]:
+    urls: dict[str, str] = {}
+    """By local copy. vLLM may name a draft by its target's copy, which has no weights."""
+
     @wraps(pull)
     def pull_from_volume(config: Any, model: str, tokenizer: str) -> None:
         if is_model_url(model):
             resolve(config, model)
+            urls[config.model] = config.model_weights
+        elif model in urls and not config.model_weights:
+            config.model_weights = urls[model]
         if is_model_url(tokenizer):
             config.tokenizer = config.model if tokenizer == model else str(fetch(tokenizer))
         pull(config, config.model, config.tokenizer)
