@@ -185,6 +185,10 @@ def test_other_weights_with_the_same_etag_have_another_version(volume, version, 
         (file_of({"x": field(shape=[2])}, b"1234"), "'x' has 4 bytes"),
         (file_of({"x": field(shape=[-1, -1])}, b"1234"), "'x' lacks"),
         (file_of({"x": 1}), "'x' lacks"),
+        (file_of({"x": field(shape=[0, 1 << 70], offsets=[0, 0])}), "'x' has a shape"),
+        (file_of({"x": field(shape=[0, 1 << 62, 1 << 62], offsets=[0, 0])}), "'x' has a shape"),
+        (file_of({"x": field(shape=[2] * 100)}, b"1234"), "'x' has a shape"),
+        (file_of({"x": field("F4", [2, 3], [0, 3])}, b"123"), "'x' has a shape"),
         (file_of({"x": field(), "y": field()}, b"1234"), "'y' does not begin"),
     ],
 )
@@ -207,14 +211,36 @@ def test_missing_files_are_named(model, opened):
 
     model.delete("model/b.safetensors")
     check(NotFound, f"model/b.safetensors is missing, although {INDEX}")
-    model.put(f"model/{INDEX}", b"[]")
-    check(Corrupt, f"{INDEX} is not an index")
+    for content in (b"[]", b"[" * 100_000):
+        model.put(f"model/{INDEX}", content)
+        check(Corrupt, f"{INDEX} is not an index")
     model.rename("model/a.safetensors", "model/pytorch_model.bin")
     check(NotFound, "has no .safetensors file")
     model.symlink("../../blobs/0123", "model/a.safetensors")
     check(NotFound, "model/a.safetensors.*--dereference")
     model.delete("model", recursive=True)
     check(NotFound, "model/ is not a directory")
+
+
+def test_only_the_index_that_vllm_reads_must_be_complete(model, opened):
+    """Mistral's repositories have two sets of weights, and vLLM prefers the consolidated one."""
+    model.delete("model/b.safetensors")
+    model.rename("model/a.safetensors", "model/consolidated.safetensors")
+    with opened() as stored:
+        stored.check_complete()
+    model.copy(f"model/{INDEX}", "model/consolidated.safetensors.index.json")
+    with opened() as stored, pytest.raises(NotFound, match="although consolidated"):
+        stored.check_complete()
+
+
+def test_an_upload_that_stopped_before_its_index_is_noticed(volume, opened):
+    for number in (1, 3):
+        volume.put(f"model/model-0000{number}-of-00003.safetensors", file_of({}))
+    with opened() as stored, pytest.raises(NotFound, match=r"2 of the 3 files model-\*-of-00003"):
+        stored.check_complete()
+    volume.put("model/model-00002-of-00003.safetensors", file_of({}))
+    with opened() as stored:
+        stored.check_complete()
 
 
 def test_the_local_copy_has_small_files_and_only_the_headers_of_weights(model, opened, tmp_path):

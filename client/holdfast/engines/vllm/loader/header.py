@@ -17,6 +17,9 @@ from holdfast.errors import Corrupt, Unsupported
 _LENGTH_BYTES = 8
 _HEADER_BYTES_MAX = 100_000_000
 """The limit of the safetensors library."""
+_DIMENSIONS_MAX = 64
+_ELEMENTS_MAX = (1 << 63) - 1
+"""PyTorch's limit, which also holds for the other dimensions of an empty tensor."""
 
 
 class Dtype(NamedTuple):
@@ -100,12 +103,20 @@ def _tensor(name: str, field: Any, data_start: int, url: str) -> TensorInfo:
         ):
             if dtype not in DTYPES:
                 raise Unsupported(f"tensor {name!r} of {url} has the unknown dtype {dtype!r}")
+            if not _fits_torch(shape, DTYPES[dtype]):
+                raise ValueError(f"tensor {name!r} has a shape that PyTorch cannot represent")
             if math.prod(shape) * DTYPES[dtype].bits != (end - start) * 8:
                 raise ValueError(f"tensor {name!r} has {end - start} bytes for {dtype} {shape}")
             return TensorInfo(
                 name, DTYPES[dtype], tuple(shape), data_start + start, data_start + end
             )
     raise ValueError(f"tensor {name!r} lacks a valid dtype, shape or data_offsets")
+
+
+def _fits_torch(shape: list[int], dtype: Dtype) -> bool:
+    if len(shape) > _DIMENSIONS_MAX or math.prod(filter(None, shape)) > _ELEMENTS_MAX:
+        return False
+    return (shape[-1] if shape else 1) * dtype.bits % 8 == 0
 
 
 def _check_coverage(tensors: list[TensorInfo], offset: int, size: int) -> None:

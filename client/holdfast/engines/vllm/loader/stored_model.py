@@ -6,7 +6,9 @@ import hashlib
 import json
 import os
 import posixpath
+import re
 import tempfile
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import replace
@@ -20,6 +22,8 @@ from holdfast.errors import ConditionFailed, Corrupt, InvalidArgument, NotFound
 
 SAFETENSORS = ".safetensors"
 _INDEX = ".safetensors.index.json"
+_CONSOLIDATED = "consolidated"
+_NUMBERED = re.compile(r"(.+)-\d+-of-(\d+)\.safetensors")
 _ENTRIES_MAX = 10_000
 _SMALL_FILE_BYTES = 64 << 20
 """Configurations and tokenizers are smaller. Larger files hold weights in other formats."""
@@ -78,15 +82,17 @@ class StoredModel:
                 f"{self._url.directory} has no {SAFETENSORS} file, and the load format holdfast "
                 "reads no other format"
             )
-        # Repositories often have two sets of shards, of which a user may have copied only one.
-        indexes = [name for name in self.files if name.endswith(_INDEX) and "/" not in name]
-        missing = {index: self._shards(index) - self.files.keys() for index in indexes}
-        for index, shards in missing.items():
-            if shards and (all(missing.values()) or index == f"model{_INDEX}"):
-                raise NotFound(
-                    f"{self._url.directory}{min(shards)} is missing, although {index} lists it: "
-                    "copy the model again"
-                )
+        # Mistral's repositories have two sets of weights, and vLLM prefers the consolidated one.
+        weights = [name for name in self.files if name.endswith(SAFETENSORS) and "/" not in name]
+        consolidated = [name for name in weights if name.startswith(_CONSOLIDATED)]
+        index = (_CONSOLIDATED if consolidated else "model") + _INDEX
+        if index not in self.files:
+            self._check_numbered(consolidated or weights)
+        elif missing := self._shards(index) - self.files.keys():
+            raise NotFound(
+                f"{self._url.directory}{min(missing)} is missing, although {index} lists it: "
+                "copy the model again"
+            )
 
     def check_unchanged(self) -> None:
         """Raises ConditionFailed if the directory no longer has this version.
@@ -160,11 +166,22 @@ class StoredModel:
         is_small = self.files[name].info.size <= _SMALL_FILE_BYTES
         return not name.endswith(SAFETENSORS) or ("/" in name and is_small)
 
+    def _check_numbered(self, names: list[str]) -> None:
+        """An interrupted copy may lack the index too, and vLLM does not notice missing tensors of
+        a quantized model."""
+        sets = Counter(found.groups() for found in map(_NUMBERED.fullmatch, names) if found)
+        for (stem, total), count in sets.items():
+            if count < int(total):
+                raise NotFound(
+                    f"{self._url.directory} has only {count} of the {int(total)} files "
+                    f"{stem}-*-of-{total}{SAFETENSORS}: copy the model again"
+                )
+
     def _shards(self, index: str) -> set[str]:
         try:
             weight_map = json.loads(self.files[index].read())["weight_map"]
             return {posixpath.normpath(shard) for shard in weight_map.values()}
-        except (ValueError, TypeError, KeyError, AttributeError) as error:
+        except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
             raise Corrupt(
                 f"{self._url.directory}{index} is not an index with a weight_map: {error!r}"
             ) from None
