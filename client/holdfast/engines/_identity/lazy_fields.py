@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from threading import Lock, Thread
 
@@ -42,12 +43,14 @@ class LazyFields:
             self._fields = self._find()
         except Exception as error:  # whatever an engine's own parts raise: others wait for an end
             known = isinstance(error, HoldfastError | OSError | ValueError)
+            is_refusal = isinstance(error, ConfigInvalid | Unsupported)
             self._connection.counters.add("facts_missing")
-            self._connection.log.error(
+            self._connection.log.log(
+                logging.WARNING if is_refusal else logging.ERROR,
                 "failed to compute the model's fingerprint, serving goes on without the "
                 "cluster: %s%s",
                 error,
-                "" if isinstance(error, ConfigInvalid | Unsupported) else _TO_SET,
+                "" if is_refusal else _TO_SET,
                 exc_info=None if known else error,
             )
         with self._lock:

@@ -12,7 +12,7 @@ from holdfast.engines.vllm.model.cache_groups import layer_specs
 from holdfast.engines.vllm.model.engine_settings import NOT_CAUSAL
 from holdfast.engines.vllm.model.known_settings import ACCOUNTED_FOR, FINGERPRINTED, REFUSED
 from holdfast.errors import ConfigInvalid
-from tests.engines.vllm.contents.configs import HAS_MANAGERS, RELEASE, Partial
+from tests.engines.vllm.contents.configs import HAS_MANAGERS, RELEASE, Partial, speculative_config
 from tests.engines.vllm.contents.scenario import Deployment, Group, Model, Prompt
 
 TWO_RANKS = Deployment((Prompt(40),), ranks=2)
@@ -58,7 +58,7 @@ def mean_pooling(config, cache):
 
 def drafting(method, **more):
     def edit(config, cache):
-        config.speculative_config = Partial(method=method, max_num_new_slots_for_drafting=0, **more)
+        config.speculative_config = speculative_config(method, **more)
         config.speculative_config.use_eagle = config.speculative_config.use_eagle_block_drop = bool
 
     return edit

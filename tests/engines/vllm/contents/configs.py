@@ -1,5 +1,6 @@
 """vLLM's configuration objects for a scenario, in the forms of 0.32 and of later releases."""
 
+import dataclasses
 from types import SimpleNamespace
 
 import torch
@@ -9,6 +10,7 @@ from vllm.v1 import kv_cache_interface as kv
 from vllm.v1.core import single_type_kv_cache_manager as managers
 
 from holdfast.engines._core.versions import release_of
+from holdfast.engines.vllm.model.engine_settings import default_of
 from tests.engines.vllm.contents.scenario import BLOCK, DRAFT_TOKENS, LATENT
 
 RELEASE = release_of(vllm.__version__)[:2]
@@ -30,6 +32,14 @@ class Partial(SimpleNamespace):
             raise AttributeError(name)
 
 
+def speculative_config(method, **settings):
+    """Has the fields and defaults of vLLM's class, without its need for a checkpoint."""
+    real = vllm_config.SpeculativeConfig
+    kind = type(real.__name__, (Partial,), {"__dataclass_fields__": real.__dataclass_fields__})
+    defaults = {field.name: default_of(field) for field in dataclasses.fields(real)}
+    return kind(**defaults | settings | {"method": method}, max_num_new_slots_for_drafting=0)
+
+
 def engine_config(model, deployment, settings):
     cache = vllm_config.CacheConfig(
         block_size=BLOCK, enable_prefix_caching=deployment.prefix_caching
@@ -41,7 +51,6 @@ def engine_config(model, deployment, settings):
         mm_processor_kwargs=deployment.image_pixels and {"max_pixels": deployment.image_pixels},
     )
     drafts = DRAFT_TOKENS if model.lookahead else 0
-    speculative = Partial(method="mtp", max_num_new_slots_for_drafting=0)
     batches = 1 + deployment.overlaps_steps
     return Partial(
         cache_config=cache,
@@ -67,7 +76,7 @@ def engine_config(model, deployment, settings):
             kv_role="kv_both", kv_load_failure_policy="recompute",
             kv_connector_extra_config={"load_policy": "always", **settings, **deployment.settings},
         ),
-        speculative_config=speculative if drafts else None,
+        speculative_config=speculative_config("mtp") if drafts else None,
         observability_config=vllm_config.ObservabilityConfig(), attention_config=Partial(),
         load_config=Partial(load_format="auto"), aux_output_config=Partial(),
         profiler_config=Partial(), use_v2_model_runner=True,

@@ -64,9 +64,6 @@ def settings_fields(vllm_config: Any) -> Fields:
     method = getattr(vllm_config.speculative_config, "method", None)
     if method in DRAFTS_FROM_HIDDEN_STATES:
         fields["drafter"] = f"{method}/{lookahead_tokens(vllm_config)}"
-    for name in ("quantization", "kv_cache_dtype"):
-        if value := getattr(vllm_config.speculative_config, name, None):
-            fields[f"speculative_config.{name}"] = str(value)
     return fields
 
 

@@ -24,6 +24,12 @@ FINGERPRINTED = (
     "multimodal_config.video_pruning_method",
     "multimodal_config.mm_encoder_attn_dtype",
     "multimodal_config.mm_encoder_fp8_scale_path",
+    "speculative_config.quantization",
+    "speculative_config.kv_cache_dtype",
+    "speculative_config.code_revision",
+    "speculative_config.subfolder",
+    "speculative_config.speculator_options",
+    "speculative_config.use_heterogeneous_vocab",
 )
 """Settings that change KV but not vLLM's block hashes. They are part of the fingerprint unless they
 have their default."""
@@ -106,6 +112,22 @@ _ACCOUNTED_FOR = {
         mm_encoder_fp8_scale_save_path mm_encoder_only mm_encoder_tp_mode mm_hasher_algorithm
         mm_ipc_gpu_memory_gb mm_processor_cache_gb mm_processor_cache_type mm_shm_cache_buffer_name
         mm_shm_cache_max_object_size_mb mm_tensor_ipc skip_mm_profiling
+    """,
+    "speculative_config": """
+        attention_backend custom_method disable_eagle_block_drop disable_lookahead_block_hashes
+        disable_padded_drafter_batch draft_decode_context_parallel_size draft_enable_eplb
+        draft_lm_head_quantization draft_load_config draft_model_config draft_parallel_config
+        draft_sample_method draft_temperature_scale draft_tensor_parallel_size dspark_draft_topk
+        enable_adaptive_verification enforce_eager fly_entropy_threshold fly_entropy_top_k
+        fly_window_size index_share_for_mtp_iteration max_model_len method model moe_backend
+        num_speculative_tokens num_speculative_tokens_per_batch_size parallel_drafting
+        prefill_context_kv_only prefill_skip_draft_verification prompt_lookup_max prompt_lookup_min
+        rejection_sample_method resolved_draft_num_redundant_experts revision
+        suffix_decoding_corpus_tokens suffix_decoding_max_cached_requests
+        suffix_decoding_max_spec_factor suffix_decoding_max_tree_depth
+        suffix_decoding_min_token_prob synthetic_acceptance_length synthetic_acceptance_rates
+        target_model_config target_parallel_config tensor_parallel_size use_local_argmax_reduction
+        xpress_topc
     """,
 }
 
