@@ -52,14 +52,18 @@ class Staging:
             )
         return max(1, min(BLOCKS_MAX, self.nbytes // slot_bytes // _PIECES_AT_ONCE))
 
-    def take(self, nbytes: int) -> int | None:
-        """Reserves a range and returns its offset, or None if there is no room at present."""
+    def take(self, nbytes: int, *, is_early: bool) -> int | None:
+        """Reserves a range and returns its offset, or None if there is no room at present.
+
+        An early range is held for as long as a caller's stream is busy. Those lie in the first
+        half, so that the second keeps serving other calls.
+        """
         offset = 0
         for start, end in self._taken:
             if start - offset >= nbytes:
                 break
             offset = end
-        if offset + nbytes > self.nbytes:
+        if offset + nbytes > (self.nbytes // 2 if is_early else self.nbytes):
             return None
         bisect.insort(self._taken, (offset, offset + nbytes))
         return offset

@@ -116,6 +116,11 @@ class Transfer:
         """The number of blocks that wait for a piece."""
         return len(self.statuses) - self.begun
 
+    @property
+    def is_early(self) -> bool:
+        """Whether `is_ready` has yet to return True. Unlike that, it does not call CUDA."""
+        return self._mark is not None
+
     def is_ready(self) -> bool:
         """Returns whether the caller's earlier work has ended, so that its memory may be used."""
         if self._mark is not None and self._mark.done:

@@ -80,7 +80,7 @@ class TransferQueue:
                 raise translated(error) from error
             self._transfers.add(transfer)
             # Only a staged get can use the staging memory before the caller's work has ended.
-            if (request.is_put or request.may_go_direct) and not transfer.is_ready():
+            if not transfer.is_ready() and (request.is_put or request.may_go_direct):
                 self._stall(transfer)
             else:
                 self._waiting[transfer] = None
@@ -179,7 +179,12 @@ class TransferQueue:
     def _take_turns(self) -> None:
         while (transfer := next(iter(self._waiting), None)) is not None:
             count = min(transfer.piece_blocks, transfer.left)
-            offset = self.staging.take(count * slot_bytes_of(transfer.request.segments.block_bytes))
+            nbytes = count * slot_bytes_of(transfer.request.segments.block_bytes)
+            offset = self.staging.take(nbytes, is_early=transfer.is_early)
+            if offset is None and transfer.is_early:
+                del self._waiting[transfer]
+                self._stall(transfer)
+                continue
             if offset is None:
                 return  # The next in turn gets a whole piece: many small ones would cost more.
             piece = Piece(transfer, count, self._route, offset)

@@ -128,7 +128,7 @@ class Segments:
 class DeviceSegments(Segments):
     """Segments with planes in GPU memory. They keep their layout, which kernels need too."""
 
-    __slots__ = ("indices", "parts", "regions", "report", "stream")
+    __slots__ = ("_stream_owner", "indices", "parts", "regions", "report", "stream")
 
     def __init__(
         self,
@@ -136,21 +136,23 @@ class DeviceSegments(Segments):
         parts: Sequence[_Part],
         indices: npt.NDArray[np.int64],
         regions: Sequence[Region],
-        stream: int | None = None,
     ) -> None:
         super().__init__(native)
         self.parts = parts
         self.indices = indices
         self.regions = regions
-        self.stream = stream
+        self.stream: int | None = None
+        self._stream_owner: object = None
+        """A library destroys its stream with the last reference."""
         self.report: GpuReport | None = None
 
     def on_stream(self, stream: Any) -> Segments:
         """See `Segments.on_stream`."""
         if any(region.memory is None for region in self.regions):
             return super().on_stream(stream)
-        handle = stream_handle(stream)
-        return DeviceSegments(self._native, self.parts, self.indices, self.regions, handle)
+        ordered = DeviceSegments(self._native, self.parts, self.indices, self.regions)
+        ordered.stream, ordered._stream_owner = stream_handle(stream), stream
+        return ordered
 
     def gpu_report(self) -> GpuReport | None:
         """See `Segments.gpu_report`."""

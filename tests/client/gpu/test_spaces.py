@@ -161,6 +161,25 @@ def test_calls_wait_for_the_callers_stream_and_for_no_other(space, cupy, gpu, na
     assert np.array_equal(array.host[:8], VALUES[:8])
 
 
+def test_gets_behind_a_busy_stream_neither_time_out_nor_delay_others(stored, cupy, gpu):
+    arrays, busy = [zeros(cupy) for _ in range(4)], cupy.cuda.Stream(non_blocking=True)
+    *behind, beside = (gpu.register(array, BLOCK_BYTES).blocks() for array in arrays)
+    gate = busy.hold()
+    pendings = [stored.futures.get(KEYS, it.on_stream(busy), deadline=3) for it in behind]
+    assert stored.get(KEYS, beside, deadline=10).all_hit
+    with pytest.raises(holdfast.DeadlineExceeded, match="still in flight"):
+        pendings[-1].result(timeout=3.1)
+    gate.set()
+    assert [pending.result().hits for pending in pendings] == [COUNT] * 3
+    assert all(np.array_equal(array.host, VALUES) for array in arrays)
+
+
+def test_segments_keep_their_stream_alive(stored, cupy, gpu):
+    blocks = gpu.register(zeros(cupy), BLOCK_BYTES).blocks()
+    segments = blocks.on_stream(cupy.cuda.Stream(non_blocking=True))
+    assert stored.get(KEYS, segments).all_hit
+
+
 def test_an_interface_without_a_stream_waits_for_the_default_one(space, cupy, gpu):
     array = OnlyCudaArrayInterface(cupy.asarray(VALUES), version=2, stream=None)
     assert space.put(KEYS, gpu.register(array, BLOCK_BYTES).blocks()).all_kept
