@@ -215,7 +215,8 @@ def register_array(
     # PyTorch exports a tensor only while its GPU is the current one.
     named = cuda_index(array)
     with contextlib.nullcontext() if named is None else cupy.cuda.Device(named):
-        tensor = device_tensor(array)
+        unused = cupy.cuda.Stream(non_blocking=True)
+        tensor = device_tensor(array, unused.ptr)
     index, kind = gpu.index if gpu else named or 0, DEVICE_MEMORY
     if tensor.nbytes:  # An empty array has no address.
         index, kind = locate(cupy, tensor.address)

@@ -8,14 +8,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from holdfast._memory.dlpack import (
-    CUDA_DEVICES,
-    NO_ORDERING,
-    Tensor,
-    device_name,
-    export,
-    is_on_device,
-)
+from holdfast._memory.dlpack import CUDA_DEVICES, Tensor, device_name, export, is_on_device
 from holdfast.errors import InvalidArgument, Unsupported
 
 LEGACY_STREAM = 1
@@ -42,21 +35,22 @@ def cuda_index(source: Any) -> int | None:
     return index if kind in CUDA_DEVICES else None
 
 
-def device_tensor(source: Any) -> Tensor:
-    """Returns the memory of a device array. Raises InvalidArgument or Unsupported."""
+def device_tensor(source: Any, stream: int) -> Tensor:
+    """Returns the memory of a device array. Raises InvalidArgument or Unsupported.
+
+    Its library may make `stream` wait. DLPack has -1 for no stream, but JAX takes that for one.
+    """
     if not is_device_array(source):
         raise InvalidArgument(
             f"{type(source).__name__} is not an array in GPU memory that supports DLPack or "
             "__cuda_array_interface__"
         )
-    if not hasattr(source, "__dlpack_device__"):
-        return _from_interface(source)
-    if cuda_index(source) is None:
+    if hasattr(source, "__dlpack_device__") and cuda_index(source) is None:
         raise Unsupported(
             f"the array is on {device_name(source)}, but only CUDA devices are supported: copy it "
             "to host memory"
         )
-    return _exported(source, NO_ORDERING)
+    return _exported(source, stream) or _from_interface(source)
 
 
 def order_behind(source: Any, stream: int) -> int | None:
@@ -64,8 +58,7 @@ def order_behind(source: Any, stream: int) -> int | None:
 
     An array without DLPack cannot do that. Its own stream is returned instead, if it has one.
     """
-    if hasattr(source, "__dlpack_device__"):
-        _exported(source, stream)
+    if _exported(source, stream) is not None:
         return None
     interface = source.__cuda_array_interface__
     if interface.get("version", 0) < 3:  # Earlier versions do not name a stream.
@@ -88,13 +81,27 @@ def stream_handle(stream: Any) -> int:
     return handle or LEGACY_STREAM
 
 
-def _exported(source: Any, stream: int) -> Tensor:
+def _exported(source: Any, stream: int) -> Tensor | None:
+    """Returns None if `__cuda_array_interface__` has to be used instead of DLPack."""
+    if not hasattr(source, "__dlpack_device__"):
+        return None
     try:
         return export(source, stream=stream)
     except (BufferError, RuntimeError, TypeError, ValueError) as error:
+        # CuPy refuses the element types that DLPack lacks, such as structures.
+        if isinstance(error, BufferError) and _interface_suffices(source):
+            return None
         raise InvalidArgument(
             f"{type(source).__name__} failed to export its memory through DLPack: {error}"
         ) from error
+
+
+def _interface_suffices(source: Any) -> bool:
+    try:
+        interface = source.__cuda_array_interface__
+        return interface["stream"] is not None and interface["typestr"][1] != "O"
+    except Exception:  # Libraries raise errors of their own.
+        return False
 
 
 def _from_interface(source: Any) -> Tensor:
@@ -112,7 +119,7 @@ def _from_interface(source: Any) -> Tensor:
     if interface.get("mask") is not None:
         raise InvalidArgument("a masked array cannot be registered: register its data")
     for axis, (length, stride) in enumerate(zip(shape, strides or (), strict=False)):
-        if length > 1 and stride != item_bytes * math.prod(shape[axis + 1 :]):
+        if length > 1 and 0 not in shape and stride != item_bytes * math.prod(shape[axis + 1 :]):
             raise InvalidArgument(
                 f"the array of shape {shape} and strides {strides} is not C-contiguous: register "
                 "the whole array that it is a view of, or a contiguous copy"

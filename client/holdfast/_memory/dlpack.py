@@ -16,8 +16,6 @@ _HOST_DEVICES = (1, 3, 11)
 """kDLCPU, kDLCUDAHost, kDLROCMHost: memory that this process reads and writes directly."""
 CUDA_DEVICES = (2, 13)
 """kDLCUDA, kDLCUDAManaged."""
-NO_ORDERING = -1
-"""The stream of a consumer that only wants the address."""
 _DEVICE_NAMES = {2: "CUDA", 7: "Vulkan", 8: "Metal", 10: "ROCm", 13: "CUDA managed", 14: "oneAPI"}
 _READ_ONLY = 1
 _VERSION_MAX = (1, 0)
@@ -106,6 +104,8 @@ def _open(capsule: object) -> tuple[_Tensor, bool]:
 
 def _contiguous_elements(tensor: _Tensor) -> int:
     shape = [tensor.shape[axis] for axis in range(tensor.ndim)]
+    if 0 in shape:
+        return 0
     elements = 1
     for axis in reversed(range(tensor.ndim)):
         if tensor.strides and shape[axis] > 1 and tensor.strides[axis] != elements:

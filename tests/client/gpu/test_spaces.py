@@ -42,6 +42,18 @@ def on_host(space):
     return found
 
 
+class LikeJax:
+    """It takes -1 for the handle of a stream: https://github.com/NVIDIA/cuda-python/issues/285"""
+
+    def __init__(self, cupy, array):
+        self._cupy, self._array = cupy, array
+        self.__dlpack_device__ = array.__dlpack_device__
+
+    def __dlpack__(self, *, stream, max_version):
+        self._cupy.find(stream)
+        return self._array.__dlpack__(stream=stream, max_version=max_version)
+
+
 def zeros(cupy):
     return cupy.adopt(np.zeros_like(VALUES))
 
@@ -84,8 +96,13 @@ def test_a_round_trip(wide_cluster, cupy, new_name, transport, settings):
         lambda cupy, host: OnlyCudaArrayInterface(cupy.adopt(host.view(np.float32))),
         lambda cupy, host: OnlyCudaArrayInterface(cupy.adopt(host.view(np.uint16)), typestr="<V2"),
         lambda cupy, host: OnlyCudaArrayInterface(cupy.adopt(host), typestr="<f1"),
+        lambda cupy, host: cupy.adopt(host.view("u2,u2")),
+        lambda cupy, host: LikeJax(cupy, cupy.adopt(host)),
     ],
-    ids=["bfloat16", "float8", "interface", "interface-bfloat16", "interface-float8"],
+    ids=[
+        *("bfloat16", "float8", "interface", "interface-bfloat16", "interface-float8"),
+        *("not-in-dlpack", "like-jax"),
+    ],
 )
 def test_any_array_is_passed_without_a_region(space, cupy, kind):
     memory = zeros(cupy)
@@ -126,6 +143,12 @@ def test_a_miss_leaves_its_memory_and_the_blocks_behind_it_are_read(stored, cupy
     assert result.reasons == {"absent": 1}
     assert not array.host[0].any()
     assert np.array_equal(array.host[1:], VALUES[1:])
+
+
+def test_an_empty_array_is_contiguous_whatever_its_strides(cupy, gpu):
+    array = cupy.adopt(np.zeros((3, 4), np.uint8)[:, :0])
+    assert gpu.register(OnlyCudaArrayInterface(array, strides=(1, 1))).nbytes == 0
+    assert gpu.register(array).nbytes == 0
 
 
 def test_no_keys_are_no_work(space, cupy, gpu):
