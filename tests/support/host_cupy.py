@@ -49,6 +49,8 @@ class HostCupy(ModuleType):
         self.copied: list[list[int]] = []
         """The blocks of each copy kernel that has ended."""
         self.pinned: dict[int, int] = {}
+        self.contexts: set[int] = set()
+        """The GPUs on which the process has a context, which takes much of a GPU's memory."""
         self._handles = itertools.count(_LEGACY_STREAM)
         self._by_handle: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
         self._arrays: weakref.WeakSet[DeviceArray] = weakref.WeakSet()
@@ -57,8 +59,8 @@ class HostCupy(ModuleType):
         self._holds_copies, self._held_copies = False, 0
         self._default = Stream(self)
         self.cuda = SimpleNamespace(
-            alloc=lambda nbytes: self.empty(nbytes, np.uint8),
-            Device=self._device,
+            alloc=self._reuse,
+            Device=partial(Device, self),
             Stream=lambda *, non_blocking: Stream(self),
             Event=lambda *, block, disable_timing: Event(self, block),
             get_current_stream=self._current_stream,
@@ -93,7 +95,7 @@ class HostCupy(ModuleType):
 
     def adopt(self, host: np.ndarray, type_code: int | None = None) -> DeviceArray:
         """Returns a device array whose memory is that of `host`. type_code: as DLPack has it."""
-        array = DeviceArray(self, host, getattr(self._thread, "device", 0), type_code)
+        array = DeviceArray(self, host, self.get_device(), type_code)
         self._arrays.add(array)
         return array
 
@@ -121,6 +123,17 @@ class HostCupy(ModuleType):
         if (found := self._by_handle.get(handle or _LEGACY_STREAM)) is None:
             raise CUDARuntimeError("cudaErrorInvalidResourceHandle")
         return found
+
+    def get_device(self) -> int:
+        return getattr(self._thread, "device", 0)
+
+    def set_device(self, index: int) -> None:
+        """As since CUDA 12, it creates the GPU's context and makes it the thread's."""
+        self._thread.device = index
+        self.contexts.add(index)
+
+    def thread_has_context(self) -> bool:
+        return hasattr(self._thread, "device")
 
     def entered_streams(self) -> list[Stream]:
         return self._thread.__dict__.setdefault("streams", [self._default])
@@ -181,13 +194,11 @@ class HostCupy(ModuleType):
     def _current_stream(self) -> Stream:
         return self.entered_streams()[-1]
 
-    @contextlib.contextmanager
-    def _device(self, index: int) -> Iterator[None]:
-        before, self._thread.device = getattr(self._thread, "device", 0), index
-        try:
-            yield
-        finally:
-            self._thread.device = before
+    def _reuse(self, nbytes: int) -> DeviceArray:
+        """As CuPy's pool, it returns memory that the current stream's earlier work still uses."""
+        array = self.empty(nbytes, np.uint8)
+        array.fill(_GARBAGE)
+        return array
 
     def _pin(self, address: int, nbytes: int, flags: int) -> None:
         if self.refuses_to_pin:
@@ -203,6 +214,26 @@ class HostCupy(ModuleType):
             if 0 <= address - array.ptr < array.host.nbytes:
                 return found(type=2, device=array.index)
         return found(type=0, device=-2)
+
+
+class Device:
+    """As CuPy's: entering sets the device only if it differs, and leaving always does."""
+
+    def __init__(self, cupy: HostCupy, index: int) -> None:
+        self._cupy = cupy
+        self._index = index
+
+    def use(self) -> None:
+        self._cupy.set_device(self._index)
+
+    def __enter__(self) -> Device:
+        self._before = self._cupy.get_device()
+        if self._before != self._index:
+            self.use()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._cupy.set_device(self._before)
 
 
 class Stream:
@@ -267,6 +298,7 @@ class Event:
     def __init__(self, cupy: HostCupy, block: bool) -> None:
         assert block, "a thread that waits for any other event spins"
         self.ptr = cupy.add(self)
+        self._cupy = cupy
         self.reached: Callable[[float], bool] = lambda _wait_s: True
 
     def record(self, stream: Stream) -> None:
@@ -274,6 +306,7 @@ class Event:
 
     @property
     def done(self) -> bool:
+        self._cupy.set_device(self._cupy.get_device())
         return self.reached(0)
 
     def synchronize(self) -> None:

@@ -76,6 +76,12 @@ class CudaDevice:
         """Returns a context in which this is the thread's current GPU."""
         return self.cupy.cuda.Device(self.index)
 
+    def bind_thread(self) -> None:
+        """Makes this the GPU of one of Holdfast's own threads. A thread begins on GPU 0, where its
+        CUDA calls would create a context of some hundred megabytes."""
+        with contextlib.suppress(self.cupy.cuda.runtime.CUDARuntimeError):  # Later calls report it.
+            self.current().use()
+
     def mark(self, arrays: Iterable[Any] = (), stream: int | None = None) -> Any:
         """Returns an event behind the work so far in `stream`, or else in the arrays' streams."""
         try:
@@ -105,9 +111,10 @@ class CudaDevice:
 
     def flush_remote_writes(self) -> None:
         """Makes what NICs have written visible to kernels, unless the GPU does that itself."""
-        with self.current():
+        with self.current() as current:
             ordering = self.cupy.cuda.runtime.deviceGetAttribute(_WRITES_ORDERING, self.index)
             if ordering < cuda_driver.FLUSH_TO_OWNER:
+                current.use()  # The driver needs a context, which a new thread lacks.
                 cuda_driver.flush_remote_writes()
 
     def pin(self, address: int, nbytes: int) -> int:
@@ -134,7 +141,7 @@ class CudaStream:
     errors. None of them waits for a caller's stream: see `CudaDevice.mark`."""
 
     def __init__(self, device: CudaDevice) -> None:
-        self._device = device
+        self.device = device
         self._lock = Lock()
         self._tiles = lru_cache(_LAYOUTS_MAX)(self._upload_tiles)
         self._factors = lru_cache(_LAYOUTS_MAX)(self._upload_factors)
@@ -153,11 +160,11 @@ class CudaStream:
                 np.int64(slots.slot_bytes),
                 np.int32(into_pages),
             )
-            self._device.copy_kernel((_THREAD_BLOCKS,), (_THREADS,), arguments)
+            self.device.copy_kernel((_THREAD_BLOCKS,), (_THREADS,), arguments)
 
     def checksums(self, layout: Layout, blocks: Numbers) -> list[int]:
         """Returns the CRC-32C of up to BLOCKS_MAX blocks, including all that NICs have written."""
-        device = self._device
+        device = self.device
         device.flush_remote_writes()
         with self._completed():
             factors, checksum_of_zeros = self._factors(layout)
@@ -167,6 +174,12 @@ class CudaStream:
             self._synchronize()  # `asnumpy` would spin instead.
             found: list[int] = device.cupy.asnumpy(self._checksums)[: len(blocks)].tolist()
         return found
+
+    def allocate(self, nbytes: int) -> Any:
+        """Returns memory for this stream. CuPy's pool hands out memory that the current stream's
+        earlier work may still use, so that must not be a caller's."""
+        with self._completed():
+            return self.device.cupy.cuda.alloc(nbytes)
 
     def read(self, address: int, nbytes: int) -> bytes:
         """Returns bytes of the GPU's memory."""
@@ -181,20 +194,20 @@ class CudaStream:
 
     def _copy_bytes(self, target: int, source: int, nbytes: int) -> None:
         with self._completed():
-            runtime = self._device.cupy.cuda.runtime
+            runtime = self.device.cupy.cuda.runtime
             runtime.memcpyAsync(target, source, nbytes, _INFER_DIRECTION, self._stream.ptr)
 
     @contextlib.contextmanager
     def _completed(self) -> Iterator[None]:
         """Makes this the current stream, and waits at the end for what it was given."""
-        with self._lock, self._device.current(), self._stream:
+        with self._lock, self.device.current(), self._stream:
             try:
                 yield
             finally:
                 self._synchronize()
 
     def _synchronize(self) -> None:
-        done = self._device.event()
+        done = self.device.event()
         done.record(self._stream)
         done.synchronize()
 
@@ -208,11 +221,11 @@ class CudaStream:
 
     def _upload_tiles(self, layout: Layout) -> tuple[Any, int]:
         tiles = tiles_of(layout)
-        return self._device.cupy.asarray(tiles.view(np.int64)), len(tiles)
+        return self.device.cupy.asarray(tiles.view(np.int64)), len(tiles)
 
     def _upload_factors(self, layout: Layout) -> tuple[Any, int]:
         tiles = tiles_of(layout)
-        factors = self._device.cupy.asarray(crc_tables.factors(tiles))
+        factors = self.device.cupy.asarray(crc_tables.factors(tiles))
         return factors, crc32c(bytes(tiled_bytes(tiles)))
 
 

@@ -25,8 +25,7 @@ def probe_gpu_direct(device: CudaDevice, rdma_device: str) -> str:
     mechanisms = set()
     for port in usable_ports(rdma_device):
         try:
-            with device.current():
-                scratch = device.cupy.cuda.alloc(_SCRATCH_BYTES)
+            scratch = device.control.allocate(_SCRATCH_BYTES)
             with loopback(load_verbs(), port) as pair:
                 mechanisms.add(_probe(pair, device, scratch.ptr))
         except Exception as error:  # pyverbs and CuPy each have errors of their own.

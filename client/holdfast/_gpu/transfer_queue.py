@@ -126,6 +126,7 @@ class TransferQueue:
     # ------------------------------------------------------------------------ threads
 
     def _work(self) -> None:
+        self._route.stream.device.bind_thread()
         while (piece := self._runnable.get()) is not None:
             self._advance(piece)
             del piece  # It would keep the caller's memory allocated while this thread is idle.
@@ -145,6 +146,7 @@ class TransferQueue:
                 self._fail(piece, error)
 
     def _watch(self) -> None:
+        self._route.stream.device.bind_thread()
         while not self._is_closed:
             poll_s = STREAM_POLL_S if self._stalled else _DEADLINE_POLL_S
             self._wake_timer.wait(poll_s if self._stalled or self._waiting else None)

@@ -1,12 +1,16 @@
 """The kernels and copies through CuPy: on the stand-in, and on a real GPU where there is one."""
 
+import contextlib
+import ctypes
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 import holdfast
+from holdfast._gpu import probe
 from holdfast._gpu.cuda_device import Slots, cuda_device
 from holdfast._gpu.staging import Staging
 from holdfast._gpu.tiles import Runs
@@ -78,6 +82,37 @@ def test_remote_writes_are_flushed_before_they_are_read(cupy, monkeypatch):
         holdfast.Unsupported, match="cuFlushGPUDirectRDMAWrites failed with error 801"
     ):
         cuda_device(0).control.checksums(layout, [1])
+
+
+def test_a_thread_that_has_never_used_cuda_can_flush(cupy, monkeypatch):
+    cupy.writes_ordering = 0
+    driver = SimpleNamespace(
+        cuFlushGPUDirectRDMAWrites=lambda *_: 0 if cupy.thread_has_context() else 201,
+        cuGetErrorName=lambda *_: 1,
+    )
+    monkeypatch.setattr(cuda_driver, "library", lambda: driver)
+    with ThreadPoolExecutor(1) as new_thread:
+        new_thread.submit(cuda_device(0).flush_remote_writes).result()
+
+
+def test_the_self_test_leaves_alone_memory_that_the_callers_stream_uses(cupy, stream, monkeypatch):
+    class Nic:
+        def register_gpu_memory(self, *_memory, readonly):
+            return SimpleNamespace(rkey=0, close=lambda: None), "dma-buf"
+
+        def read(self, address, _key, nbytes):
+            stream.synchronize()  # The caller's earlier work runs at the worst moment.
+            return ctypes.string_at(address, nbytes)
+
+        def write(self, address, _key, data):
+            ctypes.memmove(address, data, len(data))
+
+    nic = Nic()
+    nic.device = nic
+    monkeypatch.setattr(probe, "usable_ports", lambda _choice: [("nic",)])
+    monkeypatch.setattr(probe, "load_verbs", lambda: None)
+    monkeypatch.setattr(probe, "loopback", lambda *_: contextlib.nullcontext(nic))
+    assert probe.probe_gpu_direct(cuda_device(0), "") == "dma-buf"
 
 
 def test_a_machine_without_cupy_is_told_what_to_install(monkeypatch):
