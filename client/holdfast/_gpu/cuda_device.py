@@ -147,6 +147,7 @@ class CudaStream:
         self._factors = lru_cache(_LAYOUTS_MAX)(self._upload_factors)
         with device.current():
             self._stream = device.cupy.cuda.Stream(non_blocking=True)
+        self.ptr: int = self._stream.ptr
         with self._completed():
             self._steps = device.cupy.asarray(crc_tables.steps())
             self._checksums = device.cupy.empty(BLOCKS_MAX, np.uint32)
@@ -195,7 +196,7 @@ class CudaStream:
     def _copy_bytes(self, target: int, source: int, nbytes: int) -> None:
         with self._completed():
             runtime = self.device.cupy.cuda.runtime
-            runtime.memcpyAsync(target, source, nbytes, _INFER_DIRECTION, self._stream.ptr)
+            runtime.memcpyAsync(target, source, nbytes, _INFER_DIRECTION, self.ptr)
 
     @contextlib.contextmanager
     def _completed(self) -> Iterator[None]:

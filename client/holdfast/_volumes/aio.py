@@ -9,7 +9,7 @@ from contextvars import copy_context
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from holdfast._volumes.data.device_view import with_device_views
+from holdfast._volumes.data.device_view import run_delegated, with_device_views
 from holdfast._volumes.values import POLL_S, Change, Entry
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ class VolumeAio:
         @wraps(call)
         async def run(*args: _Arguments.args, **kwargs: _Arguments.kwargs) -> _Result:
             ordered = partial(call, *with_device_views(args), **with_device_views(kwargs))
-            started = executor.submit(copy_context().run, ordered)
+            started = executor.submit(copy_context().run, run_delegated, ordered)
             waited = asyncio.wrap_future(started)
             try:
                 return await asyncio.shield(waited)

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 import holdfast
+from tests.support.host_cupy import WAIT_S
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("shared_gpu", "stream")]
 LARGE_BYTES = (3 << 20) + 5_000
@@ -77,6 +78,42 @@ def test_asyncio_calls_wait_for_the_stream_of_the_loops_thread(volume, cupy):
     asyncio.run(main())
     assert np.array_equal(cupy.asnumpy(array), values)
     assert volume.batch.get(["b", "c"]) == [values.tobytes()] * 2
+
+
+def test_asyncio_calls_do_not_wait_for_the_default_stream(volume, cupy):
+    values = values_of(LARGE_BYTES)
+    gate = cupy.find(0).hold()
+    with holdfast.Gpu(staging_bytes=16 << 20, stream_wait_s=WAIT_S) as gpu:
+
+        async def main():
+            putting = asyncio.ensure_future(volume.aio.put("a", gpu.register(cupy.asarray(values))))
+            done, _ = await asyncio.wait([putting], timeout=WAIT_S / 3)
+            gate.set()
+            await putting
+            assert done
+
+        asyncio.run(main())
+    assert volume.get("a") == values.tobytes()
+
+
+def test_asyncio_refuses_arrays_whose_stream_it_cannot_know(volume, cupy):
+    values = values_of(70_000)
+    asyncio.run(volume.aio.put_many({"a": cupy.asarray(values)}.items()))
+    assert volume.get("a") == values.tobytes()
+    with pytest.raises(holdfast.InvalidArgument, match="in a list or a dict"):
+        asyncio.run(volume.aio.put_many(zip(["b"], [cupy.asarray(values)], strict=True)))
+    assert not volume.exists("b")
+    asyncio.run(volume.aio.put_many(zip(["b"], [values], strict=True)))
+
+
+def test_no_thread_creates_a_context_on_another_gpu(volume, cupy):
+    cupy.cuda.Device(1).use()
+    cupy.contexts.clear()
+    array = cupy.asarray(values_of(LARGE_BYTES))
+    with holdfast.Gpu(1, staging_bytes=16 << 20) as gpu:
+        asyncio.run(volume.aio.put("a", gpu.register(array)))
+        volume.read_into("a", gpu.register(array))
+    assert cupy.contexts == {1}
 
 
 def test_a_stream_that_never_ends_is_named(volume, cupy, stream):

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, ItemsView, Iterator, Mapping
+from contextvars import ContextVar
 from threading import Event
-from typing import Any
+from typing import Any, TypeVar
 
 from holdfast._gpu.gpu import ArrayRegion, register_array
 from holdfast._gpu.staging import CLOSE_S
 from holdfast._gpu.transfer_queue import STREAM_POLL_S
 from holdfast._memory.device_arrays import is_device_array
 from holdfast._native_errors import translated
-from holdfast.errors import DeadlineExceeded, Unavailable
+from holdfast.errors import DeadlineExceeded, InvalidArgument, Unavailable
 from holdfast_native import NativeError
+
+_Result = TypeVar("_Result")
+_is_delegated = ContextVar("is_delegated", default=False)
 
 
 class DeviceView:
@@ -23,6 +27,11 @@ class DeviceView:
 
     def __init__(self, source: Any) -> None:
         """Notes the work that this thread's stream has been given so far."""
+        if _is_delegated.get():
+            raise InvalidArgument(
+                "an asyncio call cannot order GPU arrays from an iterator behind the caller's "
+                "stream: pass them in a list or a dict"
+            )
         self.region: ArrayRegion = (
             source
             if isinstance(source, ArrayRegion)
@@ -34,6 +43,8 @@ class DeviceView:
 
     def wait_for_stream(self) -> None:
         """Returns once that work has ended. Raises DeadlineExceeded."""
+        if _is_delegated.get():
+            self._device.bind_thread()
         limit_s = self.region.gpu._stream_wait_s
         until_s = time.monotonic() + limit_s
         while not self._mark.done:
@@ -84,11 +95,20 @@ def is_on_gpu(source: Any) -> bool:
     return isinstance(source, ArrayRegion) or is_device_array(source)
 
 
+def run_delegated(call: Callable[[], _Result]) -> _Result:
+    """Makes a call for another thread, which has applied `with_device_views` to its arguments.
+    It needs a context of its own."""
+    _is_delegated.set(True)
+    return call()
+
+
 def with_device_views(argument: Any) -> Any:
     """Replaces the device arrays in an argument of a call that another thread will make, because
     the current stream belongs to the calling thread."""
     if type(argument) in (list, tuple):
         return type(argument)(map(with_device_views, argument))
+    if isinstance(argument, ItemsView) and any(is_on_gpu(value) for _, value in argument):
+        return with_device_views(list(argument))
     if type(argument) is dict or (
         isinstance(argument, Mapping) and any(map(is_on_gpu, argument.values()))
     ):

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from threading import Event
 from time import monotonic
 
+from holdfast._gpu.gpu import ArrayRegion
 from holdfast._kv.pending import Pending
 from holdfast._kv.results import GetResult, PutResult
 from holdfast._kv.space import Space
@@ -111,6 +112,9 @@ class Transfer:
         segments = call.region.blocks(
             call.space.block_bytes, call.indices, offset_bytes=call.offset
         )
+        if isinstance(call.region, ArrayRegion):
+            # `Memory` has waited for the caller's stream, and this thread's may be another one.
+            segments = segments.on_stream(call.region.gpu._device.control)
         start = call.space.futures.put if self._is_put else call.space.futures.get
         try:
             call.pending = start(call.keys, segments, deadline=deadline_s)
