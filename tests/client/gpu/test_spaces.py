@@ -10,6 +10,7 @@ import pytest
 
 import holdfast
 from holdfast import Plane, Segments, Status
+from holdfast._gpu.transfer import Request
 from holdfast.local_cluster.waiting import wait_for
 from tests.patience import PATIENT
 from tests.support.host_cupy import WAIT_S, OnlyCudaArrayInterface
@@ -195,6 +196,20 @@ def test_gets_behind_a_busy_stream_neither_time_out_nor_delay_others(stored, cup
     gate.set()
     assert [pending.result().hits for pending in pendings] == [COUNT] * 3
     assert all(np.array_equal(array.host, VALUES) for array in arrays)
+
+
+def test_a_get_by_gpudirect_asks_no_node_before_the_stream_is_ready(cupy, gpu, stream):
+    segments, asked = gpu.register(zeros(cupy), BLOCK_BYTES).blocks(indices=[0]), Event()
+
+    def start_call(*_arguments):
+        asked.set()
+        raise holdfast.Busy("there is no NIC")
+
+    gate = stream.hold()
+    _, transfer = gpu._start(Request(segments, False, True, WAIT_S, start_call))
+    assert not asked.wait(0.5)
+    gate.set()
+    assert asked.wait(WAIT_S) and transfer.ended.wait(WAIT_S)
 
 
 def test_segments_keep_their_stream_alive(stored, cupy, gpu):
