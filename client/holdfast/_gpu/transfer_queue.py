@@ -80,7 +80,7 @@ class TransferQueue:
                 raise translated(error) from error
             self._transfers.add(transfer)
             # Only a staged get can use the staging memory before the caller's work has ended.
-            if (request.is_put or request.may_go_direct) and not transfer.is_ready():
+            if not transfer.is_ready() and (request.is_put or request.may_go_direct):
                 self._stall(transfer)
             else:
                 self._waiting[transfer] = None
@@ -126,6 +126,7 @@ class TransferQueue:
     # ------------------------------------------------------------------------ threads
 
     def _work(self) -> None:
+        self._route.stream.device.bind_thread()
         while (piece := self._runnable.get()) is not None:
             self._advance(piece)
             del piece  # It would keep the caller's memory allocated while this thread is idle.
@@ -145,6 +146,7 @@ class TransferQueue:
                 self._fail(piece, error)
 
     def _watch(self) -> None:
+        self._route.stream.device.bind_thread()
         while not self._is_closed:
             poll_s = STREAM_POLL_S if self._stalled else _DEADLINE_POLL_S
             self._wake_timer.wait(poll_s if self._stalled or self._waiting else None)
@@ -179,7 +181,12 @@ class TransferQueue:
     def _take_turns(self) -> None:
         while (transfer := next(iter(self._waiting), None)) is not None:
             count = min(transfer.piece_blocks, transfer.left)
-            offset = self.staging.take(count * slot_bytes_of(transfer.request.segments.block_bytes))
+            nbytes = count * slot_bytes_of(transfer.request.segments.block_bytes)
+            offset = self.staging.take(nbytes, is_early=transfer.is_early)
+            if offset is None and transfer.is_early:
+                del self._waiting[transfer]
+                self._stall(transfer)
+                continue
             if offset is None:
                 return  # The next in turn gets a whole piece: many small ones would cost more.
             piece = Piece(transfer, count, self._route, offset)
