@@ -111,6 +111,8 @@ def scenario_rdma_device_addresses(cluster: RigCluster) -> None:
             result = pending.result()
             assert (result.status(5), result.hits) == (Status.CORRUPT, COUNT - 1)
             assert result.reasons == {"corrupt": 1}
+            unread = space.futures.get(names, segments)
+        assert unread.result().all_hit, "a result can still be read once its region is closed"
 
 
 def scenario_rdma_device_reach(device: RdmaDevice) -> None:

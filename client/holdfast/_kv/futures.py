@@ -18,7 +18,7 @@ from holdfast._kv.results import (
     PutResult,
     StatResult,
 )
-from holdfast._memory.segments import BlockMemory
+from holdfast._memory.segments import BlockMemory, DeviceSegments
 
 R = TypeVar("R")
 
@@ -42,7 +42,12 @@ class SpaceFutures:
         self, keys: Keys, segments: BlockMemory, *, deadline: float | None = None
     ) -> Pending[GetResult]:
         """See `Space.get`."""
-        return self._started(self._calls.get(keys, segments, deadline))
+        pending = self._started(self._calls.get(keys, segments, deadline))
+        if isinstance(segments, DeviceSegments):
+            for region in segments.regions:
+                if region._gets is not None:
+                    region._gets.add(pending)
+        return pending
 
     def put(
         self,

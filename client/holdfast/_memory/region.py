@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
 from collections.abc import Collection
+from threading import Lock
 from typing import Any, Protocol
+from weakref import WeakSet
 
 from holdfast._memory.buffers import native_region
 from holdfast._memory.sealed_memory import SealedMemory
 from holdfast._memory.segments import Indices, Segments
 from holdfast._native_errors import translated
-from holdfast.errors import Closed, DeadlineExceeded, ForkedError, InvalidArgument
+from holdfast.errors import Closed, DeadlineExceeded, ForkedError, HoldfastError, InvalidArgument
 from holdfast_kvstore.checks import check_deadline, check_integer
 from holdfast_kvstore.segments import Plane
 from holdfast_native import NativeError
@@ -28,6 +31,34 @@ class _Closable(Protocol):
     def close(self) -> None: ...
 
 
+class _Get(Protocol):
+    def result(self, timeout: float | None = None) -> object: ...
+
+
+class PendingGets:
+    """Gets into memory of `Region.on_device`. Reading a get's result verifies it, which needs the
+    memory, so the region reads them all before it closes."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._gets: WeakSet[_Get] = WeakSet()
+
+    def add(self, get: _Get) -> None:
+        """Remembers `get` for as long as its caller does."""
+        with self._lock:
+            self._gets.add(get)
+
+    def read(self, seconds: float) -> float:
+        """Reads the results that come within `seconds`, and returns the seconds that are left."""
+        until = time.monotonic() + seconds
+        with self._lock:
+            gets = list(self._gets)
+        for get in gets:
+            with contextlib.suppress(HoldfastError):  # Its caller will get the error, too.
+                get.result(max(0.0, until - time.monotonic()))
+        return max(0.0, until - time.monotonic())
+
+
 class Region:
     """Registered memory, which stays allocated for as long as a call may access it.
 
@@ -35,6 +66,7 @@ class Region:
     """
 
     _is_on_device = False
+    _gets: PendingGets | None = None
     _reader: _Closable | None = None
     """What reads memory of `on_device` back to verify it. It is closed with the region."""
 
@@ -85,7 +117,8 @@ class Region:
         """Registers GPU memory by its address, for GPUDirect RDMA only. Prefer `Space.register`.
 
         The caller synchronizes its streams, and calls `Segments.set_device_checksums` before a put.
-        A get is verified when its result is first read, so the memory must not change before that.
+        A get is verified when its result is first read or the region is closed, so the memory must
+        not change before that.
 
         Args:
             address: The device address of the memory.
@@ -98,6 +131,7 @@ class Region:
         except NativeError as error:
             raise translated(error) from error
         region._is_on_device = True
+        region._gets = PendingGets()
         return region
 
     @property
@@ -179,8 +213,9 @@ class Region:
         seconds = self._close_s if deadline is None else deadline
         check_deadline("deadline", seconds)
         forked = os.getpid() != self._process
+        left = seconds if forked or self._gets is None else self._gets.read(seconds)
         # In a child nobody ends the parent's calls: waiting for them is of no use.
-        closed = self._native.close(0 if forked else int(seconds * 1000))
+        closed = self._native.close(0 if forked else int(left * 1000))
         if not closed and not forked and deadline is None:
             closed = self._close_once_pinned()
         if not closed:

@@ -54,7 +54,7 @@ class PinnedFile(Generic[Info]):
         """Returns an id that no file with other bytes has, in any cluster. No data is read.
 
         Unlike an ETag, a writer cannot choose it. Snapshots, clones, renames and copies that share
-        the data keep it. The same bytes get another id when they are written again.
+        the data keep it. The same bytes may get another id when they are written again.
         """
         inode = self._layout.entry.inode
         # The extents name slices, which are immutable and have random ids.
