@@ -74,6 +74,7 @@ def replicated_head(bed: Bed) -> Iterator[Row]:
     model = fleet.model("one-head", hidden=128)
     asked = [Prompt(prompt(405, 1000))]
     references = fleet.references(asked, model=model)
+    spaces = len(bed.cluster.admin.list_spaces(bed.cluster.tenant))
     engine = fleet.start("replicas", EngineSpec(model, fleet.kv(), workers=WORKERS))
     _open_spaces(engine)
     before = _blocks_stored(bed)
@@ -84,7 +85,8 @@ def replicated_head(bed: Bed) -> Iterator[Row]:
     counted = Counted(single)
     verdict.outputs(single.generate(asked), references)
     verdict.hits_of(counted, asked[0].hit_tokens)
-    verdict.equal("blocks stored", _blocks_stored(bed) - before, asked[0].blocks)
+    added = len(bed.cluster.admin.list_spaces(bed.cluster.tenant)) - spaces
+    verdict.equal("spaces of all three workers", added, 1)
     yield verdict.row()
 
 
