@@ -10,6 +10,7 @@ import pytest
 
 import holdfast
 from holdfast import Plane, Segments, Status
+from holdfast._gpu.transfer import Request
 from holdfast.local_cluster.waiting import wait_for
 from tests.patience import PATIENT
 from tests.support.host_cupy import WAIT_S, OnlyCudaArrayInterface
@@ -40,6 +41,18 @@ def on_host(space):
     with space.register(found) as region:
         assert space.get(KEYS, region.blocks()).all_hit
     return found
+
+
+class LikeJax:
+    """It takes -1 for the handle of a stream: https://github.com/NVIDIA/cuda-python/issues/285"""
+
+    def __init__(self, cupy, array):
+        self._cupy, self._array = cupy, array
+        self.__dlpack_device__ = array.__dlpack_device__
+
+    def __dlpack__(self, *, stream, max_version):
+        self._cupy.find(stream)
+        return self._array.__dlpack__(stream=stream, max_version=max_version)
 
 
 def zeros(cupy):
@@ -84,8 +97,13 @@ def test_a_round_trip(wide_cluster, cupy, new_name, transport, settings):
         lambda cupy, host: OnlyCudaArrayInterface(cupy.adopt(host.view(np.float32))),
         lambda cupy, host: OnlyCudaArrayInterface(cupy.adopt(host.view(np.uint16)), typestr="<V2"),
         lambda cupy, host: OnlyCudaArrayInterface(cupy.adopt(host), typestr="<f1"),
+        lambda cupy, host: cupy.adopt(host.view("u2,u2")),
+        lambda cupy, host: LikeJax(cupy, cupy.adopt(host)),
     ],
-    ids=["bfloat16", "float8", "interface", "interface-bfloat16", "interface-float8"],
+    ids=[
+        *("bfloat16", "float8", "interface", "interface-bfloat16", "interface-float8"),
+        *("not-in-dlpack", "like-jax"),
+    ],
 )
 def test_any_array_is_passed_without_a_region(space, cupy, kind):
     memory = zeros(cupy)
@@ -128,6 +146,12 @@ def test_a_miss_leaves_its_memory_and_the_blocks_behind_it_are_read(stored, cupy
     assert np.array_equal(array.host[1:], VALUES[1:])
 
 
+def test_an_empty_array_is_contiguous_whatever_its_strides(cupy, gpu):
+    array = cupy.adopt(np.zeros((3, 4), np.uint8)[:, :0])
+    assert gpu.register(OnlyCudaArrayInterface(array, strides=(1, 1))).nbytes == 0
+    assert gpu.register(array).nbytes == 0
+
+
 def test_no_keys_are_no_work(space, cupy, gpu):
     segments = gpu.register(zeros(cupy), BLOCK_BYTES).blocks(indices=[])
     assert len(space.get([], segments)) == len(space.put([], segments)) == 0
@@ -159,6 +183,39 @@ def test_calls_wait_for_the_callers_stream_and_for_no_other(space, cupy, gpu, na
     assert behind(lambda: array.fill(0), space.futures.get).all_hit
     busy.synchronize()
     assert np.array_equal(array.host[:8], VALUES[:8])
+
+
+def test_gets_behind_a_busy_stream_neither_time_out_nor_delay_others(stored, cupy, gpu):
+    arrays, busy = [zeros(cupy) for _ in range(4)], cupy.cuda.Stream(non_blocking=True)
+    *behind, beside = (gpu.register(array, BLOCK_BYTES).blocks() for array in arrays)
+    gate = busy.hold()
+    pendings = [stored.futures.get(KEYS, it.on_stream(busy), deadline=3) for it in behind]
+    assert stored.get(KEYS, beside, deadline=10).all_hit
+    with pytest.raises(holdfast.DeadlineExceeded, match="still in flight"):
+        pendings[-1].result(timeout=3.1)
+    gate.set()
+    assert [pending.result().hits for pending in pendings] == [COUNT] * 3
+    assert all(np.array_equal(array.host, VALUES) for array in arrays)
+
+
+def test_a_get_by_gpudirect_asks_no_node_before_the_stream_is_ready(cupy, gpu, stream):
+    segments, asked = gpu.register(zeros(cupy), BLOCK_BYTES).blocks(indices=[0]), Event()
+
+    def start_call(*_arguments):
+        asked.set()
+        raise holdfast.Busy("there is no NIC")
+
+    gate = stream.hold()
+    _, transfer = gpu._start(Request(segments, False, True, WAIT_S, start_call))
+    assert not asked.wait(0.5)
+    gate.set()
+    assert asked.wait(WAIT_S) and transfer.ended.wait(WAIT_S)
+
+
+def test_segments_keep_their_stream_alive(stored, cupy, gpu):
+    blocks = gpu.register(zeros(cupy), BLOCK_BYTES).blocks()
+    segments = blocks.on_stream(cupy.cuda.Stream(non_blocking=True))
+    assert stored.get(KEYS, segments).all_hit
 
 
 def test_an_interface_without_a_stream_waits_for_the_default_one(space, cupy, gpu):

@@ -32,6 +32,16 @@ def test_another_image_at_the_same_place_is_computed(serve, processor_cache, loa
     assert serve(Model(), *deployments) == [[0], *([each] for each in loaded)]
 
 
+def test_an_engine_without_an_encoder_tells_embeddings_of_other_images_apart(serve):
+    def only_embeddings(config, cache):
+        media = config.model_config.multimodal_config
+        media.language_model_only = media.enable_mm_embeds = True
+
+    first = Deployment(prefix_caching=False, processor_cache=False)
+    deployments = [replace(first, prompts=(Prompt(90, image=(40, it)),)) for it in (1, 2)]
+    assert serve(Model(), *deployments, edit=only_embeddings) == [[0], [32]]
+
+
 def test_other_options_of_the_image_processor_share_nothing(serve):
     first = Deployment((Prompt(90, image=(4, 1)),))
     other = replace(first, image_pixels=100)
@@ -99,3 +109,15 @@ def test_a_drafters_blocks_need_the_tokens_after_them(serve, lookahead, overlaps
 def test_recurrent_states(serve):
     first = asking(70, ranks=2, step_tokens=32)
     assert serve(Model((Group(), Group("state"))), first, first) == [[0], [64]]
+
+
+def test_local_hits_that_end_inside_a_block(serve):
+    def finer_hashes(config, cache):
+        config.cache_config.prefix_match_unit = 4
+
+    deployments = [
+        Deployment(tuple(Prompt(it, arrives=1000) for it in lengths), step_tokens=32)
+        for lengths in ((70, 45, 107), (29, 107), (70, 107))
+    ]
+    loaded = serve(Model((Group(), Group("state"))), *deployments, edit=finer_hashes)
+    assert loaded[1][1] == loaded[2][1] == 96

@@ -12,8 +12,8 @@ from holdfast.engines.vllm.model.cache_groups import layer_specs
 from holdfast.engines.vllm.model.engine_settings import NOT_CAUSAL
 from holdfast.engines.vllm.model.known_settings import ACCOUNTED_FOR, FINGERPRINTED, REFUSED
 from holdfast.errors import ConfigInvalid
-from tests.engines.vllm.contents.configs import HAS_MANAGERS, RELEASE, Partial
-from tests.engines.vllm.contents.scenario import Deployment, Model, Prompt
+from tests.engines.vllm.contents.configs import HAS_MANAGERS, RELEASE, Partial, speculative_config
+from tests.engines.vllm.contents.scenario import Deployment, Group, Model, Prompt
 
 TWO_RANKS = Deployment((Prompt(40),), ranks=2)
 
@@ -56,9 +56,9 @@ def mean_pooling(config, cache):
     config.model_config.is_prefix_caching_supported = False
 
 
-def drafting(method):
+def drafting(method, **more):
     def edit(config, cache):
-        config.speculative_config = Partial(method=method, max_num_new_slots_for_drafting=0)
+        config.speculative_config = speculative_config(method, **more)
         config.speculative_config.use_eagle = config.speculative_config.use_eagle_block_drop = bool
 
     return edit
@@ -75,6 +75,8 @@ REFUSALS = {
     "use_non_causal": setting("attention_config", vllm_config.AttentionConfig(use_non_causal=True)),
     "pooling model": mean_pooling,
     "method dflash": drafting("dflash"),
+    "method plugin.Drafter": drafting(None, custom_method="plugin.Drafter"),
+    "method plugin.Ngram": drafting("ngram", custom_method="plugin.Ngram"),
     **({"RingSpec": unknown_spec} if HAS_MANAGERS else {"non_causal=True": non_causal_spec}),
     **({} if RELEASE >= (0, 35) else {"eagle drafter": drafting("eagle")}),
 }
@@ -95,6 +97,22 @@ def test_the_engine_serves_without_offloading(serve, caplog, named):
 @pytest.mark.parametrize("edit", [unknown_spec_field(0), unknown_setting(0), drafting("ngram")])
 def test_what_is_unknown_and_has_its_default_changes_nothing(serve, edit):
     assert serve(Model(), TWO_RANKS, TWO_RANKS, edit=edit) == [[0], [32]]
+
+
+@pytest.mark.parametrize("name", ["quantization", "kv_cache_dtype"])
+def test_a_drafter_with_another_precision_shares_nothing(serve, name):
+    values = iter((None, "fp8", "fp8"))
+
+    def edit(config, cache):
+        drafting("draft_model", **{name: next(values)})(config, cache)
+
+    assert serve(Model(), *[TWO_RANKS] * 3, edit=edit) == [[0], [0], [32]]
+
+
+def test_recurrent_states_are_refused_with_a_drafter_that_reserves_no_states(serve, caplog):
+    model, first = Model((Group(), Group("state"))), Deployment((Prompt(70),), step_tokens=32)
+    assert serve(model, first, first, edit=drafting("ngram")) == [[0], [0]]
+    assert ["recurrent states" in each for each in warnings_in(caplog)] == [True, True]
 
 
 def test_the_operator_can_vouch_for_an_unknown_setting(serve):

@@ -51,9 +51,8 @@ def layout_of(vllm_config: Any, kv_cache_config: Any, settings: CheckpointSettin
     check_scales(vllm_config)
     check_engine(vllm_config)
     check_settings(vllm_config, settings)
-    context_ranks = vllm_config.parallel_config.decode_context_parallel_size
     kinds = [
-        _group(number, group, context_ranks)
+        _group(number, group, vllm_config)
         for number, group in enumerate(kv_cache_config.kv_cache_groups)
     ]
     apart = set(range(len(kinds))) - set(kv_cache_config.prefix_cacheable_group_ids)
@@ -79,17 +78,11 @@ def recovers_from_sync_loads() -> bool:
 
 def check_engine(vllm_config: Any) -> None:
     """Raises Unsupported for options of the engine that rule out offloading."""
+    check_drafter(vllm_config)
     parallel = vllm_config.parallel_config
-    method = getattr(vllm_config.speculative_config, "method", None)
     cache = vllm_config.cache_config
     refused = {
         "prefill context parallelism is not supported": parallel.prefill_context_parallel_size > 1,
-        f"before vLLM 0.35, block hashes do not identify the KV of the {method} drafter": (
-            method in DRAFTS_FROM_HIDDEN_STATES and release_of(vllm.__version__) < (0, 35)
-        ),
-        f"speculative decoding with the method {method} is not supported": (
-            method not in (None, *_DRAFTS_FROM_TOKENS, *DRAFTS_FROM_HIDDEN_STATES)
-        ),
         "before vLLM 0.33, sleep mode frees the KV cache without notifying connectors": (
             vllm_config.model_config.enable_sleep_mode
             and not hasattr(KVConnectorBase_V1, "unregister_kv_caches")
@@ -103,27 +96,38 @@ def check_engine(vllm_config: Any) -> None:
             raise Unsupported(why)
 
 
-def _group(number: int, engine_group: Any, context_ranks: int) -> KvGroup:
+def check_drafter(vllm_config: Any) -> None:
+    """Raises Unsupported for speculative decoding whose KV the block hashes may not identify."""
+    speculative = vllm_config.speculative_config
+    if speculative is None:
+        return
+    # For a plugin's speculator, `method` is that of the class that it extends, or None.
+    method = getattr(speculative, "custom_method", None) or speculative.method
+    if method not in (*_DRAFTS_FROM_TOKENS, *DRAFTS_FROM_HIDDEN_STATES):
+        raise Unsupported(f"speculative decoding with the method {method} is not supported")
+    if method in DRAFTS_FROM_HIDDEN_STATES and release_of(vllm.__version__) < (0, 35):
+        raise Unsupported(
+            f"before vLLM 0.35, block hashes do not identify the KV of the {method} drafter"
+        )
+
+
+def _group(number: int, engine_group: Any, vllm_config: Any) -> KvGroup:
     check_group(number, engine_group)
     group = read_group(engine_group)
+    assert group.kind is not None, "check_group refuses a group of an unknown kind"
     if group.replays:
         raise Unsupported(
             f"vLLM recomputes the last tokens of every cache hit for this model (KV group {number})"
-        )
-    if group.kind is None:
-        raise Unsupported(
-            "this model has layers with a kind of cache that Holdfast cannot store yet "
-            f"({group.description} in KV group {number})"
         )
     if group.kind == "state" and not group.aligned_states:
         raise Unsupported(
             f"recurrent states (KV group {number}) are kept at the ends of blocks only with "
             "--enable-prefix-caching, which sets --mamba-cache-mode align"
         )
-    if group.speculative_states:
+    if group.kind == "state" and vllm_config.speculative_config is not None:
         raise Unsupported(
             f"speculative decoding may take back this model's recurrent states "
             f"(KV group {number}); turn it off to offload"
         )
-    ranks = context_ranks if group.dcp_sharded else 1
+    ranks = vllm_config.parallel_config.decode_context_parallel_size if group.dcp_sharded else 1
     return KvGroup(number, group.block_tokens * ranks, group.kind, group.window or 0, ranks)
