@@ -28,6 +28,7 @@ _HEAD = struct.Struct(">ihhi")
 """A frame's size, and the API, version and correlation id with which it starts."""
 _LINGER_S = 0.5
 _IDLE_S = 600.0
+_POLL_S = 0.05
 _PIPELINED_MAX = 256
 _ITEMS_MAX = 16_384
 _ITEM_BYTES = 512
@@ -119,6 +120,9 @@ class Connection(Stream):
 
     async def _read_requests(self) -> None:
         with self._closing_on_error(), suppress(EOFError):
+            while not self._broker.peers.is_introduced():
+                await asyncio.sleep(_POLL_S)
+                self.deadline_s = monotonic() + self._stall_s
             while not self._session.is_ending:
                 await self._read_request()
             self.transport.close()

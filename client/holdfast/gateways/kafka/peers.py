@@ -20,6 +20,8 @@ from holdfast_kvstore.addresses import split_address
 from holdfast_proto import gateway_pb2 as pb
 
 ANNOUNCE_S = 1.0
+_INTRODUCTION_S = 2 * ANNOUNCE_S
+"""Time for the other gateways to learn of a new one."""
 _LOG = structlog.get_logger("gateway")
 
 
@@ -51,6 +53,7 @@ class Peers:
         self._monotonic_s = monotonic_s
         self._me = pb.LiveGateway(instance=secrets.token_hex(8))
         self._view = _View()
+        self._introduced_s = math.inf
         self._stopping = Event()
         self._thread = Thread(target=self._run, name="gateway-announcer", daemon=True)
 
@@ -64,6 +67,8 @@ class Peers:
             if not error.retryable:
                 raise
             _LOG.warning("cannot reach the cluster yet", reason=error.message)
+        is_alone = self.addresses() == [address]
+        self._introduced_s = self._monotonic_s() + (0 if is_alone else _INTRODUCTION_S)
         self._thread.start()
 
     def stop(self) -> None:
@@ -86,6 +91,14 @@ class Peers:
         elif len(gateways) == 1:
             valid_from_s = now_s
         self._view = _View(gateways, valid_from_s, sent_s + lease_s)
+
+    def is_introduced(self) -> bool:
+        """Whether the other gateways have had time to list this one. Until then it must not serve.
+
+        librdkafka drops a broker that another one leaves out. If its request for a subscription's
+        metadata was in flight there, the consumer does not repeat it and does not join its group.
+        """
+        return self._monotonic_s() >= self._introduced_s
 
     def addresses(self) -> list[str]:
         """Returns the sorted addresses of all gateways."""

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 from kio.schema.errors import ErrorCode
 from kio.schema.find_coordinator.v2.request import FindCoordinatorRequest
+from kio.schema.metadata.v4.request import MetadataRequest
 from kio.schema.offset_commit.v7 import request as commit
 
 from holdfast.errors import ConfigInvalid, Unavailable
@@ -160,3 +161,15 @@ def test_the_advertised_address_must_be_reachable(advertise):
     config = GatewayConfig(Upstream("127.0.0.1:1", token=str), Listener("127.0.0.1:0"))
     with pytest.raises(ConfigInvalid, match="advertise"):
         KafkaConfig(config, advertise)
+
+
+@pytest.mark.process
+def test_a_newcomer_responds_only_once_the_others_list_it(served, key):
+    with (
+        running_gateway(served) as first,
+        Wire(first.address, key.id, key.secret) as old,
+        running_gateway(served) as newcomer,
+        Wire(newcomer.address, key.id, key.secret),
+    ):
+        brokers = old.call(MetadataRequest(topics=(), allow_auto_topic_creation=False)).brokers
+        assert newcomer.address in {f"{it.host}:{it.port}" for it in brokers}
