@@ -27,7 +27,7 @@ import holdfast
 from holdfast.engines.vllm.loader.settings import LoaderSettings
 from holdfast.engines.vllm.loader.stored_model import StoredModel
 from holdfast.engines.vllm.loader.tensor_reader import TensorReader, as_torch
-from holdfast.engines.vllm.loader.url import ModelUrl, is_model_url
+from holdfast.engines.vllm.loader.url import ModelUrl, is_model_url, version_in
 from holdfast.errors import ConditionFailed, ConfigInvalid, Unsupported
 
 Weights = Iterator[tuple[str, Any]]
@@ -155,7 +155,7 @@ def _check_workers_agree(vllm_config: Any) -> None:
         return  # Workers that join later would wait for a broadcast that is over.
     draft = getattr(vllm_config.speculative_config, "draft_model_config", None)
     urls = [getattr(config, "model_weights", "") for config in (vllm_config.model_config, draft)]
-    versions = [ModelUrl.parse(url).version if is_model_url(url) else None for url in urls]
+    versions = [version_in(url) for url in urls]
     if get_world_group().broadcast_object(versions) != versions:
         raise ConditionFailed(
             f"the hosts of this engine found different files in {next(filter(is_model_url, urls))}:"

@@ -18,6 +18,11 @@ def is_model_url(name: object) -> bool:
     return isinstance(name, str) and name.startswith(_SCHEME)
 
 
+def version_in(name: str) -> str | None:
+    """Returns the version that a model's name requires, if it is the URL of a model in a volume."""
+    return ModelUrl.parse(name).version if is_model_url(name) else None
+
+
 @dataclass(frozen=True, slots=True)
 class ModelUrl:
     """`holdfast://VOLUME[@SNAPSHOT]/DIRECTORY[#VERSION]`."""

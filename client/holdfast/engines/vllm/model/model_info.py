@@ -23,7 +23,7 @@ from holdfast.engines._identity.checkpoint import (
 )
 from holdfast.engines._identity.file_watch import changed_since, process_start_ns
 from holdfast.engines._identity.fingerprint import Fields, FieldValue
-from holdfast.engines.vllm.loader.url import ModelUrl, is_model_url
+from holdfast.engines.vllm.loader.url import version_in
 from holdfast.errors import ConfigInvalid, Unsupported
 
 _CONFIG_READ_NS = 3_600 * 1_000_000_000
@@ -173,8 +173,7 @@ def _drafts(speculative: Any, load: Any) -> list[Checkpoint]:
 
 def _version(model: Any) -> str | None:
     """The version of a model in a volume. A worker that cannot load exactly that one fails."""
-    url = getattr(model, "model_weights", "")
-    return ModelUrl.parse(url).version if is_model_url(url) else None
+    return version_in(getattr(model, "model_weights", ""))
 
 
 def _text(value: Any) -> str | None:
