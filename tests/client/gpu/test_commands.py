@@ -7,11 +7,13 @@ import pytest
 
 from holdfast.cli.checks import Level, check_gpu
 from holdfast.cli.exit_codes import ExitCode
-from holdfast_native import rdma_devices
 from tests.client.command_runner import runner
 from tests.support.host_cupy import Event
 
-without_rdma = pytest.mark.skipif(bool(rdma_devices()), reason="this machine has an RDMA device")
+
+@pytest.fixture
+def without_rdma(monkeypatch):
+    monkeypatch.setattr("holdfast._rdma.verbs.rdma_devices", list)
 
 
 @pytest.fixture
@@ -19,9 +21,8 @@ def run(wide_cluster, tmp_path):
     return runner(wide_cluster, tmp_path / "context.toml")
 
 
-@without_rdma
 @pytest.mark.process
-@pytest.mark.usefixtures("cupy")
+@pytest.mark.usefixtures("cupy", "without_rdma")
 def test_the_benchmark_prints_each_cases_path_and_cleans_up(run, client):
     before = client.spaces(), client.volumes()
     done = run("bench", "gpu", "--size", "2MiB", "--transport", "tcp", "--json")
@@ -41,8 +42,7 @@ def test_the_benchmark_fails_if_calls_do_not_wait_for_the_stream(run, monkeypatc
     assert "wrong bytes" in done.output
 
 
-@without_rdma
-@pytest.mark.usefixtures("cupy")
+@pytest.mark.usefixtures("cupy", "without_rdma")
 def test_doctor_names_why_memory_is_staged_or_cannot_be_moved(tmp_path, monkeypatch):
     assert check_gpu(tmp_path) == []
     (tmp_path / "dev").mkdir()

@@ -5,12 +5,11 @@ from dataclasses import replace
 import pytest
 from hypothesis import event, given, settings
 
+from tests.engines.vllm.contents.check_refusals import drafting
 from tests.engines.vllm.contents.configs import RELEASE
 from tests.engines.vllm.contents.scenario import LATENT, Deployment, Group, Model, Prompt
 from tests.engines.vllm.contents.strategies import scenarios
 from tests.rounds import rounds
-
-needs_lookahead = pytest.mark.skipif(RELEASE < (0, 35), reason="hashes have no lookahead")
 
 
 def asking(*lengths, **named):
@@ -95,7 +94,6 @@ def test_decode_context_parallelism(serve, heads):
     assert serve(Model((Group(heads=(heads,)),)), first, first, *others) == [[0], [96], [0], [0]]
 
 
-@needs_lookahead
 @pytest.mark.parametrize("overlaps_steps", [False, True])
 @pytest.mark.parametrize("lookahead", [1, 3])
 def test_a_drafters_blocks_need_the_tokens_after_them(serve, lookahead, overlaps_steps):
@@ -103,7 +101,11 @@ def test_a_drafters_blocks_need_the_tokens_after_them(serve, lookahead, overlaps
     first = Deployment((Prompt(80, outputs=20),), ranks=2, overlaps_steps=overlaps_steps)
     branches = [(Prompt(80, branch=63 + lookahead + off),) for off in (0, 1)]
     deployments = [replace(first, prompts=prompts) for prompts in branches]
-    assert serve(model, first, *deployments) == [[0], [48], [64]]
+    if RELEASE >= (0, 35):
+        assert serve(model, first, *deployments) == [[0], [48], [64]]
+    else:  # The hashes have no lookahead, so nothing may be loaded.
+        without = replace(model, lookahead=0)
+        assert serve(without, first, *deployments, edit=drafting("mtp")) == [[0]] * 3
 
 
 def test_recurrent_states(serve):

@@ -9,7 +9,7 @@ from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.engines.vllm_tier.adapter import _slow_fields
 from holdfast.engines.vllm_tier.settings import TierSettings
 from holdfast.errors import Unsupported
-from tests.engines.vllm.contents.check_refusals import TWO_RANKS, drafting, setting
+from tests.engines.vllm.contents.check_refusals import TWO_RANKS, drafting, setting, with_field
 from tests.engines.vllm.contents.configs import (
     HAS_MANAGERS,
     RELEASE,
@@ -75,12 +75,14 @@ def test_a_drafter_whose_kv_the_keys_do_not_identify_is_refused(method):
         fields(drafting(method))
 
 
-@pytest.mark.skipif(not HAS_MANAGERS, reason="the class of a spec is its hit policy")
 def test_an_unknown_hit_policy_is_refused():
     def edit(config, cache):
         group = cache.kv_cache_groups[0]
-        manager = type("RingManager", (group.manager_cls,), {})
-        group.manager_config = dataclasses.replace(group.manager_config, manager_cls=manager)
+        if HAS_MANAGERS:
+            manager = type("RingManager", (group.manager_cls,), {})
+            group.manager_config = dataclasses.replace(group.manager_config, manager_cls=manager)
+        else:  # The class of a spec is its hit policy.
+            with_field(group.kv_cache_spec, "RingSpec", "unused", 0)
 
-    with pytest.raises(Unsupported, match="RingManager"):
+    with pytest.raises(Unsupported, match="RingManager" if HAS_MANAGERS else "RingSpec"):
         fields(edit)
