@@ -21,6 +21,7 @@ from pyiceberg.table.update import AssertCurrentSchemaId, AssertDefaultSpecId, A
 
 from holdfast.errors import ConditionFailed, HoldfastError, InvalidArgument
 from holdfast.gateways._server.tables import Warehouse
+from holdfast.gateways._server.tables.data_files import write_data_files
 from holdfast.gateways.sql.sources.catalog import Name, table_name
 from holdfast.gateways.sql.sources.iceberg import arrow_schema
 from holdfast.gateways.sql.sources.scope import Scope
@@ -119,7 +120,7 @@ def write_table(
     try:
         for rows in _gathered(transaction, batches, file_bytes):
             metadata, io = transaction.table_metadata, transaction._table.io
-            files += iceberg_io._dataframe_to_data_files(metadata, rows, io)
+            files += write_data_files(metadata, io, rows)
     except Exception:
         _discard(transaction, files)
         raise
