@@ -16,6 +16,7 @@ mod node_config;
 mod node_stats;
 mod operation;
 mod owners;
+mod query;
 mod raft;
 mod rdma;
 mod rdma_memory;
@@ -55,6 +56,8 @@ mod _native {
     use crate::node::{Node, NodeError};
     #[pymodule_export]
     use crate::operation::{KeyStatus, Operation, OperationKind};
+    #[pymodule_export]
+    use crate::query::{encrypt_spill_files, sound_parquet_footer};
     #[pymodule_export]
     use crate::raft::RaftCore;
     #[pymodule_export]

@@ -62,10 +62,12 @@ from holdfast_native._native import (
     Trace,
     block_ids,
     crc32c,
+    encrypt_spill_files,
     raw_copy,
     raw_fill,
     rdma_devices,
     rdma_ports,
+    sound_parquet_footer,
 )
 
 __all__ = [
@@ -130,8 +132,10 @@ __all__ = [
     "Trace",
     "block_ids",
     "crc32c",
+    "encrypt_spill_files",
     "raw_copy",
     "raw_fill",
     "rdma_devices",
     "rdma_ports",
+    "sound_parquet_footer",
 ]

@@ -1042,6 +1042,18 @@ def crc32c(data: Buffer) -> int: ...
 # --------------------------------------------------------------------------- data node
 
 @final
+def sound_parquet_footer(footer: bytes, columns: Sequence[str]) -> bytes:
+    """Returns a Parquet footer with statistics only for those `columns` where they are sound.
+
+    Raises ValueError if the footer is malformed.
+    """
+
+def encrypt_spill_files(library: str, directory: str) -> None:
+    """Encrypts what a loaded library writes below a directory, with a key of this process.
+
+    Call it once, before the library is used. Raises OSError if its calls cannot be redirected.
+    """
+
 class EncryptionKey:
     """A master key or a data key for encryption at rest: 32 uniformly random bytes."""
 

@@ -95,6 +95,7 @@ class SqlGateway:
             headers.get(flight.VOLUME_HEADER, ""),
             headers.get(flight.NAMESPACE_HEADER, "default"),
             token() if token else "",
+            "grpc-java" in headers.get("user-agent", ""),
         )
         bodies = (request.SerializeToString() for request in requests)
         try:

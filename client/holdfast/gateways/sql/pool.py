@@ -24,6 +24,7 @@ import structlog
 from holdfast.errors import Closed, DeadlineExceeded, HoldfastError, Internal, QuotaExceeded
 from holdfast.gateways._server.call_slots import CallSlots
 from holdfast.gateways._server.config import Upstream
+from holdfast.gateways.sql import spill_directories
 from holdfast.gateways.sql.protocol import (
     DONE,
     MESSAGE,
@@ -38,6 +39,7 @@ _WORKER_MODULE = "holdfast.gateways.sql.worker.main"
 _PROCESSES = multiprocessing.get_context("forkserver")
 _LOG = structlog.get_logger("gateway")
 _WATCH_S = 0.02
+_SWEEP_S = 2.0
 _IDLE_S_MAX = 120.0
 _QUEUED_S_MAX = 30.0
 
@@ -104,13 +106,17 @@ class WorkerPool:
         _PROCESSES.set_forkserver_preload([_WORKER_MODULE, *command])
         forkserver.ensure_running()
         Thread(target=self._watch, name="sql-watchdog", daemon=True).start()
+        Thread(target=self._sweep, name="sql-spill-sweeper", daemon=True).start()
 
     def stop(self) -> None:
         """Ends the idle workers. Call it when no call is in progress."""
         self._stopping.set()
         with self._changed:
-            while self._idle:
-                self._idle.pop().close()
+            idle, self._idle = self._idle, []
+        for worker in idle:
+            worker.close()
+            worker.process.join(1)
+        spill_directories.sweep(self._limits.spill_directory)
 
     def run(
         self, job: Job, requests: Iterator[bytes], is_active: Callable[[], bool]
@@ -165,6 +171,10 @@ class WorkerPool:
                 self._slots.give_back(tenant)
                 self._changed.notify_all()
 
+    def _sweep(self) -> None:
+        while not self._stopping.wait(_SWEEP_S):
+            spill_directories.sweep(self._limits.spill_directory)
+
     def _watch(self) -> None:
         while not self._stopping.is_set():
             with self._changed:
@@ -192,9 +202,9 @@ class WorkerPool:
         return None
 
 
-def out_of_memory(limits: QueryLimits) -> QuotaExceeded:
+def out_of_memory(limits: QueryLimits, detail: str = "") -> QuotaExceeded:
     """Returns the error of a statement that exceeds the memory limit."""
     return QuotaExceeded(
-        f"the statement needs more memory than the limit of {limits.memory_bytes >> 20} MiB: "
-        "filter it, add a LIMIT, or run it on Spark or Daft through the Iceberg catalog"
+        f"the statement needs more memory than the limit of {limits.memory_bytes >> 20} MiB"
+        f"{detail}: filter it, add a LIMIT, or run it on Spark or Daft through the Iceberg catalog"
     )

@@ -24,6 +24,10 @@ class QueryLimits:
     time_s: float = 600.0
     """The time for one call, including the transfer of its result."""
     ticket_life_s: float = 600.0
+    spill_bytes: int = 32 << 30
+    """What one statement may spill to disk."""
+    spill_directory: str = ""
+    """By default $TMPDIR or /var/tmp."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +43,8 @@ class Job:
     """With `namespace`, where tables with short names are."""
     namespace: str
     gateway_token: str = field(repr=False)
+    is_java: bool
+    """Whether the caller uses gRPC for Java, as the JDBC driver does."""
 
 
 def send(connection: Connection, kind: bytes, payload: bytes = b"") -> None:

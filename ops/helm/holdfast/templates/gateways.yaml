@@ -106,7 +106,13 @@ spec:
           resources: {{ toJson $.Values.gatewayPods.resources }}
           volumeMounts:
             - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}
+            {{- if eq $protocol "sql" }}
+            - {name: spill, mountPath: /var/tmp}
+            {{- end }}
       volumes:
+        {{- if eq $protocol "sql" }}
+        - {name: spill, emptyDir: {}}
+        {{- end }}
         - {{ include "holdfast.secretVolume" $component | indent 10 | trim }}
 {{- end }}
 {{- end }}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -26,6 +27,25 @@ QueryTimeout = Annotated[
     float,
     typer.Option(help="Time that one statement may take.", parser=duration(0.1), metavar="TIME"),
 ]
+QuerySpill = Annotated[
+    int,
+    typer.Option(
+        help="Disk space that one statement may spill to, encrypted; 0 for none.",
+        parser=size(least=0),
+        metavar="SIZE",
+        show_default="32GiB",
+    ),
+]
+SpillDir = Annotated[
+    Path | None,
+    typer.Option(
+        help="Where statements spill.",
+        exists=True,
+        file_okay=False,
+        writable=True,
+        show_default="$TMPDIR or /var/tmp",
+    ),
+]
 
 
 def command(
@@ -34,6 +54,8 @@ def command(
     max_queries: QueriesMax = 8,
     query_memory: QueryMemory = 2 << 30,
     query_timeout: QueryTimeout = 600.0,
+    query_spill: QuerySpill = 32 << 30,
+    spill_dir: SpillDir = None,
 ) -> None:
     """Serve SQL over Arrow Flight SQL until SIGTERM.
 
@@ -45,4 +67,11 @@ def command(
     from holdfast.gateways.sql.daemon import serve
     from holdfast.gateways.sql.protocol import QueryLimits
 
-    serve(config, QueryLimits(max_queries, query_memory, query_timeout), advertise)
+    limits = QueryLimits(
+        max_queries,
+        query_memory,
+        query_timeout,
+        spill_bytes=query_spill,
+        spill_directory=str(spill_dir or ""),
+    )
+    serve(config, limits, advertise)

@@ -1,14 +1,62 @@
-"""Writes the data files of a table."""
+"""Writes the data files of a table, with only those statistics that describe all their values."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyiceberg.io import FileIO
 from pyiceberg.io import pyarrow as iceberg_io
 from pyiceberg.manifest import DataFile
+from pyiceberg.schema import sanitize_column_names
+from pyiceberg.table import TableProperties
 from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.types import StructType
+
+from holdfast.errors import InvalidArgument
+
+_BOUND_BYTES_MAX = 4096
+"""Arrow writes no bounds for a row group with a longer value."""
+_PYTHON_DAYS = range(-719_162, 2_932_897)
+"""The years 1 to 9999. pyiceberg converts bounds to Python's dates."""
 
 
 def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> list[DataFile]:
     """Stores rows of the table's current columns, in at least one file for each partition."""
-    return list(iceberg_io._dataframe_to_data_files(metadata, rows, io))
+    schema = metadata.schema()
+    stored = sanitize_column_names(schema)
+    columns = [rows[field.name] for field in schema.fields]
+    counted = {
+        f"{TableProperties.METRICS_MODE_COLUMN_CONF_PREFIX}.{stored.find_column_name(it)}": "counts"
+        for it in _without_sound_bounds(schema.as_struct(), columns)
+    }
+    metadata = metadata.model_copy(update={"properties": metadata.properties | counted})
+    files = list(iceberg_io._dataframe_to_data_files(metadata, rows, io))
+    if sum(file.record_count for file in files) != rows.num_rows:
+        for file in files:
+            io.delete(file.file_path)
+        raise InvalidArgument("some rows fit no partition: a partition's value cannot be NaN")
+    return files
+
+
+def _without_sound_bounds(struct: StructType, columns: list[pa.ChunkedArray]) -> Iterator[int]:
+    """Yields field ids. What is within lists and maps never gets bounds."""
+    for field, values in zip(struct.fields, columns, strict=True):
+        if isinstance(field.field_type, StructType):
+            children = [pc.struct_field(values, [it.name]) for it in field.field_type.fields]
+            yield from _without_sound_bounds(field.field_type, children)
+        elif values.null_count < len(values) and not _has_sound_bounds(values):
+            yield field.field_id
+
+
+def _has_sound_bounds(values: pa.ChunkedArray) -> bool:
+    kind = values.type
+    if pa.types.is_floating(kind):
+        return not pc.any(pc.is_nan(values)).as_py()
+    if kind in (pa.string(), pa.large_string(), pa.binary(), pa.large_binary()):
+        return bool(pc.max(pc.binary_length(values)).as_py() <= _BOUND_BYTES_MAX)
+    if pa.types.is_date32(kind) or pa.types.is_timestamp(kind):
+        per_day = 1 if pa.types.is_date32(kind) else 86_400_000_000
+        return all(it.value // per_day in _PYTHON_DAYS for it in pc.min_max(values).values())
+    return True

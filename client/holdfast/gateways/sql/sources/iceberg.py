@@ -8,23 +8,26 @@ from __future__ import annotations
 
 import secrets
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import reduce
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 from datafusion import DataFrame, col
 from pyiceberg import expressions
 from pyiceberg.expressions.visitors import bind
-from pyiceberg.io.pyarrow import ArrowScan, schema_to_pyarrow
-from pyiceberg.manifest import DataFileContent, FileFormat, ManifestContent
+from pyiceberg.io.pyarrow import ArrowScan, _read_all_delete_files, schema_to_pyarrow
+from pyiceberg.manifest import DataFile, DataFileContent, FileFormat, ManifestContent
 from pyiceberg.schema import Schema
-from pyiceberg.table import DataScan, FileScanTask
+from pyiceberg.table import DataScan, FileScanTask, ManifestGroupPlanner
+from pyiceberg.types import BinaryType, StringType
 
-from holdfast.errors import ConditionFailed, NotFound, Unsupported
+from holdfast.errors import ConditionFailed, Unsupported
 from holdfast.gateways._server.tables import VolumeFileIO, Warehouse
-from holdfast.gateways.sql.sources.scope import FOOTER_BYTES, OpenFile, Scope
+from holdfast.gateways.sql.sources.footers import footer_of
+from holdfast.gateways.sql.sources.open_file import OpenFile
+from holdfast.gateways.sql.sources.scope import Scope
+from holdfast.gateways.sql.sources.snapshots import SUFFIX, snapshot_of, snapshots_source
 from holdfast.gateways.sql.sources.source import (
     Bound,
     Divisible,
@@ -34,6 +37,7 @@ from holdfast.gateways.sql.sources.source import (
     plain_type,
     streamed,
 )
+from holdfast.gateways.sql.syntax.tokens import quoted
 
 Names = tuple[str, ...]
 _FIELD_ID = b"PARQUET:field_id"
@@ -55,20 +59,16 @@ def arrow_schema(schema: Schema) -> pa.Schema:
 
 
 def table_source(scope: Scope, volume: str, name: Names, share: Share | None) -> Source:
-    """Returns a table, or with `table@VERSION` its snapshot of that id, tag or branch."""
-    warehouse = Warehouse(scope.volume(volume))
+    """Returns a table, its `table$snapshots`, or with `table@VERSION` one of these."""
     plain, _, version = name[-1].rpartition("@")
-    if not plain or warehouse.table_exists(name):
+    if name[-1].endswith(SUFFIX):
+        plain, version = name[-1].removesuffix(SUFFIX), SUFFIX
+    if not plain or Warehouse(scope.volume(volume)).table_exists(name):
         plain, version = name[-1], ""
-    table = warehouse.load_table((*name[:-1], plain))
-    scan = table.scan()
-    if version:
-        snapshot = table.snapshot_by_name(version) or (
-            table.snapshot_by_id(int(version)) if version.isdecimal() else None
-        )
-        if snapshot is None:
-            raise NotFound(f"table {plain} has no snapshot, tag or branch {version!r}")
-        scan = table.scan(snapshot_id=snapshot.snapshot_id)
+    table = scope.table(volume, (*name[:-1], plain))
+    if version == SUFFIX:
+        return snapshots_source(scope, table)
+    scan = table.scan(snapshot_id=snapshot_of(table, version) if version else None)
     schema_id, snapshot_id = scan.projection().schema_id, getattr(scan.snapshot(), "snapshot_id", 0)
     if share:
         uuid, schema_text, snapshot_text = share.version.split()
@@ -76,7 +76,7 @@ def table_source(scope: Scope, volume: str, name: Names, share: Share | None) ->
         if uuid != str(table.metadata.table_uuid) or not table.snapshot_by_id(snapshot_id):
             raise ConditionFailed(f"table {plain} has changed since the query began: run it again")
         scan = table.scan(snapshot_id=snapshot_id)
-    reader = _Reader(scope, scan, table.schemas()[schema_id], share)
+    reader = TableReader(scope, scan, table.schemas()[schema_id], share)
 
     def files(bounds: Sequence[Bound]) -> Divisible:
         tasks = reader.tasks(bounds)
@@ -86,13 +86,16 @@ def table_source(scope: Scope, volume: str, name: Names, share: Share | None) ->
     return Source(reader.arrow, reader.frame, files=files)
 
 
-class _Reader:
+class TableReader:
+    """Reads one snapshot."""
+
     def __init__(self, scope: Scope, scan: DataScan, schema: Schema, share: Share | None) -> None:
         self._scope, self._scan, self._schema, self._share = scope, scan, schema, share
         self._with_ids = schema_to_pyarrow(schema)
         self.arrow = arrow_schema(schema)
 
     def tasks(self, bounds: Sequence[Bound]) -> list[FileScanTask]:
+        """Returns the files that can have rows within the bounds."""
         scan, current = self._scan, self._scan.table_metadata.schema()
         # pyiceberg binds a filter to the current schema, where a name may mean another column.
         for column, operator, value in bounds if current == self._schema else ():
@@ -102,7 +105,9 @@ class _Reader:
                 if "." not in column:  # Iceberg would take it for a nested field.
                     scan = scan.filter(predicate)
         self._refuse_equality_deletes()
-        tasks = list(scan.plan_files())
+        planner = _Planner(scan.table_metadata, scan.io, scan.row_filter)
+        snapshot = scan.snapshot()
+        tasks = list(planner.plan_files(snapshot.manifests(scan.io) if snapshot else []))
         if self._share is None:
             return tasks
         wanted = {location for location, _ in self._share.files}
@@ -123,6 +128,7 @@ class _Reader:
             )
 
     def frame(self, bounds: Sequence[Bound]) -> DataFrame:
+        """Returns at least the rows within the bounds."""
         tasks, scope = self.tasks(bounds), self._scope
         groups: dict[Names, list[OpenFile]] = defaultdict(list)
         others = []
@@ -133,7 +139,7 @@ class _Reader:
                 groups[names].append(file)
         frames = [self._native(files, names) for names, files in groups.items()]
         if others or not frames:
-            frames.append(streamed(scope, self.arrow, lambda names: self._batches(others, names)))
+            frames.append(streamed(scope, self.arrow, lambda names: self.batches(others, names)))
         return reduce(DataFrame.union, frames)
 
     def _open(self, task: FileScanTask) -> tuple[OpenFile, Names | None]:
@@ -143,7 +149,7 @@ class _Reader:
         file = OpenFile(self._scope, io.volume, io.path_of(task.file.file_path))
         if task.delete_files or task.file.file_format != FileFormat.PARQUET:
             return file, None
-        stored = {_id_of(it): it for it in pq.read_schema(file.stream(FOOTER_BYTES))}
+        stored = {_id_of(it): it for it in footer_of(file).schema}
         spec = self._scan.table_metadata.specs()[task.file.spec_id]
         names = []
         for field, wanted in zip(self._schema.fields, self._with_ids, strict=True):
@@ -164,17 +170,43 @@ class _Reader:
         columns = [col(quoted(old)).alias(new) for old, new in pairs]
         return self._scope.read_parquet(files, stored).select(*columns)
 
-    def _batches(self, tasks: list[FileScanTask], names: Sequence[str]) -> Iterator[pa.RecordBatch]:
-        wanted = Schema(*(it for it in self._schema.fields if it.name in names or not names))
-        scan = ArrowScan(self._scan.table_metadata, self._scan.io, wanted, expressions.AlwaysTrue())
+    def batches(self, tasks: list[FileScanTask], names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        """Yields the live rows of files, in the same order whichever columns are named."""
+        fields = [it for it in self._schema.fields if it.name in names] or self._schema.fields
+        metadata, io = self._scan.table_metadata, self._scan.io
+        scan = ArrowScan(metadata, io, Schema(*fields), expressions.AlwaysTrue())
         for task in tasks:
             self._scope.count(sum(it.file_size_in_bytes for it in (task.file, *task.delete_files)))
-            yield from scan.to_record_batches([task])
+            # The public method would hold all rows of a file in memory.
+            deletes = _read_all_delete_files(io, [task])
+            yield from scan._record_batches_from_scan_tasks_and_deletes([task], deletes)
 
 
-def quoted(name: str) -> str:
-    """Returns a name as a SQL identifier."""
-    return '"' + name.replace('"', '""') + '"'
+class _Planner(ManifestGroupPlanner):
+    """Trusts the bounds of texts and bytes only in files that have one row group.
+
+    pyiceberg takes a file's bounds from those row groups that have any, and Arrow gives none to a
+    row group with a value above 4 KiB. The footer's statistics still prune such a file.
+    """
+
+    def _build_metrics_evaluator(self) -> Callable[[DataFile], bool]:
+        may_match = super()._build_metrics_evaluator()
+        fields = self.table_metadata.schema().fields
+        texts = [it.field_id for it in fields if it.field_type in (StringType(), BinaryType())]
+
+        def evaluate(file: DataFile) -> bool:
+            if len(file.split_offsets or ()) == 1:
+                return may_match(file)
+            lower, upper = (
+                {number: bound for number, bound in (it or {}).items() if number not in texts}
+                for it in (file.lower_bounds, file.upper_bounds)
+            )
+            bare = DataFile.from_args(
+                record_count=file.record_count, lower_bounds=lower, upper_bounds=upper
+            )
+            return may_match(bare)
+
+        return evaluate
 
 
 def _id_of(field: pa.Field) -> int | None:

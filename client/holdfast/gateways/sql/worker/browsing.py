@@ -34,6 +34,8 @@ _SQL_INFO: dict[int, str | bool | int] = {
     529: "namespace",  # the word for a schema
     531: "volume",  # the word for a catalog
     532: True,  # a name starts with the catalog
+    563: False,  # transactions
+    564: 1,  # the isolation levels: none
 }
 _INFO_TYPES = {
     "string_value": _TEXT,

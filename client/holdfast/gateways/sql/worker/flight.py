@@ -14,11 +14,12 @@ from holdfast.errors import InvalidArgument, Unsupported
 from holdfast.gateways.sql.sources.catalog import DEFAULT, Name, table_name
 from holdfast.gateways.sql.sources.scope import Scope
 from holdfast.gateways.sql.sources.source import Share, plain_schema
+from holdfast.gateways.sql.syntax.statements import Statement, parse
 from holdfast.gateways.sql.worker import tickets
 from holdfast.gateways.sql.worker.browsing import BROWSING
-from holdfast.gateways.sql.worker.changes import run_change, write_table
+from holdfast.gateways.sql.worker.changes import ingest, run_change
 from holdfast.gateways.sql.worker.query import Query
-from holdfast.gateways.sql.worker.statements import parse
+from holdfast.gateways.sql.worker.row_changes import Target
 from holdfast_kvstore import flight
 from holdfast_kvstore.addresses import is_loopback
 from holdfast_kvstore.randomness import RANDOM
@@ -148,15 +149,33 @@ class FlightCall:
         if action.type != "CreatePreparedStatement":
             raise Unsupported(f"the action {action.type[:80]!r} is not supported")
         request = self._request(*flight.unpack(action.body))
-        statement = parse(request["sql"])
-        query = Query(self._scope, statement)
+        columns, parameters = self._prepared_schemas(parse(request["sql"]))
+        if self._scope.job.is_java:
+            parameters = pa.schema(it.with_type(_in_milliseconds(it.type)) for it in parameters)
         result = pb.ActionCreatePreparedStatementResult(
             prepared_statement_handle=tickets.seal(self._key, _HANDLE, request),
             # JDBC takes a statement without columns for an update.
-            dataset_schema=_serialized(query.schema()) if statement.kind == "query" else b"",
-            parameter_schema=_serialized(query.parameter_schema()),
+            dataset_schema=b"" if columns is None else _serialized(columns),
+            parameter_schema=_serialized(parameters),
         )
         return pb.Result(body=flight.pack("ActionCreatePreparedStatementResult", result))
+
+    def _prepared_schemas(self, statement: Statement) -> tuple[pa.Schema | None, pa.Schema]:
+        """Returns the columns of a query, and the parameters. One whose type is open is text."""
+        scope, is_query, target = self._scope, statement.kind == "query", None
+        names = [f"${number + 1}" for number in range(statement.parameter_count)]
+        if statement.kind in ("delete", "update"):
+            name = table_name(scope, statement.target)
+            target = Target(scope, scope.table(name.volume, name.identifier)).source
+        query = Query(scope, statement, target=target)
+        try:
+            types = query.parameter_types() if names else {}
+            columns = query.schema() if is_query else None
+        except Exception as error:  # Some statements can be planned only with their values.
+            if not names or scope.has_failed or "ParserError" in str(error):
+                raise
+            types, columns = {}, pa.schema({"unknown": pa.null()}) if is_query else None
+        return columns, plain_schema(pa.schema((it, types.get(it, pa.string())) for it in names))
 
     def _put(self, messages: Iterator[pb.FlightData]) -> Message:
         first = next(messages, pb.FlightData())
@@ -184,7 +203,9 @@ class FlightCall:
         written = Name(command.catalog or DEFAULT, command.schema or DEFAULT, command.table)
         existing = {2: "append", 3: "replace"}.get(options.if_exists, "fail")
         name, create = table_name(self._scope, written), options.if_not_exist == 1
-        return write_table(self._scope, name, plain_schema(schema), batches, create, existing)
+        return ingest(
+            self._scope, name, pa.RecordBatchReader.from_batches(schema, batches), create, existing
+        )
 
 
 def _uploaded(messages: Iterator[pb.FlightData]) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
@@ -199,6 +220,13 @@ def _uploaded(messages: Iterator[pb.FlightData]) -> tuple[pa.Schema, Iterator[pa
 
     reader = flight.decode(chain([first], filled))
     return reader.schema, checked()
+
+
+def _in_milliseconds(kind: pa.DataType) -> pa.DataType:
+    """Arrow's JDBC driver sends a number of milliseconds, whichever unit it is asked for."""
+    if pa.types.is_timestamp(kind):
+        return pa.timestamp("ms", kind.tz)
+    return pa.time32("ms") if pa.types.is_time(kind) else kind
 
 
 def _serialized(schema: pa.Schema) -> bytes:

@@ -36,9 +36,10 @@ from holdfast.gateways.sql.protocol import (
     receive,
     send,
 )
-from holdfast.gateways.sql.sources.file_server import FileServer
+from holdfast.gateways.sql.sources.engine import Engine
 from holdfast.gateways.sql.sources.scope import Scope
 from holdfast.gateways.sql.worker.flight import FlightCall
+from holdfast.gateways.sql.worker.query import EXHAUSTED
 from holdfast_kvstore.errors import to_wire
 
 _CLIENTS_MAX = 8
@@ -71,7 +72,7 @@ def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> No
     keep_freed_memory()
     configure_logging()
     os.environ.update(NO_PROXY="*", no_proxy="*")  # DataFusion reads from a loopback port.
-    files = FileServer()
+    engine = Engine(limits)
 
     def connect(tenant: str, key: str) -> Cluster:
         token = (lambda: job.gateway_token) if job.gateway_token else None
@@ -86,14 +87,14 @@ def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> No
                 with (
                     on_behalf_of(job.host),
                     clients.lease(job.tenant, job.key) as client,
-                    Scope(client.cluster, job, limits, files) as scope,
+                    Scope(client.cluster, job, engine) as scope,
                 ):
                     call = FlightCall(scope)
                     for reply in call.run(_requests(connection)):
                         send(connection, MESSAGE, reply.SerializeToString())
                 outcome = {"scanned_bytes": scope.scanned_bytes}
             except Exception as error:
-                outcome = {"error": to_wire(_explained(error, limits))}
+                outcome = {"error": to_wire(_explained(error, engine))}
             send(connection, DONE, json.dumps(outcome).encode())
     except (EOFError, ConnectionError):
         os._exit(0)
@@ -115,12 +116,16 @@ def _requests(connection: Connection) -> Iterator[bytes]:
         yield payload
 
 
-def _explained(error: Exception, limits: QueryLimits) -> errors.HoldfastError:
+def _explained(error: Exception, engine: Engine) -> errors.HoldfastError:
     if isinstance(error, errors.HoldfastError):
         return error
     message = _ENGINE_PREFIX.sub("", str(error))
-    if isinstance(error, MemoryError) or "Resources exhausted: " in message:
-        return out_of_memory(limits)
+    if "used disk space during the spilling" in message or "No space left on device" in message:
+        room = f"its room on disk (at most {engine.limits.spill_bytes >> 20} MiB) is used up"
+        return out_of_memory(engine.limits, f", and {room}")
+    if isinstance(error, MemoryError) or EXHAUSTED in message:
+        why = "a part of it" if engine.can_spill else "this gateway"
+        return out_of_memory(engine.limits, f", and {why} cannot spill to disk")
     if type(error) is Exception:  # DataFusion has no classes of its own.
         return errors.InvalidArgument(message)
     for theirs, ours in _ERRORS.items():

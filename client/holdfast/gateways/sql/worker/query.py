@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from datetime import date
 from functools import cached_property
+from itertools import chain
 from typing import Any
 
 import pyarrow as pa
-from datafusion import DataFrame, SessionConfig, SQLOptions, catalog, udf, udtf
+from datafusion import DataFrame, SessionConfig, SessionContext, SQLOptions, catalog, udf, udtf
 
 from holdfast.errors import InvalidArgument
 from holdfast.gateways.sql.sources import system
@@ -25,10 +27,16 @@ from holdfast.gateways.sql.sources.source import (
     conformed,
     plain_schema,
 )
+from holdfast.gateways.sql.syntax.statements import TARGET, Statement
+from holdfast.gateways.sql.syntax.time_travel import MARK
 from holdfast.gateways.sql.worker import plans
-from holdfast.gateways.sql.worker.statements import Statement
+from holdfast.gateways.sql.worker.rewriting import Rewriter, Values
 
+EXHAUSTED = "Resources exhausted: "
+"""Marks the error of an operator that cannot get more memory."""
+_HELD_BYTES_MAX = 4 << 20
 _TABLE_FUNCTIONS = ("generate_series", "range", "vector_search")
+_READ_ONLY = SQLOptions().with_allow_ddl(False).with_allow_statements(False).with_allow_dml(False)
 
 
 class _Lookup(catalog.CatalogProviderList, catalog.CatalogProvider, catalog.SchemaProvider):
@@ -53,33 +61,72 @@ class _Lookup(catalog.CatalogProviderList, catalog.CatalogProvider, catalog.Sche
 
 
 class Query:
-    """A query, or the rows that an INSERT or CREATE TABLE AS adds."""
+    """A query, or the rows that a statement stores.
 
-    def __init__(self, scope: Scope, statement: Statement, share: Share | None = None) -> None:
-        self._scope, self._statement, self._share = scope, statement, share
+    Args:
+        scope: The call.
+        statement: What to run.
+        share: The part of a scan that this gateway runs.
+        target: The table that a DELETE or UPDATE reads.
+    """
+
+    def __init__(
+        self,
+        scope: Scope,
+        statement: Statement,
+        share: Share | None = None,
+        target: Source | None = None,
+    ) -> None:
+        self._scope, self._statement, self._share, self._target = scope, statement, share, target
         self._sources: dict[object, Source] = {}
         self._frames: dict[object, DataFrame] = {}
         self._stand_ins: dict[str, object] = {}
         self._values: dict[str, pa.Scalar] = {}
+        self._context = self._new_context(spills=False)
+
+    def _new_context(self, spills: bool) -> SessionContext:
         config = SessionConfig().with_default_catalog_and_schema(DEFAULT, DEFAULT)
-        self._context = scope.new_context(config.with_information_schema(False))
-        self._context.register_catalog_provider_list(_Lookup(self._table))
-        self._context.register_udtf(udtf(self._vector_search, "vector_search"))
+        context = self._scope.engine.session(config.with_information_schema(False), spills)
+        context.register_catalog_provider_list(_Lookup(self._table))
+        context.register_udtf(udtf(self._vector_search, "vector_search"))
         text = pa.string()
-        self._context.register_udf(udf(system.json_get, [text, text], text, "immutable"))
+        context.register_udf(udf(system.json_get, [text, text], text, "immutable"))
+        return context
 
     def bind(self, values: Sequence[pa.Scalar]) -> Query:
         """Sets the parameters."""
         if len(values) != (count := self._statement.parameter_count):
             raise InvalidArgument(f"the statement has {count} parameters, and got {len(values)}")
         self._values = {str(number): value for number, value in enumerate(values, 1)}
-        self.__dict__.pop("_first", None)
+        self.__dict__.pop("_rewritten", None)
         return self
 
     def _table(self, name: Name) -> catalog.Table | None:
         if name[:2] == (DEFAULT, DEFAULT) and name.table in _TABLE_FUNCTIONS:
             return None
-        return self._provide(name, lambda: find_source(self._scope, name, self._share))
+        return self._provide(name, lambda: self._find(name))
+
+    def _find(self, name: Name) -> Source:
+        if name.table == TARGET and self._target:
+            return self._target
+        table, _, number = name.table.rpartition(MARK)
+        if table and number.isdecimal() and int(number) < len(self._statement.versions):
+            if "/" in table:
+                raise InvalidArgument("files have no AS OF: read them in VOLUME@SNAPSHOT")
+            name = name._replace(table=table + self._version(int(number)))
+        return find_source(self._scope, name, self._share)
+
+    def _version(self, number: int) -> str:
+        """Evaluates an AS OF. Until its parameters are bound, the current version stands in."""
+        is_time, expression = self._statement.versions[number]
+        if "$" in expression and len(self._values) < self._statement.parameter_count:
+            return ""
+        result = self._scope.context.sql(f"SELECT {expression}", _READ_ONLY, self._values)
+        value = result.to_arrow_table()[0].to_pylist()[:1]
+        if not value or not isinstance(value[0], date | str if is_time else int | str):
+            wanted = "a time" if is_time else "a snapshot's id, a tag or a branch"
+            raise InvalidArgument(f"AS OF {expression} is not {wanted}")
+        return f"@{value[0]}"
 
     def _vector_search(self, *arguments: Any) -> catalog.Table:
         with self._scope.callback():
@@ -108,34 +155,34 @@ class Query:
             (self._frames[key],) = self._scope.in_threads(frame, [None])
         return catalog.Table(self._frames[key])
 
-    def _plan(self) -> DataFrame:
-        is_insert = self._statement.kind == "insert"
+    def _plan(self, sql: str, values: Values) -> DataFrame:
+        if self._statement.kind not in ("insert", "overwrite", "update"):
+            return self._context.sql(sql, _READ_ONLY, dict(values))
         options = SQLOptions().with_allow_ddl(False).with_allow_statements(False)
-        frame = self._context.sql(
-            self._statement.sql, options.with_allow_dml(is_insert), self._values
-        )
-        if not is_insert:
-            return frame
-        (rows,) = frame.logical_plan().inputs()  # They are cast to the table's columns.
+        change = self._context.sql(sql, options, dict(values))
+        (rows,) = change.logical_plan().inputs()  # They are cast to the table's columns.
         return self._context.create_dataframe_from_logical_plan(rows)
 
     @cached_property
+    def _rewritten(self) -> tuple[str, DataFrame, list[str]]:
+        is_insert = self._statement.kind in ("insert", "overwrite")
+        return Rewriter(self._plan, self._values, is_insert).rewritten(self._statement.sql)
+
+    @property
     def _first(self) -> DataFrame:
-        return self._plan()
+        return self._rewritten[1]
 
     def schema(self) -> pa.Schema:
         """Returns the columns of the result."""
-        frame = self._first
+        _, frame, names = self._rewritten
         # Types are coerced only while optimizing, which may need the parameters' values.
         with suppress(Exception):
             frame = self._context.create_dataframe_from_logical_plan(frame.optimized_logical_plan())
-        return plain_schema(frame.schema())
+        return plain_schema(pa.schema(zip(names, frame.schema().types, strict=True)))
 
-    def parameter_schema(self) -> pa.Schema:
-        """Returns a column for each parameter. One whose type is open is text."""
-        names = [f"${number + 1}" for number in range(self._statement.parameter_count)]
-        types = plans.parameter_types(self._first.logical_plan()) if names else {}
-        return plain_schema(pa.schema((name, types.get(name, pa.string())) for name in names))
+    def parameter_types(self) -> dict[str, pa.DataType]:
+        """Returns the types of those parameters whose place gives them one."""
+        return plans.parameter_types(self._first.logical_plan())
 
     def divisible(self) -> Divisible | None:
         """Returns the files of a query whose result is the results of its files together."""
@@ -146,16 +193,32 @@ class Query:
         return source.files(list(plans.bounds_of_scans(optimized).get("source_0", ())))
 
     def batches(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-        """Runs the query."""
+        """Runs the query. If memory runs out before its first rows are gone, it starts again."""
         frame, stand_ins = self._first, dict(self._frames)
         written = frame.logical_plan().display_indent() if self._stand_ins else ""
-        scanned = [name for name in self._stand_ins if f"TableScan: {name}" in written]
-        if scanned:
+        if scanned := [name for name in self._stand_ins if f"TableScan: {name}" in written]:
             bounds = plans.bounds_of_scans(frame.optimized_logical_plan())
             for name in scanned:
                 key = self._stand_ins[name]
                 self._frames[key] = self._sources[key].frame(list(bounds.get(name, ())))
-            frame = self._plan()
-            self._frames = stand_ins
-        for batch in frame.execute_stream():
-            yield conformed(batch.to_pyarrow(), schema)
+            frame = self._plan(self._rewritten[0], self._values)
+        try:
+            batches = _started(frame)
+        except Exception as error:
+            if EXHAUSTED not in str(error) or not self._scope.engine.can_spill:
+                raise
+            self._context = self._new_context(spills=True)
+            batches = _started(self._plan(self._rewritten[0], self._values))
+        self._frames = stand_ins
+        for batch in batches:
+            yield conformed(batch, schema)
+
+
+def _started(frame: DataFrame) -> Iterator[pa.RecordBatch]:
+    """Holds back the first rows, because one partition can have some before another one fails."""
+    batches = (batch.to_pyarrow() for batch in frame.execute_stream())
+    held, held_bytes = [], 0
+    while held_bytes < _HELD_BYTES_MAX and (batch := next(batches, None)) is not None:
+        held.append(batch)
+        held_bytes += batch.nbytes
+    return chain(held, batches)

@@ -1,0 +1,69 @@
+"""Sets up DataFusion in a worker process. Decision 34 has the reasons for its settings."""
+
+from __future__ import annotations
+
+import datafusion
+import structlog
+from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
+
+import holdfast_native
+from holdfast.gateways.sql import spill_directories
+from holdfast.gateways.sql.protocol import QueryLimits
+from holdfast.gateways.sql.sources.file_server import BUCKET, FileServer
+
+_SETTINGS = {
+    "execution.parquet.coerce_int96": "us",
+    "execution.parquet.metadata_size_hint": str(64 << 10),
+    "sql_parser.enable_subquery_sort_elimination": "false",
+}
+_SPILLING_SETTINGS = {
+    "optimizer.prefer_hash_join": "false",
+    "execution.target_partitions": "2",
+    "execution.batch_size": "1024",
+    "execution.spill_compression": "lz4_frame",
+}
+"""A hash join cannot spill, and a merge join is planned only for several partitions."""
+_BASE_BYTES = 128 << 20
+"""What a worker needs beside DataFusion."""
+_POOL_PART = 0.5
+"""Of the remaining memory, what operators may reserve. They do not count all that they use."""
+_LOG = structlog.get_logger("gateway")
+
+
+class Engine:
+    """Makes sessions that can read only the files of the file server. One to a process."""
+
+    def __init__(self, limits: QueryLimits) -> None:
+        self.limits, self.files = limits, FileServer()
+        self._spill_directory = ""
+        try:
+            if limits.spill_bytes:
+                directory = spill_directories.claim(limits.spill_directory)
+                holdfast_native.encrypt_spill_files(datafusion._internal.__file__, directory)
+                self._spill_directory = directory
+        except OSError as error:
+            _LOG.warning("statements cannot spill to disk: check --spill-dir", reason=str(error))
+
+    @property
+    def can_spill(self) -> bool:
+        """Whether there is a directory to spill to."""
+        return bool(self._spill_directory)
+
+    def session(self, config: SessionConfig | None = None, spills: bool = False) -> SessionContext:
+        """Returns a session that is fast, or else one that spills what exceeds its memory."""
+        config = config or SessionConfig()
+        for name, value in (_SETTINGS | _SPILLING_SETTINGS if spills else _SETTINGS).items():
+            config = config.set(f"datafusion.{name}", value)
+        pool_bytes = int(max(self.limits.memory_bytes - _BASE_BYTES, _BASE_BYTES) * _POOL_PART)
+        runtime = RuntimeEnvBuilder()
+        if spills:
+            runtime = runtime.with_disk_manager_specified(self._spill_directory)
+            context = SessionContext(config, runtime.with_fair_spill_pool(pool_bytes))
+            size = f"{max(self.limits.spill_bytes >> 10, 1)}K"
+            context.sql(f"SET datafusion.runtime.max_temp_directory_size = '{size}'")
+        else:
+            runtime = runtime.with_disk_manager_disabled().with_greedy_memory_pool(pool_bytes)
+            context = SessionContext(config, runtime)
+        context.deregister_object_store("file://")
+        context.register_object_store("s3://", self.files.store, BUCKET)
+        return context

@@ -1,0 +1,120 @@
+"""The columns and the partitioning that a statement gives to a table."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+
+import pyarrow as pa
+from datafusion import SQLOptions
+from pyiceberg import transforms
+from pyiceberg.schema import assign_fresh_schema_ids
+from pyiceberg.table import Transaction
+
+from holdfast.errors import InvalidArgument
+from holdfast.gateways._server.tables import Warehouse
+from holdfast.gateways.sql.sources.iceberg import arrow_schema
+from holdfast.gateways.sql.sources.scope import Scope
+from holdfast.gateways.sql.sources.source import plain_type
+from holdfast.gateways.sql.syntax.tokens import Tokens
+
+_UNENFORCED = re.compile(
+    "AS|CHECK|CONSTRAINT|DEFAULT|FOREIGN|PRIMARY|REFERENCES|UNIQUE|COLLATE|COMMENT|GENERATED|ON|"
+    "AUTO_?INCREMENT|IDENTITY|SET|OPTIONS|MATERIALIZED|EPHEMERAL|ALIAS|INVISIBLE|SRID|ASC|DESC|WITH"
+)
+_TRANSFORMS = {"YEAR": "year", "MONTH": "month", "DAY": "day", "DATE": "day", "HOUR": "hour"}
+
+
+def declared_schema(scope: Scope, columns: str) -> pa.Schema:
+    """Returns the schema of a list of column definitions, by way of a table in memory."""
+    tokens, uuids = Tokens(columns), {}
+    for item in tokens.items(0, len(tokens)):
+        for at in tokens.outermost(item.start + 1, item.stop):
+            if _UNENFORCED.fullmatch(tokens.words[at]) and tokens.word(at + 1) != "TIME":
+                raise InvalidArgument(
+                    f"CREATE TABLE takes names, types and NOT NULL, but not {tokens.words[at]}"
+                )
+        if tokens.word(item.start + 1) == "UUID":
+            uuids[item.start + 1] = tokens.name(item.start)
+    options = SQLOptions().with_allow_dml(False).with_allow_statements(False)
+    declared = tokens.edited(dict.fromkeys(uuids, "BYTEA"))
+    scope.context.sql(f"CREATE TABLE declared ({declared})", options)
+    schema = scope.context.table("declared").schema()
+    if len(schema) != len(tokens.items(0, len(tokens))):
+        raise InvalidArgument("CREATE TABLE takes names, types and NOT NULL, but no constraint")
+    return storable_schema(
+        pa.schema(
+            it.with_type(pa.binary(16)) if it.name in uuids.values() else it for it in schema
+        ),
+        uuids.values(),
+    )
+
+
+def storable_schema(schema: pa.Schema, uuid_columns: Collection[str]) -> pa.Schema:
+    """Returns the columns in types that Iceberg has. DataFusion knows a UUID only as 16 bytes."""
+    if len(set(schema.names)) < len(schema):
+        raise InvalidArgument("two columns have the same name: rename one with AS")
+    fields = (it.with_type(plain_type(it.type, _storable)) for it in schema)
+    return pa.schema(
+        it.with_type(pa.uuid()) if it.name in uuid_columns and it.type == pa.binary(16) else it
+        for it in fields
+    )
+
+
+def _storable(kind: pa.DataType) -> pa.DataType:
+    if pa.types.is_null(kind):
+        raise InvalidArgument("a column that holds only NULL has no type: CAST it")
+    if pa.types.is_timestamp(kind):
+        return pa.timestamp("us", kind.tz and "UTC")
+    if pa.types.is_time(kind):
+        return pa.time64("us")
+    widened = {pa.uint32(): pa.int64(), pa.float16(): pa.float32(), pa.date64(): pa.date32()}
+    return widened.get(kind, kind)
+
+
+def redefine(
+    transaction: Transaction, schema: pa.Schema | None, partitioning: Sequence[str] | None
+) -> None:
+    """Gives a table that is being emptied other columns or partitions, unless it has these."""
+    old = transaction.table_metadata.schema()
+    new = old if schema is None else Warehouse._convert_schema_if_needed(schema)
+    has_new_columns = arrow_schema(old) != arrow_schema(assign_fresh_schema_ids(new))
+    if (has_new_columns or partitioning) and (fields := transaction.table_metadata.spec().fields):
+        with transaction.update_spec() as spec:
+            for partition in fields:
+                spec.remove_field(partition.name)
+    if has_new_columns:
+        with transaction.update_schema(allow_incompatible_changes=True) as update:
+            for field in old.fields:
+                update.delete_column((field.name,))
+            for field in new.fields:
+                update.add_column((field.name,), field.field_type)
+    if partitioning:
+        with transaction.update_spec() as spec:
+            for item in partitioning:
+                column, transform = _partition_field(Tokens(item))
+                if column not in transaction.table_metadata.schema().column_names:
+                    raise InvalidArgument(f"PARTITIONED BY names {column!r}, which is no column")
+                spec.add_field(column, transform)
+
+
+def _partition_field(tokens: Tokens) -> tuple[str, transforms.Transform[object, object]]:
+    match tokens.words:
+        case [_]:
+            at, transform = 0, "identity"
+        case [name, "(", _, ")"] if name.removesuffix("S") in _TRANSFORMS:
+            at, transform = 2, _TRANSFORMS[name.removesuffix("S")]
+        case ["BUCKET" | "TRUNCATE" as name, "(", first, ",", second, ")"] if "0" in (
+            first,
+            second,
+        ):
+            at, size = (4, tokens.texts[2]) if first == "0" else (2, tokens.texts[4])
+            if not size.isdecimal() or not 0 < int(size) < 2**31:
+                raise InvalidArgument(f"{tokens.sql} needs a whole number above 0")
+            transform = f"{name.lower()}[{size}]"
+        case _:
+            raise InvalidArgument(
+                f"PARTITIONED BY cannot take {tokens.sql!r}, only COLUMN, year(COLUMN), month, "
+                "day, hour, bucket(N, COLUMN) and truncate(N, COLUMN)"
+            )
+    return tokens.name(at), transforms.parse_transform(transform)

@@ -1,0 +1,7 @@
+//! What the SQL gateway does to the bytes that its engine reads and spills.
+#![warn(missing_docs)]
+
+pub mod footer;
+mod imports;
+pub mod spill;
+mod thrift;
