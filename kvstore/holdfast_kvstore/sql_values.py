@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import csv
+import io
 import json
 import math
+import re
 from collections.abc import Iterator
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+_FORMULA = re.compile(r"(^|[;\t\r\n])(?=[^\S\t\r\n]*\"*[-=+@\uff0d\uff1d\uff0b\uff20])")
+"""Where a formula could begin. With another delimiter set, a spreadsheet also splits cells."""
 
 
 def rows_of(table: pa.Table) -> Iterator[tuple[Any, ...]]:
@@ -23,6 +29,28 @@ def text_of(value: Any, null: str) -> str:
     if value is None:
         return null
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+
+
+def spreadsheet_lines(table: pa.Table) -> Iterator[str]:
+    """Yields CSV for spreadsheets, with an apostrophe before text that they would run as a formula.
+
+    It begins with a byte order mark, without which Excel does not read UTF-8.
+    """
+    import pyarrow as pa
+
+    def line(cells: list[str]) -> str:
+        buffer = io.StringIO()
+        csv.writer(buffer, quoting=csv.QUOTE_ALL).writerow(cells)
+        return buffer.getvalue()
+
+    def cell(value: Any, is_decimal: bool = False) -> str:
+        text = text_of(value, "")
+        return text if is_decimal or isinstance(value, int | float) else _FORMULA.sub(r"\1'", text)
+
+    decimals = [pa.types.is_decimal(kind) for kind in table.schema.types]
+    yield "\ufeff" + line(list(map(cell, table.column_names)))
+    for row in rows_of(table):
+        yield line(list(map(cell, row, decimals)))
 
 
 def _values(column: pa.Array) -> list[Any]:

@@ -17,7 +17,7 @@ from holdfast.cli.options import AsJson
 from holdfast.cli.output.console import counted, human_bytes, inform, out, table
 from holdfast.cli.output.streaming import until_pipe_closes
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.sql_values import rows_of, text_of
+from holdfast_kvstore.sql_values import rows_of, spreadsheet_lines, text_of
 from holdfast_kvstore.text import as_utf8, printable
 
 if TYPE_CHECKING:
@@ -29,13 +29,21 @@ class Format(StrEnum):
 
     TABLE = "table"
     CSV = "csv"
+    SPREADSHEET = "spreadsheet"
     JSON = "json"
 
 
 def sql(
     context: typer.Context,
     statement: Annotated[str, typer.Argument(help="The statement, or - for standard input.")],
-    output: Annotated[Format, typer.Option("--format", help="The output format.")] = Format.TABLE,
+    output: Annotated[
+        Format,
+        typer.Option(
+            "--format",
+            help="The output format. csv is exact, and spreadsheet is CSV in which no text "
+            "becomes a formula.",
+        ),
+    ] = Format.TABLE,
     as_json: AsJson = False,
     parameters: Annotated[
         list[str] | None,
@@ -90,6 +98,15 @@ def _print_csv(result: pa.Table) -> None:
     writer.writerows([shown(text_of(value, "")) for value in row] for row in rows_of(result))
 
 
+def _print_spreadsheet(result: pa.Table) -> None:
+    """A file or pipe gets UTF-8 whatever the locale, as its byte order mark says."""
+    for line in spreadsheet_lines(result):
+        if out.is_terminal:
+            print(printable(line.removeprefix("\ufeff").removesuffix("\r\n")))
+        else:
+            sys.stdout.buffer.write(line.encode())
+
+
 def _print_json(result: pa.Table) -> None:
     names = result.column_names
     if len(set(names)) < len(names):
@@ -98,4 +115,9 @@ def _print_json(result: pa.Table) -> None:
     print("[" + ",\n ".join(rows) + "]")
 
 
-_PRINTERS = {Format.TABLE: _print_table, Format.CSV: _print_csv, Format.JSON: _print_json}
+_PRINTERS = {
+    Format.TABLE: _print_table,
+    Format.CSV: _print_csv,
+    Format.SPREADSHEET: _print_spreadsheet,
+    Format.JSON: _print_json,
+}

@@ -45,3 +45,16 @@ def limited(served, library):
                 served.address, key=library.keys.create(**scope).token, timeouts=PATIENT
             )
         )
+
+
+@pytest.fixture
+def read(sql, volume):
+    """Stores a file, and returns its rows. Its name may end with options."""
+
+    def run(name, content, columns="*"):
+        volume.put(
+            name.partition("?")[0], content.encode() if isinstance(content, str) else content
+        )
+        return sql(f"SELECT {columns} FROM 'holdfast://./{name}'")
+
+    return run

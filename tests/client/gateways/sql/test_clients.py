@@ -1,5 +1,7 @@
 """ADBC, JDBC, pyarrow's Flight client, the command line and the console."""
 
+import csv
+import io
 import json
 import subprocess
 from functools import partial
@@ -175,6 +177,22 @@ def test_the_command_prints_three_formats(served, gateway, tmp_path):
     assert "nope" in run("sql", "-", stdin="\ufeffSELECT nope", expect=ExitCode.USAGE).output
 
 
+def test_no_text_is_a_formula_in_the_format_for_spreadsheets(served, gateway, tmp_path):
+    run = runner(served, tmp_path / "context.toml")
+    texts = ["=1+1", "+49", "-x", "@a", " =1", "\t=1", "a;=1", "a\n=1", "a=1", "Zoë"]
+    safe = ["'=1+1", "'+49", "'-x", "'@a", "' =1", "\t'=1", "a;'=1", "a\n'=1", "a=1", "Zoë"]
+    values = ", ".join(f"('{text}')" for text in texts)
+    numbers = "-1 AS i, CAST(-1.5 AS DOUBLE) AS f, CAST(-2 AS DECIMAL(3, 1)) AS d"
+    statement = f'SELECT column1 AS "=a", {numbers} FROM (VALUES {values})'
+    for name, header, cells in (("csv", "=a", texts), ("spreadsheet", "'=a", safe)):
+        output = run("sql", statement, "--format", name).stdout
+        assert output.startswith("\ufeff") == (name == "spreadsheet")
+        assert list(csv.reader(io.StringIO(output.removeprefix("\ufeff")))) == [
+            [header, "i", "f", "d"],
+            *([cell, "-1", "-1.5", "-2.0"] for cell in cells),
+        ]
+
+
 @pytest.mark.full
 def test_jdbc(gateway, library, volume):
     key = library.keys.create(volumes=[volume.name])
@@ -207,6 +225,13 @@ def test_the_console_page(served, gateway, volume):
         page.keyboard.press("Control+Enter")
         expect(page.get_by_text("The first 200 of 300 rows")).to_be_visible()
         expect(page.get_by_role("cell", name=markup).first).to_be_visible()
+        page.get_by_label("Statement").fill("SELECT -value AS n, '=1+1' AS s FROM range(300)")
+        page.get_by_role("button", name="Run").click()
+        expect(page.get_by_role("cell", name="=1+1").first).to_be_visible()
+        with page.expect_download() as started:
+            page.get_by_role("button", name="Download for spreadsheets").click()
+        lines = started.value.path().read_text().splitlines()
+        assert (len(lines), lines[0], lines[-1]) == (301, '\ufeff"n","s"', '"-299","\'=1+1"')
         page.get_by_label("Statement").fill("SELECT nope")
         page.get_by_role("button", name="Run").click()
         expect(page.get_by_role("alert")).to_contain_text("nope")

@@ -1,8 +1,11 @@
-"""CSV and JSON Lines as people save them."""
+"""CSV and JSON as people save them."""
 
 import datetime as dt
 import gzip
+import json
+from decimal import Decimal
 
+import pyarrow as pa
 import pytest
 
 from holdfast.errors import InvalidArgument
@@ -20,18 +23,10 @@ SAVED = {
     "blank lines": lambda text: ("\n" + text.replace("\n", "\n \n")).encode(),
     "no last line break": lambda text: text.rstrip().encode(),
     "gzip": lambda text: gzip.compress(text.encode()),
+    "zstd in two frames": lambda text: b"".join(
+        pa.compress(part.encode(), "zstd", asbytes=True) for part in (text[:9], text[9:])
+    ),
 }
-
-
-@pytest.fixture
-def read(sql, volume):
-    def run(name, content, columns="*"):
-        volume.put(
-            name.partition("?")[0], content.encode() if isinstance(content, str) else content
-        )
-        return sql(f"SELECT {columns} FROM 'holdfast://./{name}'")
-
-    return run
 
 
 def test_every_way_to_save_gives_the_same_rows(read):
@@ -44,7 +39,7 @@ def test_every_way_to_save_gives_the_same_rows(read):
         "sep=|\n" + CSV.replace(",", "|"),
         CSV.replace(",", "\t"),
         CSV.replace(",", ", "),
-        CSV.replace("\n", ",\n") + ",,,,\n",
+        CSV.replace("\n", ",\n"),
     ):
         assert read("a.csv", text) == expected, text
     assert read("a.csv?encoding=windows-1252", CSV.encode("cp1252")) == expected
@@ -86,8 +81,21 @@ def test_what_is_ambiguous_or_broken_is_named(read):
         ("a.csv?encoding=klingon", "a\n", "not a text encoding"),
         ("a.txt", "a\n", "format="),
         ("a.jsonl", '{"a": 1}\n{"a": \n', "line 2: Expecting value"),
-        ("a.jsonl", '[{"a": 1}]\n', "not an object"),
+        ("a.jsonl", "[[1]]\n", "not an object"),
         ("a.jsonl", '{"a": 1, "a": 2}\n', "same key twice"),
+        ("a.json", '[{"a": 1},\n{"b": {"c": 1, "c": 1}}]', "line 2: .* same key twice: 'c'"),
+        ("a.json", '[{"a": 1},\n{"a": 2}', "line 2: .* end of the array is missing"),
+        ("a.json", '[{"a": 1},]', "not an object"),
+        ("a.json", '{"a": "\\ud800"}', r"a\.json has .* surrogate"),
+        ("a.csv.zst", pa.compress(CSV.encode(), "zstd", asbytes=True)[:-3], "zst, line 1: cannot"),
+        ("a.csv", 'a,b\nx,"1,2"\ny,7\nz,"1,20"\n', r"a\.csv: in column 'b', 1,2 could .* list"),
+        ("a.tsv", "a\tb\nx\t1,2\n", "1,2 could be a number or a list"),
+        ("a.tsv", 'a\tb\nx\t"It was\ny\tgood"\n', "line 2: a quote joins .*quote=none"),
+        ("a.csv", 'a,b\n1,"x,y"\n2,"It was\n3,good"\n', "line 3: a quote joins"),
+        ("a.tsv", 'a\tb\n1\t"Yes"\n2\tsay "no"\n', "line 2: a cell is in quotes, but line 3"),
+        ("a.tsv", 'a\tb\n1\t"Hello" again\n', "quote=none"),
+        ("a.csv", 'a,b\n1,"x \\"y\\" z"\n', "escape="),
+        ("a.csv?escape=\\", "a,b\n1,x\\\\y\n", "line 2: .*escape=quoted"),
     ):
         with pytest.raises(InvalidArgument, match=cause):
             read(name, content)
@@ -98,3 +106,72 @@ def test_one_file_does_not_decide_the_decimal_mark_of_another(sql, volume):
     volume.put("de.csv", b"id;price\n2;1,5\n")
     with pytest.raises(InvalidArgument, match=r"us\.csv .* decimal mark"):
         sql("SELECT price FROM 'holdfast://./*.csv'")
+
+
+def test_empty_rows_are_rows(read):
+    assert read("a.csv", "a,b\n1,x\n,\n\n3, \n,\n") == [
+        (1, "x"),
+        (None,) * 2,
+        (3, " "),
+        (None,) * 2,
+    ]
+    assert read("a.tsv?header=false", "\t\n1\tx\n") == [(None, None), (1, "x")]
+    assert read("a.csv", 'a\n1\n""\n\n3\n\n') == [(1,), (None,), (None,), (3,), (None,)]
+    assert read("a.csv?header=false", "\n1\n") == [(None,), (1,)]
+
+
+def test_commas_are_decimal_marks_only_if_that_is_clear(read):
+    lists = 'a,b\nx,"1,2"\ny,7\nz,"1,20"\n'
+    assert read("a.csv?decimal=.", lists, "b") == [("1,2",), ("7",), ("1,20",)]
+    assert read("a.csv?decimal=,", lists, "b") == [(1.2,), (7.0,), (1.2,)]
+    assert read("a.csv", lists + 'w,"1,2,3"\n', "min(b)") == [("1,2",)]
+    assert read("a.tsv", "a\tb\nx\t1,2\ny\t1,05\n", "b") == [(1.2,), (1.05,)]
+
+
+def test_numbers_keep_their_digits(read):
+    for texts, kind in (
+        (["99999999999999.99", "1"], Decimal),
+        (["0.1234567890123456789012345", "1E-7"], Decimal),
+        (["0.30000000000000004", "1e-300"], float),
+        (["1.000000000000000056e-01", "2.5"], float),
+        (["0." + "1" * 40, "1.10"], str),
+        (["1e999", "1.5"], str),
+        (["99999999999999.99", "NaN"], str),
+        (["9007199254740993", "0.10"], str),
+        (["18446744073709551616", "1"], str),
+        (["-9223372036854775808", "1"], int),
+    ):
+        expected = [(kind(text),) for text in texts]
+        assert read("a.csv", "a\n" + "\n".join(texts)) == expected
+        assert read("a.jsonl", "\n".join(f'{{"a": {text}}}' for text in texts)) == expected
+    assert read("a.csv", "a;b\n99.999.999.999.999,99;x\n", "a") == [(Decimal("99999999999999.99"),)]
+    nested = '{"a": [0.12345678901234567890, 2], "b": {"c": [1.10]}}\n{"b": 1}'
+    assert read("a.jsonl", nested) == [
+        ([Decimal("0.12345678901234567890"), 2], '{"c": [1.10]}'),
+        (None, "1"),
+    ]
+
+
+def test_quotes_and_escapes(read):
+    stray = 'a\tb\n1\t"It was\n2\tgood"\n'
+    assert read("a.tsv?quote=none", stray) == [(1, '"It was'), (2, 'good"')]
+    assert read('a.tsv?quote="', stray) == [(1, "It was\n2\tgood")]
+    assert read("a.csv", 'a,b\n1,"Hi\nyou, there"\n2,"x,y"\n', "b") == [
+        ("Hi\nyou, there",),
+        ("x,y",),
+    ]
+    assert read("a.tsv", 'a\tb\n1\t5" disk\n', "b") == [('5" disk',)]
+    spark = 'a,b\n"x \\"y\\", \\\\",C:\\new\n'
+    assert read("a.csv?escape=\\", spark) == [('x "y", \\', "C:\\new")]
+    assert read("a.csv?escape=quoted", "a,b\nC:\\,\\\\host\n") == [("C:\\", "\\\\host")]
+    assert read("a.csv?escape=all", "a,b\nx\\,y,\\\\host\n") == [("x,y", "\\host")]
+    dump = 'a\tb\n"x\\ty\\n\\\\n\t\\N\n'
+    assert read("a.tsv?quote=none&escape=\\", dump) == [('"x\ty\n\\n', None)]
+
+
+def test_json_arrays_and_indented_objects(read):
+    rows = [{"n": number, "s": "é]," * number, "b": True, "f": -1.5e-7} for number in range(1200)]
+    expected = [tuple(row.values()) for row in rows]
+    assert read("a.json", json.dumps(rows)) == expected  # One line of several pieces.
+    assert read("a.json", json.dumps(rows[:3], indent=2) + "\n[]\n") == expected[:3]
+    assert read("a.json", "".join(json.dumps(row, indent=1) for row in rows[:3])) == expected[:3]

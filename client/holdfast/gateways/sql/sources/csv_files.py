@@ -9,19 +9,23 @@ import csv
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain, islice
+from itertools import chain, islice, repeat
+from typing import Any
 
 import pyarrow as pa
 
 from holdfast.errors import InvalidArgument
+from holdfast.gateways.sql.sources.csv_quotes import QuoteCheck, unescaped
 from holdfast.gateways.sql.sources.csv_types import Evidence, Kind, converted
 from holdfast.gateways.sql.sources.inferred import remembered
-from holdfast.gateways.sql.sources.scope import OpenFile, Scope
-from holdfast.gateways.sql.sources.source import BATCH_ROWS, Source, streamed
-from holdfast.gateways.sql.sources.text import lines_of, malformed
+from holdfast.gateways.sql.sources.scope import OpenFile
+from holdfast.gateways.sql.sources.source import BATCH_ROWS
+from holdfast.gateways.sql.sources.text import TextTable, lines_of, malformed
 
 CSV_OPTIONS = {
     "delimiter": r'tab|[^"\r\n]',
+    "quote": 'none|"',
+    "escape": r"\\|quoted|all",
     "header": "true|false",
     "skip": r"\d{1,9}",
     "decimal": "[.,]",
@@ -44,7 +48,7 @@ class _Inferred:
     delimiter: str
 
 
-def csv_source(scope: Scope, files: Sequence[OpenFile], options: Mapping[str, str]) -> Source:
+def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTable:
     """Returns the rows of files that have the same columns, in any order."""
     for name, pattern in CSV_OPTIONS.items():
         if name in options and not re.fullmatch(pattern, options[name]):
@@ -63,21 +67,29 @@ def csv_source(scope: Scope, files: Sequence[OpenFile], options: Mapping[str, st
         for name, evidence in zip(each.names, each.evidence, strict=True):
             if name:
                 columns[name] = columns[name].merged(evidence)
-    kinds = {name: evidence.kind(name) for name, evidence in columns.items()}
+    _check_doubts(inferred, columns)
+    kinds = {name: evidence.kind for name, evidence in columns.items()}
     _check_decimal_marks(inferred, kinds)
-    schema = pa.schema([(name, kind.type) for name, kind in kinds.items()])
 
-    def batches(wanted: Sequence[str]) -> Iterator[pa.RecordBatch]:
-        for file, each in inferred.items():
-            for cells in _Parser(file, options).columns():
-                yield pa.record_batch(
-                    {
-                        name: converted(cells[each.names.index(name)], kinds[name], options)
-                        for name in wanted or schema.names[:1]
-                    }
-                )
+    def batches(file: OpenFile, wanted: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        for cells in _Parser(file, options).columns() if file in inferred else ():
+            named = dict(zip(inferred[file].names, cells, strict=True))
+            yield pa.record_batch({it: converted(named[it], kinds[it], options) for it in wanted})
 
-    return Source(schema, lambda _: streamed(scope, schema, batches), uses_bounds=False)
+    return TextTable(pa.schema([(name, kind.type) for name, kind in kinds.items()]), batches)
+
+
+def _check_doubts(inferred: Mapping[OpenFile, _Inferred], columns: Mapping[str, Evidence]) -> None:
+    """One file can settle what another leaves open, unless their delimiters differ."""
+    is_mixed = len({each.delimiter for each in inferred.values()}) > 1
+    for file, each in inferred.items():
+        for name, evidence in zip(each.names, each.evidence, strict=True):
+            if (
+                name
+                and evidence.doubt
+                and (columns[name].doubt or (is_mixed and columns[name].kind.decimal))
+            ):
+                raise InvalidArgument(f"{file.url}: in column {name!r}, {evidence.doubt}")
 
 
 def _check_decimal_marks(inferred: Mapping[OpenFile, _Inferred], kinds: Mapping[str, Kind]) -> None:
@@ -87,7 +99,7 @@ def _check_decimal_marks(inferred: Mapping[OpenFile, _Inferred], kinds: Mapping[
     for file, each in inferred.items():
         for name, evidence in zip(each.names, each.evidence, strict=True):
             mark = kinds[name].decimal if name else ""
-            if mark and evidence.kind(name).decimal not in ("", mark):
+            if mark and evidence.kind.decimal not in ("", mark):
                 raise InvalidArgument(
                     f"{file.url} and other files have different decimal marks in column {name!r}: "
                     "query them separately"
@@ -98,29 +110,52 @@ class _Parser:
     def __init__(self, file: OpenFile, options: Mapping[str, str]) -> None:
         self._file = file
         self._skipped = int(options.get("skip", 0))
-        lines = islice(lines_of(file, options), self._skipped, None)
+        lines: Iterator[str] = islice(lines_of(file, options), self._skipped, None)
+        self._dialect: dict[str, Any] = {}
+        if options.get("quote") == "none":
+            self._dialect["quoting"] = csv.QUOTE_NONE
+        if "escape" in options:
+            self._dialect["escapechar"] = "\\"
+            lines = unescaped(file, lines, options)
         sample = list(islice(lines, _SAMPLE_LINES))
         stated = options.get("delimiter", "").replace("tab", "\t")
         if sample and (found := _STATED_DELIMITER.fullmatch(sample[0])):
-            stated, sample[0] = stated or found[1], ""
+            stated, sample, self._skipped = stated or found[1], sample[1:], self._skipped + 1
         self.delimiter = stated or self._sniff(sample)
         start = next((line for line in sample if line.strip()), "")
         is_spaced = 0 < start.count(self.delimiter) == start.count(f"{self.delimiter} ")
+        self._record: list[str] = []
         self._reader = csv.reader(
-            chain(sample, lines), delimiter=self.delimiter, skipinitialspace=is_spaced, strict=True
+            self._recorded(chain(sample, lines)),
+            delimiter=self.delimiter,
+            skipinitialspace=is_spaced,
+            strict=True,
+            **self._dialect,
         )
-        self._rows = self._filled_rows()
-        self.header: list[str] = next(self._rows, [])
+        is_stated = "quote" in options or "escape" in options
+        self._quotes = None if is_stated else QuoteCheck(file, self.delimiter)
+        self._rows = self._parsed_rows()
+        self._read_header(options.get("header") != "false")
+
+    def _read_header(self, is_named: bool) -> None:
+        self.header: list[str] = []
+        blank_count = 0
+        for row in self._rows:
+            if "".join(row).strip() or (not is_named and (len(row) > 1 or row == [""])):
+                self.header = row
+                break
+            blank_count += 1
         self.header_line = self._skipped + self._reader.line_num
-        if options.get("header") == "false" and self.header:
-            self._rows = chain([self.header], self._rows)
+        if not is_named and self.header:
+            self._rows = chain(repeat([], blank_count), [self.header], self._rows)
             self.header = [f"column{number + 1}" for number in range(len(self.header))]
 
     def _sniff(self, sample: list[str]) -> str:
         """Returns the delimiter that splits the first row, and best fits the following ones."""
         fits, splits_body = {}, False
         for delimiter in _DELIMITERS:
-            rows = csv.reader(filter(str.strip, sample), delimiter=delimiter, skipinitialspace=True)
+            filled = (line for line in sample if line.strip(" \r\n"))
+            rows = csv.reader(filled, delimiter=delimiter, skipinitialspace=True, **self._dialect)
             first, *others = [len(row) for row in rows] or [1]
             if first > 1:
                 fits[delimiter] = others.count(first)
@@ -131,22 +166,36 @@ class _Parser:
         elif not best and splits_body:
             problem = "the first row has one column, and others have more: add ?skip=LINES or"
         else:
-            return best[0] if best else ","
+            return best[0] if best else "\t" if ".tsv" in self._file.path.lower()[-9:] else ","
         raise malformed(self._file, self._skipped + 1, f"{problem} ?delimiter= to the URL")
 
-    def _filled_rows(self) -> Iterator[list[str]]:
-        line = 0
+    def _recorded(self, lines: Iterator[str]) -> Iterator[str]:
+        for line in lines:
+            self._record.append(line)
+            yield line
+
+    def _parsed_rows(self) -> Iterator[list[str]]:
+        line = self._skipped + 1
         try:
             for row in self._reader:
-                line = self._reader.line_num
-                if "".join(row).strip():
-                    yield row
+                if self._quotes and '"' in self._record[0]:
+                    self._quotes.add(line, self._record, row)
+                line += len(self._record)
+                self._record.clear()
+                yield row
         except csv.Error as error:
-            problem = f"a quote is misplaced or not closed ({error})"
-            raise malformed(self._file, self._skipped + line + 1, problem) from None
+            problem = (
+                f"a quote is misplaced or not closed ({error}); add ?quote=none to the URL if "
+                "quotes are ordinary text, or ?escape=\\ if backslashes escape them"
+            )
+            raise malformed(self._file, line, problem) from None
+        if self._quotes:
+            self._quotes.finish()
 
     def _checked(self, row: list[str]) -> list[str]:
         width = len(self.header)
+        if not row and width == 1:
+            return [""]  # This is how pyarrow and DuckDB write a null in a single column.
         if len(row) < width and not "".join(self.header[len(row) :]).strip():
             return row + [""] * (width - len(row))
         if len(row) == width and row != self.header:
@@ -157,12 +206,19 @@ class _Parser:
             else f"the row has {len(row)} fields separated by {self.delimiter!r}, and the first "
             f"row has {width}; if the file begins with a title, add ?skip=LINES to the URL"
         )
+        if len(row) != width and self._quotes and self._quotes.has_quotes:
+            problem += ", and if its quotes are ordinary text, ?quote=none"
         raise malformed(self._file, self._skipped + self._reader.line_num, problem)
 
     def columns(self) -> Iterator[list[tuple[str, ...]]]:
         """Yields the cells of some rows at a time, by column."""
-        while rows := list(islice(map(self._checked, self._rows), BATCH_ROWS)):
+        filled = (row for row in self._rows if len(self.header) == 1 or not _is_blank_line(row))
+        while rows := list(islice(map(self._checked, filled), BATCH_ROWS)):
             yield list(zip(*rows, strict=True))
+
+
+def _is_blank_line(row: list[str]) -> bool:
+    return len(row) < 2 and not "".join(row).strip()
 
 
 def _infer(file: OpenFile, options: Mapping[str, str]) -> _Inferred:

@@ -1,18 +1,20 @@
 """Infers the type of a CSV column from all its cells. It is text unless another type loses nothing.
 
-So 007, +4930123 and integers that a double would round all stay as they were written.
+So 007, +4930123 and integers that a double would round all stay as they were written, and
+fractions with more digits than a double holds become decimals.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from decimal import Decimal
 from typing import NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from holdfast.errors import InvalidArgument
+from holdfast.gateways.sql.sources.digits import Digits
 
 
 class Kind(NamedTuple):
@@ -47,8 +49,12 @@ _MONTH_FIRST = _DAY_FIRST._replace(iso=r"\3-\1-\2")
 _EXCLUDED = {".": _COMMA, ",": _POINT, "day-first": _MONTH_FIRST, "month-first": _DAY_FIRST}
 """By the value of the option `decimal` or `dates`."""
 _TEXT = Kind(pa.string(), "")
+_INTEGER = Kind(pa.int64(), r"0|[-\x{2212}]?[1-9]\d{0,18}")
+_LIST = r"^\d+(,(0|[1-9]\d*))?$"
+"""A number with a decimal comma that could as well be a list of ids."""
+_NO_DIGITS = Digits()
 _KINDS = (
-    Kind(pa.int64(), r"0|[-\x{2212}]?[1-9]\d{0,18}"),
+    _INTEGER,
     _POINT,
     _COMMA,
     Kind(pa.bool_(), "(?i:true|false)"),
@@ -70,6 +76,13 @@ class Evidence:
     has_values: bool = False
     ambiguous: str = ""
     """A number such as 1,234, whose value depends on the decimal mark."""
+    listed: str = ""
+    """A cell such as 1,2, in a file whose delimiter does not suggest decimal commas."""
+    is_list: bool = True
+    """Whether all cells could be lists of ids."""
+    point_digits: Digits = _NO_DIGITS
+    comma_digits: Digits = _NO_DIGITS
+    """The digits of the numbers, if they have a decimal point and if they have a decimal comma."""
 
     @classmethod
     def of(cls, cells: Sequence[str], delimiter: str, options: Mapping[str, str]) -> Evidence:
@@ -80,11 +93,15 @@ class Evidence:
         excluded = [_EXCLUDED.get(options.get(name, "")) for name in ("decimal", "dates")]
         allowed = [kind for kind in _KINDS if kind not in excluded and "types" not in options]
         kinds = tuple(kind for kind in allowed if _fits(values, kind))
-        # Where commas separate the columns, 1.234 has a decimal point.
-        marks = "," if delimiter == "," else "[.,]"
-        is_open = _POINT in kinds and _COMMA in kinds
-        marked = values.filter(pc.match_substring_regex(values, marks)) if is_open else []
-        return cls(kinds, True, marked[0].as_py() if len(marked) else "")
+        ambiguous = listed = ""
+        if _POINT in kinds and _COMMA in kinds:
+            # Where commas separate the columns, 1.234 has a decimal point.
+            ambiguous = _first_with(values, "," if delimiter == "," else "[.,]")
+        is_list = _COMMA in kinds and pc.all(pc.match_substring_regex(values, _LIST)).as_py()
+        if is_list and delimiter != ";" and "decimal" not in options:
+            listed = _first_with(values, ",")
+        point, comma = (_digits(values, kind, kinds) for kind in (_POINT, _COMMA))
+        return cls(kinds, True, ambiguous, listed, is_list, point, comma)
 
     @property
     def is_typed(self) -> bool:
@@ -93,23 +110,57 @@ class Evidence:
 
     def merged(self, other: Evidence) -> Evidence:
         """Returns what the cells of both allow."""
-        kinds = tuple(kind for kind in self.kinds if kind in other.kinds)
-        has_values = self.has_values or other.has_values
-        return Evidence(kinds, has_values, self.ambiguous or other.ambiguous)
+        return Evidence(
+            tuple(kind for kind in self.kinds if kind in other.kinds),
+            self.has_values or other.has_values,
+            self.ambiguous or other.ambiguous,
+            self.listed or other.listed,
+            self.is_list and other.is_list,
+            self.point_digits.merged(other.point_digits),
+            self.comma_digits.merged(other.comma_digits),
+        )
 
-    def kind(self, column: str) -> Kind:
-        """Returns the narrowest kind. Raises InvalidArgument if two readings remain."""
+    @property
+    def doubt(self) -> str:
+        """Says which two readings remain, if two do."""
         if self.ambiguous and _POINT in self.kinds and _COMMA in self.kinds:
-            raise InvalidArgument(
-                f"in column {column!r}, {self.ambiguous} could have a decimal mark or a thousands "
-                "separator: add ?decimal=. or ?decimal=, to the URL"
+            return (
+                f"{self.ambiguous} could have a decimal mark or a thousands separator: add "
+                "?decimal=. or ?decimal=, to the URL, or ?types=text if it is a list"
+            )
+        if self.listed and self.is_list:
+            return (
+                f"{self.listed} could be a number or a list: add ?decimal=, to the URL for "
+                "numbers, or ?decimal=. for text"
             )
         if self.has_values and _DAY_FIRST in self.kinds and _MONTH_FIRST in self.kinds:
-            raise InvalidArgument(
-                f"the dates in column {column!r} could begin with the day or the month: add "
-                "?dates=day-first or ?dates=month-first to the URL"
+            return (
+                "the dates could begin with the day or the month: add ?dates=day-first or "
+                "?dates=month-first to the URL"
             )
-        return self.kinds[0] if self.is_typed else _TEXT
+        return ""
+
+    @property
+    def kind(self) -> Kind:
+        """The narrowest kind."""
+        kind = self.kinds[0] if self.is_typed else _TEXT
+        if not kind.decimal:
+            return kind
+        exact = (self.point_digits if kind == _POINT else self.comma_digits).type
+        return _TEXT if exact == pa.string() else kind._replace(type=exact)
+
+
+def _first_with(values: pa.Array, pattern: str) -> str:
+    found = values.filter(pc.match_substring_regex(values, pattern))
+    return str(found[0]) if len(found) else ""
+
+
+def _digits(values: pa.Array, kind: Kind, possible: Sequence[Kind]) -> Digits:
+    if kind not in possible:
+        return _NO_DIGITS
+    if _INTEGER in possible:
+        return Digits(whole=pc.max(pc.utf8_length(values)).as_py())
+    return Digits.of(_normalized(values, kind).to_pylist())
 
 
 def _fits(values: pa.Array, kind: Kind) -> bool:
@@ -117,7 +168,7 @@ def _fits(values: pa.Array, kind: Kind) -> bool:
         if not pc.all(pc.match_substring_regex(some, f"^({kind.pattern})$")).as_py():
             return False
     try:
-        _parsed(values, kind)
+        _normalized(values, kind).cast(kind.type)
     except pa.ArrowInvalid:  # Such as February 30.
         return False
     return True
@@ -128,7 +179,7 @@ def _trimmed(cells: Sequence[str], options: Mapping[str, str]) -> pa.Array:
     return pc.if_else(pc.is_in(values, pa.array(["", options.get("null", "")])), None, values)
 
 
-def _parsed(values: pa.Array, kind: Kind) -> pa.Array:
+def _normalized(values: pa.Array, kind: Kind) -> pa.Array:
     if kind.iso:
         values = pc.replace_substring_regex(values, kind.pattern, kind.iso)
         values = pc.replace_substring_regex(values, r"-(\d)\b", r"-0\1")
@@ -138,12 +189,16 @@ def _parsed(values: pa.Array, kind: Kind) -> pa.Array:
         thousands = "," if kind.decimal == "." else "."
         values = pc.replace_substring_regex(values, f"[{thousands}{_SPACES}]", "")
         values = pc.replace_substring(values, ",", ".")
-    return values.cast(kind.type)
+    return values
 
 
 def converted(cells: Sequence[str], kind: Kind, options: Mapping[str, str]) -> pa.Array:
-    """Returns the values of cells. A blank cell is null, and text keeps its spaces."""
+    """Returns the values of cells. Text keeps its spaces, and other blank cells are null."""
     values = _trimmed(cells, options)
     if kind == _TEXT:
-        return pc.if_else(values.is_null(), None, pa.array(cells, pa.string()))
-    return _parsed(values, kind)
+        texts = pa.array(cells, pa.string())
+        return pc.if_else(pc.and_not(values.is_null(), pc.utf8_is_space(texts)), None, texts)
+    values = _normalized(values, kind)
+    if pa.types.is_decimal(kind.type):
+        return pa.array([text and Decimal(text) for text in values.to_pylist()], kind.type)
+    return values.cast(kind.type)

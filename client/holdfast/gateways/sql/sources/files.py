@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-import base64
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import islice
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from holdfast import Volume
-from holdfast.errors import ConditionFailed, InvalidArgument, NotFound
-from holdfast.gateways.sql.sources.csv_files import CSV_OPTIONS, csv_source
-from holdfast.gateways.sql.sources.inferred import once_for
-from holdfast.gateways.sql.sources.json_files import json_source
-from holdfast.gateways.sql.sources.scope import FOOTER_BYTES, OpenFile, Scope
-from holdfast.gateways.sql.sources.source import Share, Source
+from holdfast.errors import InvalidArgument, NotFound
+from holdfast.gateways.sql.sources.csv_files import CSV_OPTIONS, csv_table
+from holdfast.gateways.sql.sources.hive import Partitions, directory_values
+from holdfast.gateways.sql.sources.json_files import json_table
+from holdfast.gateways.sql.sources.parquet_files import parquet_source
+from holdfast.gateways.sql.sources.scope import OpenFile, Scope
+from holdfast.gateways.sql.sources.source import Bound, Share, Source, streamed
+from holdfast.gateways.sql.sources.text import TextTable
 
 SCHEME = "holdfast://"
 _FILES_MAX = 100_000
@@ -26,6 +27,9 @@ _FORMATS = {"parquet": "parquet", "csv": "csv", "tsv": "csv"} | dict.fromkeys(
 _OPTIONS = {"parquet": (), "csv": ("encoding", *CSV_OPTIONS), "jsonl": ("encoding",)}
 _URL = re.compile(r"([^/]+)/(.+?)(?:\?([a-z]+=.*))?", re.DOTALL)
 _WILDCARDS = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*"}
+_WORK_DIRECTORY = re.compile(
+    r"_(temporary|delta_log|spark_metadata|impala_insert_staging|(task_)?tmp(\..*)?)"
+)
 
 
 def file_source(scope: Scope, url: str, share: Share | None) -> Source:
@@ -36,23 +40,61 @@ def file_source(scope: Scope, url: str, share: Share | None) -> Source:
     options = dict(each.partition("=")[::2] for each in (found[3] or "").split("&") if each)
     paths = [path for path, _ in share.files] if share else _matching(volume, found[2])
     kind = _format(paths, options.pop("format", ""))
+    texts = directory_values(paths, found[2], options.pop("partitions", ""))
     if unknown := options.keys() - _OPTIONS[kind]:
-        known = ", ".join(("format", *_OPTIONS[kind]))
+        known = ", ".join(("format", "partitions", *_OPTIONS[kind]))
         raise InvalidArgument(f"{kind} files have no option {min(unknown)!r}, only {known}")
     files = scope.in_threads(lambda path: OpenFile(scope, volume, path), paths)
     if kind == "parquet":
-        return _parquet_source(scope, files, share)
-    return (csv_source if kind == "csv" else json_source)(scope, files, options)
+        return parquet_source(scope, files, texts, share)
+    table = (csv_table if kind == "csv" else json_table)(files, options)
+    return _text_source(scope, table, Partitions.inferred(files, texts, table.schema))
+
+
+def _text_source(scope: Scope, table: TextTable, partitions: Partitions) -> Source:
+    schema = pa.schema([*table.schema, *partitions.schema])
+
+    def batches(bounds: Sequence[Bound], wanted: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        stored = [name for name in wanted if name in table.schema.names] or table.schema.names[:1]
+        for file, values in partitions.within(bounds).items():
+            for batch in table.batches(file, stored):
+                added = [pa.repeat(value, len(batch)) for value in values.values()]
+                yield pa.record_batch([*batch.columns, *added], [*stored, *values])
+
+    return Source(
+        schema,
+        lambda bounds: streamed(scope, schema, partial(batches, bounds)),
+        uses_bounds=bool(partitions.schema),
+    )
+
+
+def _compiled(pattern: str) -> re.Pattern[str]:
+    pieces = re.split(r"(\*\*/|\*\*|\*)", pattern)
+    return re.compile("".join(_WILDCARDS.get(it, re.escape(it)) for it in pieces), re.DOTALL)
+
+
+def _hidden_names(path: str) -> list[str]:
+    """Returns the parts of a path that hold no data: unfinished output, markers and checksums."""
+    *directories, name = parts = path.split("/")
+    is_marker = name.endswith("_$folder$") or (name[0] == "_" and _ending(name) not in _FORMATS)
+    hidden = [it for it in parts if it.startswith(".")]
+    return hidden + list(filter(_WORK_DIRECTORY.fullmatch, directories)) + [name] * is_marker
 
 
 def _matching(volume: Volume, pattern: str) -> list[str]:
     prefix, star, rest = pattern.partition("*")
     if not star:
         return [pattern]
-    pieces = re.split(r"(\*\*/|\*\*|\*)", pattern)
-    matcher = re.compile("".join(_WILDCARDS.get(it, re.escape(it)) for it in pieces), re.DOTALL)
+    matcher = _compiled(pattern)
+    spelled = [_compiled(part) for part in pattern.split("/") if not part.startswith("*")]
+
+    def matches(path: str) -> bool:
+        return bool(matcher.fullmatch(path)) and all(
+            any(part.fullmatch(name) for part in spelled) for name in _hidden_names(path)
+        )
+
     entries = volume.list(prefix, recursive="/" in rest or "**" in pattern)
-    matching = (it.path for it in entries if not it.is_dir and matcher.fullmatch(it.path))
+    matching = (it.path for it in entries if not it.is_dir and matches(it.path))
     paths = list(islice(matching, _FILES_MAX + 1))
     if not paths:
         raise NotFound(f"no file in volume {volume.name} matches {pattern}")
@@ -61,11 +103,13 @@ def _matching(volume: Volume, pattern: str) -> list[str]:
     return paths
 
 
+def _ending(path: str) -> str:
+    return re.sub(r"\.(gz|zstd?)$", "", path.lower()).rpartition(".")[2]
+
+
 def _format(paths: Sequence[str], stated: str) -> str:
     """Returns the format that was stated, or else the one that all the names end with."""
-    endings = {
-        stated or path.lower().removesuffix(".gz").rpartition(".")[2]: path for path in paths
-    }
+    endings = {stated or _ending(path): path for path in paths}
     kinds = {_FORMATS.get(ending, ""): path for ending, path in endings.items()}
     if "" in kinds or len(kinds) > 1:
         raise InvalidArgument(
@@ -73,34 +117,3 @@ def _format(paths: Sequence[str], stated: str) -> str:
             "add ?format=parquet, csv or jsonl"
         )
     return next(iter(kinds))
-
-
-def _parquet_source(scope: Scope, files: list[OpenFile], share: Share | None) -> Source:
-    for number, file in enumerate(files):
-        if share and file.etag != share.files[number][1]:
-            raise ConditionFailed(f"{file.url} has changed since the query began: run it again")
-        if not file.size:  # DataFusion would skip it.
-            raise InvalidArgument(f"{file.url} is empty, so it is not a Parquet file")
-    if share:
-        schema = pa.ipc.read_schema(pa.py_buffer(base64.b64decode(share.version)))
-    else:
-        schema = once_for(files, "parquet", lambda: _merged_schema(scope, files))
-    frame = scope.read_parquet(files, schema)
-    version = base64.b64encode(frame.schema().serialize()).decode()
-    sizes = {(file.path, file.etag): file.size for file in files}
-    return Source(frame.schema(), lambda _: frame, False, lambda _: (version, sizes))
-
-
-def _merged_schema(scope: Scope, files: list[OpenFile]) -> pa.Schema:
-    try:
-        return scope.read_parquet(files, None).schema()
-    except Exception:  # DataFusion does not say which file is at fault.
-        scope.in_threads(_check_footer, files)
-        raise
-
-
-def _check_footer(file: OpenFile) -> None:
-    try:
-        pq.read_schema(file.stream(FOOTER_BYTES))
-    except (pa.ArrowException, OSError) as error:
-        raise InvalidArgument(f"{file.url} is not a valid Parquet file: {error}") from None

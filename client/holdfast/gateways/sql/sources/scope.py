@@ -164,7 +164,8 @@ class Scope:
     @cached_property
     def context(self) -> SessionContext:
         """The session in which sources make their frames."""
-        return self.new_context()
+        config = SessionConfig().set("datafusion.execution.parquet.coerce_int96", "us")
+        return self.new_context(config)
 
     def read_parquet(self, files: Sequence[OpenFile], schema: pa.Schema | None) -> DataFrame:
         """Returns a frame of files, whose columns are matched by name."""

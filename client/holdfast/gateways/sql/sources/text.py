@@ -7,8 +7,11 @@ import gzip
 import io
 import re
 import zlib
-from collections.abc import Iterator, Mapping
-from typing import IO
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import IO, NamedTuple, cast
+
+import pyarrow as pa
 
 from holdfast.errors import InvalidArgument
 from holdfast.gateways.sql.sources.scope import OpenFile
@@ -21,6 +24,17 @@ _MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
 )
 _UNDECODED = re.compile("[\x00\udc80-\udcff]")
+_GZIP = b"\x1f\x8b"
+_ZSTD = (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18")
+"""The starts of a frame, and of the skippable frame that pzstd writes first."""
+
+
+class TextTable(NamedTuple):
+    """The rows of some text files."""
+
+    schema: pa.Schema
+    batches: Callable[[OpenFile, Sequence[str]], Iterator[pa.RecordBatch]]
+    """Yields the named columns of one file. At least one must be named."""
 
 
 def malformed(file: OpenFile, line: int, problem: str) -> InvalidArgument:
@@ -28,17 +42,16 @@ def malformed(file: OpenFile, line: int, problem: str) -> InvalidArgument:
     return InvalidArgument(f"{file.url}, line {line}: {problem}")
 
 
-def lines_of(file: OpenFile, options: Mapping[str, str]) -> Iterator[str]:
-    """Yields the lines with their endings. An 8-bit encoding is never guessed."""
-    stream: IO[bytes] | gzip.GzipFile = file.stream()
-    number = 0
+def lines_of(file: OpenFile, options: Mapping[str, str], length_max: int = -1) -> Iterator[str]:
+    """Yields the lines with their endings, and those longer than `length_max` in pieces.
+
+    An 8-bit encoding is never guessed.
+    """
+    number, is_start = 1, True
     try:
-        if bytes(file.read(0, 2)) == b"\x1f\x8b":
-            stream = gzip.GzipFile(fileobj=stream)
-        encoding = _encoding(stream.read(4), options)
-        stream.seek(0)
-        text = io.TextIOWrapper(stream, encoding, "surrogateescape", newline="")
-        for number, line in enumerate(text, 1):
+        encoding = _encoding(_decompressed(file, 4096).read(4), options)
+        text = io.TextIOWrapper(_decompressed(file), encoding, "surrogateescape", newline="")
+        for line in iter(partial(text.readline, length_max), ""):
             if not line.isascii() or "\0" in line:
                 if _UNDECODED.search(line):
                     raise malformed(
@@ -47,13 +60,26 @@ def lines_of(file: OpenFile, options: Mapping[str, str]) -> Iterator[str]:
                         f"the text is not {encoding.upper()}: add the file's encoding to the URL, "
                         "such as ?encoding=windows-1252",
                     )
-                line = line.removeprefix("\ufeff")  # noqa: PLW2901  Joined files have several.
-            if line != "\x1a":  # The end-of-file mark of DOS.
+                if is_start:  # Joined files have several byte order marks.
+                    line = line.removeprefix("\ufeff")  # noqa: PLW2901
+            if line not in ("", "\x1a"):  # The end-of-file mark of DOS.
                 yield line
-    except (UnicodeError, EOFError, gzip.BadGzipFile, zlib.error) as error:
-        raise malformed(file, number + 1, f"cannot decode the file: {error}") from None
+            is_start = line.endswith(("\n", "\r"))
+            number += is_start
+    except (UnicodeError, OSError, EOFError, zlib.error) as error:
+        raise malformed(file, number, f"cannot decode the file: {error}") from None
     except LookupError:
         raise InvalidArgument(f"{options['encoding']!r} is not a text encoding") from None
+
+
+def _decompressed(file: OpenFile, buffer_bytes: int = 1 << 20) -> IO[bytes]:
+    stream = file.stream(buffer_bytes)
+    start = stream.peek(4)
+    if start.startswith(_GZIP):
+        return cast("IO[bytes]", gzip.GzipFile(fileobj=stream))
+    if start.startswith(_ZSTD):
+        return io.BufferedReader(pa.CompressedInputStream(stream, "zstd"))
+    return stream
 
 
 def _encoding(start: bytes, options: Mapping[str, str]) -> str:

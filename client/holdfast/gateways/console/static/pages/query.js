@@ -9,6 +9,7 @@ const EXAMPLES = {
   "Largest files": "SELECT volume, path, size, mtime FROM system.files ORDER BY size DESC LIMIT 20",
 };
 const NUMERIC = /^(u?int|float|double|decimal)/;
+const DOWNLOAD_MS = 60_000;
 const outcomes = new WeakMap(); // By session, so that the next user sees nothing of it.
 
 export const query = {
@@ -71,7 +72,13 @@ export const query = {
   },
 };
 
-function resultOf({ columns, rows, row_count, is_truncated, seconds, ...cost }) {
+function download(text) {
+  const href = URL.createObjectURL(new Blob([text], { type: "text/csv" }));
+  h("a", { href, download: "result.csv" }).click();
+  setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_MS);
+}
+
+function resultOf({ columns, rows, row_count, is_truncated, seconds, spreadsheet, ...cost }) {
   const isComplete = !is_truncated && rows.length === row_count;
   const summary = is_truncated
     ? `The first ${count(rows.length)} rows of a large result. "holdfast sql" returns all of them.`
@@ -80,6 +87,7 @@ function resultOf({ columns, rows, row_count, is_truncated, seconds, ...cost }) 
       `${bytes(cost.returned_bytes)} returned.`;
   return [
     h("p.muted.query-summary", { role: "status", "data-key": "summary" }, summary),
+    spreadsheet && h("p", button("Download for spreadsheets", () => download(spreadsheet))),
     rows.length
       ? table({
           name: "result",

@@ -1,0 +1,77 @@
+"""Chooses the type that holds a column of written numbers without rounding one."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from decimal import Decimal
+from typing import NamedTuple
+
+import pyarrow as pa
+
+_DECIMAL_DIGITS = 38
+_DOUBLE_DIGITS = 15
+"""A double holds every number with this many digits, and some with 16 or 17."""
+_EXPONENT_DIGITS_MAX = 9
+
+
+class Digits(NamedTuple):
+    """What the numbers seen so far need."""
+
+    whole: int = 0
+    """The most digits before the decimal point."""
+    scale: int = 0
+    """The most digits after it."""
+    is_double: bool = True
+    """Whether each number is the same after a conversion to a double and back."""
+    is_printed: bool = True
+    """Whether each is a double, though perhaps printed with needless digits, as by `%.18e`."""
+    has_exponent: bool = False
+
+    @classmethod
+    def of(cls, numbers: Iterable[str]) -> Digits:
+        """Returns what some numbers need. They are written as Python's `float` reads them."""
+        whole = scale = 0
+        found = cls()
+        for text in numbers:
+            before, _, after = text.partition(".")
+            is_plain = (after or before).isdigit()
+            if is_plain and (len(text) <= _DOUBLE_DIGITS or repr(float(text)) == text):
+                whole, scale = max(whole, len(before)), max(scale, len(after))
+            else:
+                found = found.merged(cls._of_unusual(text))
+        return found.merged(cls(whole, scale))
+
+    @classmethod
+    def _of_unusual(cls, text: str) -> Digits:
+        written_exponent = text.lower().partition("e")[2]
+        if len(written_exponent) > _EXPONENT_DIGITS_MAX:
+            return cls(_DECIMAL_DIGITS + 1, 0, False, False)
+        number, double = Decimal(text), float(text)
+        _, digits, exponent = number.as_tuple()
+        if isinstance(exponent, str):  # NaN and infinity, which no decimal holds.
+            return cls(_DECIMAL_DIGITS + 1)
+        is_double = Decimal(repr(double)) == number
+        is_printed = is_double or (
+            math.isfinite(double) and Decimal(f"{double:.{len(digits) - 1}e}") == number
+        )
+        whole, scale = max(len(digits) + exponent, 0), max(-exponent, 0)
+        return cls(whole, scale, is_double, is_printed, bool(written_exponent))
+
+    def merged(self, other: Digits) -> Digits:
+        """Returns what the numbers of both need."""
+        return Digits(
+            max(self.whole, other.whole),
+            max(self.scale, other.scale),
+            self.is_double and other.is_double,
+            self.is_printed and other.is_printed,
+            self.has_exponent or other.has_exponent,
+        )
+
+    @property
+    def type(self) -> pa.DataType:
+        """A double, else a decimal, else text."""
+        fits_decimal = self.whole + self.scale <= _DECIMAL_DIGITS
+        if self.is_double or (self.is_printed and (self.has_exponent or not fits_decimal)):
+            return pa.float64()
+        return pa.decimal128(_DECIMAL_DIGITS, self.scale) if fits_decimal else pa.string()
