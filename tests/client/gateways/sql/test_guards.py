@@ -84,7 +84,7 @@ def test_a_query_has_the_rights_of_its_key(sql, served, library, volume, limited
 
 
 def test_memory_is_limited_and_cancelling_frees_the_only_slot(served, library):
-    with running_gateway(served, memory_bytes=400 << 20, queries_max=1) as small:
+    with running_gateway(served, memory_bytes=400 << 20, queries_max=1, spill_bytes=0) as small:
         for statement in (
             "SELECT value FROM range(1000000000) ORDER BY value % 1000",
             "SELECT md5(repeat('x', 200000 + value)) FROM range(8000)",  # It is not counted.

@@ -52,8 +52,8 @@ def test_create_insert_replace_and_drop(sql, volume):
     sql("DROP SCHEMA db")
     with pytest.raises(NotFound, match=r"db\.t"):
         sql("SELECT * FROM db.t")
-    with pytest.raises(Unsupported, match="DELETE"):
-        sql('DELETE FROM "A b"')
+    with pytest.raises(Unsupported, match="TRUNCATE"):
+        sql('TRUNCATE "A b"')
 
 
 def test_a_statement_that_fails_midway_changes_nothing(sql, volume):

@@ -30,6 +30,14 @@ class Footer:
     content: bytes
     schema: pa.Schema
 
+    def metadata(self) -> pq.FileMetaData:
+        """Parses it."""
+        return pq.read_metadata(pa.BufferReader(_MAGIC + _with_end(self.content)))
+
+
+def _with_end(content: bytes) -> bytes:
+    return content + len(content).to_bytes(4, "little") + _MAGIC
+
 
 class _Cache:
     """The footers that were read last. A worker serves only one tenant."""
@@ -71,7 +79,7 @@ class SoundFile:
 
     def __init__(self, file: OpenFile, footer: Footer, columns: Sequence[str]) -> None:
         content = holdfast_native.sound_parquet_footer(footer.content, columns)
-        self._file, self._end = file, content + len(content).to_bytes(4, "little") + _MAGIC
+        self._file, self._end = file, _with_end(content)
         self._data_bytes = file.size - len(footer.content) - _END_BYTES
         self.size = self._data_bytes + len(self._end)
 

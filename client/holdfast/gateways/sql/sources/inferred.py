@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from holdfast.gateways.sql.sources.scope import OpenFile
+from holdfast.gateways.sql.sources.open_file import OpenFile
 
 T = TypeVar("T")
 _REMEMBERED_MAX = 4096
@@ -15,7 +15,7 @@ _inferred: dict[bytes, Any] = {}
 
 def once_for(files: Sequence[OpenFile], how: object, infer: Callable[[], T]) -> T:
     """Returns `infer()`, which runs once for these versions of the files and each `how`."""
-    versions = [(it.url, it.etag, it.size, it.entry.inode, it.entry.ctime_ns) for it in files]
+    versions = [file.version for file in files]
     key = hashlib.sha256(repr((how, versions)).encode()).digest()
     if key not in _inferred:
         if len(_inferred) >= _REMEMBERED_MAX:

@@ -25,8 +25,6 @@ from holdfast.gateways.sql.sources.open_file import OpenFile
 
 T = TypeVar("T")
 Item = TypeVar("Item")
-FOOTER_BYTES = 64 << 10
-"""The first guess at the size of a Parquet file's footer."""
 _THREADS = 16
 _VIEWS = {pa.string(): pa.string_view(), pa.binary(): pa.binary_view()}
 """DataFusion reads and compares views faster."""

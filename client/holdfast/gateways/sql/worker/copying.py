@@ -1,4 +1,4 @@
-"""COPY TO: writes the result of a query to one file of a volume, which appears whole or not at all."""
+"""COPY TO: writes the result of a query to a file, which appears whole or not at all."""
 
 from __future__ import annotations
 

@@ -1,0 +1,81 @@
+"""Statements that need more than their memory."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+
+from holdfast.errors import QuotaExceeded
+from tests.client.gateways.sql.serving import rows, running_gateway
+from tests.datanode.waiting import wait_for
+
+pytestmark = pytest.mark.process
+
+MEMORY_BYTES = 256 << 20
+TEXT_BYTES = 256
+ROW_COUNT = 4 * MEMORY_BYTES // TEXT_BYTES
+SECRET = "what only the tenant may read"
+WIDE = (
+    f"(SELECT value * 7919 % {ROW_COUNT} AS n, "
+    f"rpad(md5(CAST(value AS TEXT)), {TEXT_BYTES}, '{SECRET}') AS s FROM range({ROW_COUNT}))"
+)
+"""Four times the memory."""
+
+
+@pytest.fixture
+def small(served, tmp_path):
+    with running_gateway(served, memory_bytes=MEMORY_BYTES, spill_directory=str(tmp_path)) as it:
+        yield it
+    assert not list(tmp_path.iterdir())
+
+
+def spilled(folder):
+    """Returns the starts of the files that have some length, and are still there."""
+    found = []
+    with suppress(OSError):
+        for path in folder.glob("*/*/*"):
+            with path.open("rb") as file:
+                found.append(file.read(1 << 20))
+    return [start for start in found if len(start) > 100_000]
+
+
+def test_a_join_of_four_times_the_memory_on_each_side(small, library):
+    query = (
+        f"SELECT count(*), sum(a.n), count(*) FILTER (WHERE a.s = b.s) FROM {WIDE} a "
+        f"JOIN {WIDE} b ON a.n = b.n"
+    )
+    total = ROW_COUNT * (ROW_COUNT - 1) // 2
+    assert rows(library.sql(query, gateway=small.url)) == [(ROW_COUNT, total, ROW_COUNT)]
+
+
+def test_a_sort_and_an_aggregate(small, library):
+    half = f"(SELECT * FROM {WIDE} WHERE n % 2 = 0)"
+    ranked = f"SELECT s, lag(s) OVER (ORDER BY s) AS previous FROM {half}"
+    for query in (
+        f"SELECT count(*) FROM ({ranked}) WHERE previous IS NULL OR previous < s",
+        f"SELECT count(*) FROM (SELECT s FROM {half} GROUP BY s HAVING count(*) = 1)",
+    ):
+        assert rows(library.sql(query, gateway=small.url)) == [(ROW_COUNT // 2,)]
+
+
+def test_spilled_rows_are_encrypted_and_go_with_a_killed_worker(served, library, tmp_path):
+    query = f"SELECT md5(CAST(value AS TEXT)) || '{SECRET}' FROM range(1000000000) ORDER BY 1"
+    limits = {"memory_bytes": MEMORY_BYTES, "spill_directory": str(tmp_path)}
+    starts = []
+    with ThreadPoolExecutor(1) as threads:
+        with running_gateway(served, **limits) as small:
+            running = threads.submit(library.sql, query, gateway=small.url)
+            wait_for(lambda: starts.extend(spilled(tmp_path)) or starts)
+        assert running.exception()
+    assert not any(SECRET.encode() in start for start in starts)
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_room_on_disk_is_limited(served, library, tmp_path):
+    for spill_bytes, reason in ((1 << 20, "at most 1 MiB"), (0, "this gateway cannot spill")):
+        limits = {"memory_bytes": MEMORY_BYTES, "spill_directory": str(tmp_path)}
+        with (
+            running_gateway(served, spill_bytes=spill_bytes, **limits) as small,
+            pytest.raises(QuotaExceeded, match=f"{reason}.*Spark or Daft"),
+        ):
+            library.sql(f"SELECT * FROM {WIDE} ORDER BY s", gateway=small.url)
