@@ -6,6 +6,7 @@ import io
 from decimal import Decimal
 from itertools import permutations
 
+import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -99,6 +100,14 @@ def test_sparks_timestamps_whose_stored_schema_says_nanoseconds(sql, volume):
         writer.add_key_value_metadata({"ARROW:schema": stored})
     volume.put("a.parquet", buffer.getvalue())
     assert sql("SELECT a FROM 'holdfast://./a.parquet'") == [(LAST,), (FIRST,)]
+
+
+def test_intervals_do_not_lose_their_months(read, tmp_path):
+    path = tmp_path / "a.parquet"
+    duckdb.sql("SELECT INTERVAL 2 DAY AS days, INTERVAL 1 MONTH AS months").to_parquet(str(path))
+    assert read(path.name, path.read_bytes(), "days") == [((0, 2, 0),)]
+    with pytest.raises(InvalidArgument, match="months"):
+        read(path.name, path.read_bytes())
 
 
 def test_wildcards_skip_what_is_not_data(sql, volume):

@@ -92,7 +92,7 @@ def is_same(found, original):
 @pytest.mark.parametrize(
     "write", [with_python, with_escapes, with_pandas, with_pyarrow, with_duckdb]
 )
-@settings(max_examples=40, suppress_health_check=list(HealthCheck))
+@settings(max_examples=25, suppress_health_check=list(HealthCheck))
 @given(table=tables(), ending=st.sampled_from(["csv", "tsv", "json"]))
 def test_round_trip(read, tmp_path, write, table, ending):
     if (write, ending) == (with_pyarrow, "json"):

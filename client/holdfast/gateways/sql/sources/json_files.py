@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from functools import reduce
+from itertools import chain, islice
 from typing import Any
 
 import pyarrow as pa
@@ -27,6 +29,7 @@ _TYPES = {
     "text": pa.string(),
 }
 _INTEGER_DIGITS = Digits(whole=len(str(2**53)))
+_INFERRED_ROWS = 64
 _PIECE_CHARACTERS = 1 << 20
 _OBJECT_CHARACTERS_MAX = 1 << 28
 _TOKEN_CHARACTERS_MAX = len("-Infinity")
@@ -85,10 +88,9 @@ class _Parser:
                 while self._take(","):
                     yield self._row()
                 if not self._take("]"):
-                    raise self.error("a comma or the end of the array is missing")
+                    raise self._error("a comma or the end of the array is missing")
 
-    def error(self, problem: str) -> InvalidArgument:
-        """Returns the error for the current position."""
+    def _error(self, problem: str) -> InvalidArgument:
         return malformed(self._file, self._line(self._position), problem)
 
     def _line(self, position: int) -> int:
@@ -121,8 +123,9 @@ class _Parser:
         return is_next
 
     def _row(self) -> dict[str, Any]:
-        if self._peek() != "{":
-            raise self.error("the value is not an object, so it cannot be a row")
+        if (start := self._peek()) != "{":
+            found = f"what begins with {start!r}" if start else "the end of the file"
+            raise self._error(f"a row is expected, and {found} is not an object")
         while True:
             try:
                 row: dict[str, Any]
@@ -131,45 +134,46 @@ class _Parser:
                 is_near_end = len(self._text) - error.pos <= _TOKEN_CHARACTERS_MAX
                 is_cut = is_near_end or error.msg.startswith("Unterminated")
                 if is_cut and len(self._text) - self._position > _OBJECT_CHARACTERS_MAX:
-                    raise self.error("the object is larger than 256 MiB") from None
+                    raise self._error("the object is larger than 256 MiB") from None
                 if not (is_cut and self._extend()):
                     offset = error.pos - self._position + 1
                     cause = f"{error.msg.removesuffix(' at')} at character {offset} of the object"
-                    raise self.error(cause) from None
+                    raise self._error(cause) from None
             except (ValueError, RecursionError) as error:
-                raise self.error(str(error)) from None
+                raise self._error(str(error)) from None
             else:
                 return row
 
 
 def _infer(file: OpenFile, options: Mapping[str, str]) -> Shape:
     shape: Shape = {}
-    for row in (parser := _Parser(file, options)):
-        try:
-            shape = _merged(shape, _shape_of(row))
-        except RecursionError:
-            raise parser.error("the object is nested too deeply") from None
+    rows = iter(_Parser(file, options))
+    try:
+        while some := list(islice(rows, _INFERRED_ROWS)):
+            shape = _merged(shape, _shape_of(some))
+    except RecursionError:
+        raise InvalidArgument(f"{file.url} has an object that is nested too deeply") from None
     return shape
 
 
-def _shape_of(value: Any) -> Shape:
-    match value:
-        case _Number():
-            return Digits.of([value])
-        case str():
-            return "text"
-        case bool():
-            return "boolean"
-        case int():
-            is_long = -(2**63) <= value < 2**63
-            return "integer" if abs(value) <= 2**53 else "long" if is_long else "text"
-        case [_Number(), *_] if all(isinstance(each, _Number) for each in value):
-            return [Digits.of(value)]
-        case list():
-            return [reduce(_merged, map(_shape_of, value), None)]
-        case dict():
-            return {name: _shape_of(each) for name, each in value.items()}
-    return None
+def _shape_of(values: Iterable[Any]) -> Shape:
+    """Returns the shape that holds all the values."""
+    filled = [value for value in values if value is not None]
+    kinds = set(map(type, filled))
+    if kinds == {dict}:
+        fields = defaultdict(list)
+        for name, value in chain.from_iterable(map(dict.items, filled)):
+            fields[name].append(value)
+        return {name: _shape_of(each) for name, each in fields.items()}
+    if kinds == {list}:
+        return [_shape_of(chain.from_iterable(filled))]
+    if kinds == {_Number}:
+        return Digits.of(filled)
+    if kinds == {int, _Number}:
+        return _merged(*(_shape_of(it for it in filled if type(it) is kind) for kind in kinds))
+    if kinds == {int} and -(2**63) <= min(filled) <= max(filled) < 2**63:
+        return "integer" if max(map(abs, filled)) <= 2**53 else "long"
+    return "boolean" if kinds == {bool} else "text" if kinds else None
 
 
 def _merged(one: Shape, other: Shape) -> Shape:

@@ -95,7 +95,17 @@ def _schema_of(file: OpenFile) -> pa.Schema:
             for field in _decoded(written):  # pyarrow leaves out the time zones of INT96.
                 if "tz=" in str(field.type) and "tz=" not in str(fields.get(field.name, "tz=")):
                     fields[field.name] = plain_type(field.type, _in_microseconds)
+        for column in parquet.schema:
+            is_interval = column.converted_type == "INTERVAL" and column.path in fields
+            if is_interval and not _has_months(parquet, column.path):
+                fields[column.path] = pa.month_day_nano_interval()
         return pa.schema(fields)
+
+
+def _has_months(parquet: pq.ParquetFile, name: str) -> bool:
+    """DataFusion would drop an interval's months. It refuses a column that is left as bytes."""
+    batches = parquet.iter_batches(BATCH_ROWS, columns=[name], use_threads=False)
+    return any(it and any(it[:4]) for batch in batches for it in batch[name].to_pylist())
 
 
 def _in_microseconds(kind: pa.DataType) -> pa.DataType:
