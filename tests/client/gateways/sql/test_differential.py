@@ -1,5 +1,7 @@
 """Whoever wrote the data, our answers must be those that plain Python computes from it."""
 
+# ruff: noqa: DTZ001, DTZ901
+
 import datetime as dt
 import io
 import itertools

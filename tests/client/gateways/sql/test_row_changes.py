@@ -24,7 +24,7 @@ def read_by_pyiceberg(volume, **options):
 
 def test_only_the_files_with_matching_rows_are_rewritten(sql, volume):
     sql("CREATE TABLE t (n BIGINT NOT NULL, part TEXT) PARTITIONED BY (part)")
-    sql("INSERT INTO t SELECT value, nullif('p' || value % 3, 'p0') FROM range(9)")
+    sql("INSERT INTO t SELECT value, nullif('p' || (value % 3), 'p0') FROM range(9)")
     before = files_of(volume)
     assert sql("DELETE FROM t WHERE part <> 'p1' AND n > 2") == [(2,)]
     assert len(before.keys() & files_of(volume).keys()) == 2
@@ -94,6 +94,11 @@ def test_partitions_and_overwriting(sql, volume):
     assert sql("SELECT n FROM t WHERE n = 1") == [(1,)]
     sql("CREATE OR REPLACE TABLE t AS SELECT 7 AS n, 8 AS m")
     assert read_by_pyiceberg(volume) == [7]
+    [(third,)] = sql('SELECT snapshot_id FROM "t$snapshots" WHERE is_current')
+    sql("CREATE OR REPLACE TABLE t AS SELECT 'text' AS n")
+    assert sql(f"SELECT * FROM t VERSION AS OF {third}") == [(7, 8)]
+    sql("CREATE OR REPLACE TABLE t PARTITIONED BY (n) AS SELECT 5 AS n")
+    assert read_by_pyiceberg(volume) == [5]
     assert sql("INSERT OVERWRITE t SELECT * FROM t WHERE false") == [(0,)]
     assert read_by_pyiceberg(volume) == []
     for item in ("missing", "day(n)", "bucket(0, n)", "n + 1", "n, n"):
@@ -114,7 +119,7 @@ def test_time_travel(sql):
         f'"t@{at.astimezone(dt.timezone(dt.timedelta(hours=2))).isoformat()}" t',
     ):
         assert sql(f"SELECT t.n FROM {source} WHERE n > 0") == [(1,)], source
-    both = "SELECT old.n, t.n FROM t FOR SYSTEM_TIME AS OF ? old, t FOR TIMESTAMP AS OF now()"
+    both = "SELECT old.n AS o, t.n FROM t FOR SYSTEM_TIME AS OF ? old, t FOR TIMESTAMP AS OF now()"
     assert sql(both, at) == [(1, 2)]
     with pytest.raises(NotFound, match="no snapshot of 2001"):
         sql("SELECT * FROM t FOR TIMESTAMP AS OF '2001-01-01'")

@@ -1,5 +1,7 @@
 """Constants, parameters and clauses give the right answer or a clear error."""
 
+# ruff: noqa: DTZ001, DTZ901
+
 import datetime as dt
 import math
 import uuid
@@ -174,6 +176,11 @@ def test_not_in_heeds_nulls(sql, volume):
     }.items():
         found = sql(f"SELECT n FROM 'holdfast://./a.parquet' WHERE {condition} ORDER BY n")
         assert found == [*zip(expected)], condition
+
+
+def test_equal_constants_on_either_side_do_not_contradict(sql):
+    assert sql("SELECT value FROM range(3) WHERE value = 1 AND 1 + 0 = value") == [(1,)]
+    assert sql("SELECT value FROM range(3) WHERE value = 1 AND 1 + 1 = value") == []
 
 
 def test_a_sum_keeps_its_name_and_type_and_does_not_wrap(sql, library):

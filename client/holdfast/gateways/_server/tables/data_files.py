@@ -12,7 +12,8 @@ from pyiceberg.manifest import DataFile
 from pyiceberg.schema import sanitize_column_names
 from pyiceberg.table import TableProperties
 from pyiceberg.table.metadata import TableMetadata
-from pyiceberg.types import StructType
+from pyiceberg.transforms import IdentityTransform
+from pyiceberg.types import DoubleType, FloatType, StructType
 
 from holdfast.errors import InvalidArgument
 
@@ -27,17 +28,17 @@ def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> lis
     schema = metadata.schema()
     stored = sanitize_column_names(schema)
     columns = [rows[field.name] for field in schema.fields]
+    unbounded = set(_without_sound_bounds(schema.as_struct(), columns))
+    for field in metadata.spec().fields:
+        is_float = schema.find_type(field.source_id) in (FloatType(), DoubleType())
+        if is_float and field.source_id in unbounded and field.transform == IdentityTransform():
+            raise InvalidArgument(f"the partition column {field.name!r} cannot hold NaN")
     counted = {
         f"{TableProperties.METRICS_MODE_COLUMN_CONF_PREFIX}.{stored.find_column_name(it)}": "counts"
-        for it in _without_sound_bounds(schema.as_struct(), columns)
+        for it in unbounded
     }
     metadata = metadata.model_copy(update={"properties": metadata.properties | counted})
-    files = list(iceberg_io._dataframe_to_data_files(metadata, rows, io))
-    if sum(file.record_count for file in files) != rows.num_rows:
-        for file in files:
-            io.delete(file.file_path)
-        raise InvalidArgument("some rows fit no partition: a partition's value cannot be NaN")
-    return files
+    return list(iceberg_io._dataframe_to_data_files(metadata, rows, io))
 
 
 def _without_sound_bounds(struct: StructType, columns: list[pa.ChunkedArray]) -> Iterator[int]:

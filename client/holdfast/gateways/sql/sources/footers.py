@@ -19,8 +19,7 @@ _END_BYTES = 8
 """The length of the footer, and the magic number."""
 _FIRST_READ_BYTES = 64 << 10
 _CACHE_BYTES_MAX = 16 << 20
-_BYTES = (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
-_BYTES += (pa.string_view(), pa.binary_view())
+_TEXTS = (pa.string(), pa.large_string(), pa.string_view())
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +102,6 @@ def comparable_columns(wanted: pa.Schema, footers: Sequence[Footer]) -> list[str
         if previous is None or not footer.schema.equals(previous):
             for field in (previous := footer.schema):
                 kind = types.get(field.name)
-                if kind != field.type and not (kind in _BYTES and field.type in _BYTES):
+                if kind != field.type and not (kind in _TEXTS and field.type in _TEXTS):
                     types.pop(field.name, None)
     return list(types)

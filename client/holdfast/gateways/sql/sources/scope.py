@@ -26,8 +26,6 @@ from holdfast.gateways.sql.sources.open_file import OpenFile
 T = TypeVar("T")
 Item = TypeVar("Item")
 _THREADS = 16
-_VIEWS = {pa.string(): pa.string_view(), pa.binary(): pa.binary_view()}
-"""DataFusion reads and compares views faster."""
 
 
 def refusal(action: str, message: str) -> PermissionDenied:
@@ -122,5 +120,6 @@ class Scope:
         served = [SoundFile(*pair, columns) for pair in zip(files, footers, strict=True)]
         name = self.held.enter_context(self.engine.files.directory(served))
         self._directories[name] = files
-        schema = pa.schema(it.with_type(_VIEWS.get(it.type, it.type)) for it in schema)
+        view = pa.string_view()  # DataFusion reads and compares it faster.
+        schema = pa.schema(it.with_type(view) if it.type == pa.string() else it for it in schema)
         return self.context.read_parquet(f"s3://{BUCKET}/{name}/", schema=schema)

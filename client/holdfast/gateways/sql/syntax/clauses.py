@@ -24,7 +24,6 @@ _CLAUSES = [
     ("CONNECT BY|START WITH", "", _RECURSIVE),
     ("WITH ORDINALITY", "", "use row_number() OVER ()"),
     ("WITH (ROLLUP|CUBE|TOTALS)", "", "use GROUP BY ROLLUP (...) or CUBE (...)"),
-    (r"WITH|PARTITION", r"\(", "filter with WHERE, and leave out hints"),
     ("(USE|IGNORE|FORCE) (INDEX|KEY)", "", _LEAVE_OUT),
     (r"\* ILIKE", "", "name the columns"),
     ("(EXCEPT|MINUS|INTERSECT) ALL", "", "leave out ALL, or number the duplicates first"),
@@ -42,6 +41,9 @@ def refuse_ignored_clauses(tokens: Tokens) -> None:
             last = at + (" " in clause)
             if not _is_name(tokens, last) and _parses(tokens.sql):
                 raise Unsupported(f"{tokens.text(at, last + 1).upper()} is not supported: {advice}")
+    for at in tokens.find(r"(?:WITH|PARTITION) \("):  # In quotes, either would be an alias.
+        if tokens.word(at - 1) not in ("AS", "INTO", "WITH", "RECURSIVE", ".", ",", ""):
+            raise Unsupported(f"{tokens.words[at]} (...) after a table is not supported: use WHERE")
     for at in tokens.find(r"\w+ \("):
         _check_call(tokens, at)
 
@@ -82,7 +84,8 @@ def _check_call(tokens: Tokens, at: int) -> None:
     if not is_scalar and name not in _aggregate_functions():
         return
     words = [tokens.words[it] for it in tokens.outermost(at + 2, end)]
-    outline = f" ( {' '.join(words)} ) {tokens.word(end + 1)} {tokens.word(end + 2)} "
+    after = "FILTER (" if tokens.words[end + 1 : end + 3] == ["FILTER", "("] else ""
+    outline = f" ( {' '.join(words)} ) {after or tokens.word(end + 1)} "
     ignored = [") ("]
     if is_scalar and words[:1] not in (["SELECT"], ["WITH"]):
         ignored += ["( DISTINCT", "ORDER BY", ") FILTER (", "LIMIT 0", "IGNORE NULLS"]

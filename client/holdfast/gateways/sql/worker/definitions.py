@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Sequence
+from itertools import count
 
 import pyarrow as pa
 from datafusion import SQLOptions
 from pyiceberg import transforms
-from pyiceberg.schema import assign_fresh_schema_ids
+from pyiceberg.schema import Schema, assign_fresh_schema_ids
 from pyiceberg.table import Transaction
+from pyiceberg.table.update import AddSchemaUpdate, SetCurrentSchemaUpdate
 
 from holdfast.errors import InvalidArgument
 from holdfast.gateways._server.tables import Warehouse
@@ -73,22 +75,27 @@ def _storable(kind: pa.DataType) -> pa.DataType:
 
 
 def redefine(
-    transaction: Transaction, schema: pa.Schema | None, partitioning: Sequence[str] | None
+    transaction: Transaction, schema: pa.Schema, partitioning: Sequence[str] | None
 ) -> None:
-    """Gives a table that is being emptied other columns or partitions, unless it has these."""
+    """Gives a table that is being emptied other columns or partitions, unless it has these.
+
+    A column of the same name and type stays, and without `partitioning` so do its partitions.
+    """
     old = transaction.table_metadata.schema()
-    new = old if schema is None else Warehouse._convert_schema_if_needed(schema)
-    has_new_columns = arrow_schema(old) != arrow_schema(assign_fresh_schema_ids(new))
-    if (has_new_columns or partitioning) and (fields := transaction.table_metadata.spec().fields):
+    new = assign_fresh_schema_ids(Warehouse._convert_schema_if_needed(schema))
+    before, after = arrow_schema(old), arrow_schema(new)
+    kept = {it.name for it in before if it in after}
+    gone = [
+        it.name
+        for it in transaction.table_metadata.spec().fields
+        if partitioning or (before != after and old.find_column_name(it.source_id) not in kept)
+    ]
+    if gone:
         with transaction.update_spec() as spec:
-            for partition in fields:
-                spec.remove_field(partition.name)
-    if has_new_columns:
-        with transaction.update_schema(allow_incompatible_changes=True) as update:
-            for field in old.fields:
-                update.delete_column((field.name,))
-            for field in new.fields:
-                update.add_column((field.name,), field.field_type)
+            for name in gone:
+                spec.remove_field(name)
+    if before != after:
+        _set_columns(transaction, new, kept)
     if partitioning:
         with transaction.update_spec() as spec:
             for item in partitioning:
@@ -96,6 +103,19 @@ def redefine(
                 if column not in transaction.table_metadata.schema().column_names:
                     raise InvalidArgument(f"PARTITIONED BY names {column!r}, which is no column")
                 spec.add_field(column, transform)
+
+
+def _set_columns(transaction: Transaction, new: Schema, kept: Collection[str]) -> None:
+    metadata = transaction.table_metadata
+    ids = count(metadata.last_column_id + 1)
+    fresh = assign_fresh_schema_ids(new, lambda: next(ids))
+    old = {field.name: field for field in metadata.schema().fields if field.name in kept}
+    fields = [
+        old.get(it.name, it).model_copy(update={"required": it.required}) for it in fresh.fields
+    ]
+    schema = Schema(*fields, schema_id=max(it.schema_id for it in metadata.schemas) + 1)
+    added = AddSchemaUpdate.model_validate({"schema": schema})
+    transaction._apply((added, SetCurrentSchemaUpdate.model_validate({"schema-id": -1})))
 
 
 def _partition_field(tokens: Tokens) -> tuple[str, transforms.Transform[object, object]]:

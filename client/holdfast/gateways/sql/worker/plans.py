@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 import pyarrow as pa
-from datafusion import LogicalPlan, expr
+from datafusion import DataFrame, LogicalPlan, expr
 
 from holdfast.gateways.sql.sources.source import Bound
 
@@ -124,3 +124,9 @@ def parameter_types(plan: LogicalPlan) -> dict[str, pa.DataType]:
                 for each in row:
                     visit(each)
     return found
+
+
+def has_empty_part(frame: DataFrame) -> bool:
+    """Returns whether the optimizer finds that a part of a query can have no rows."""
+    text = frame.optimized_logical_plan().display_indent()
+    return "EmptyRelation: rows=0" in text or "Boolean(false)" in text

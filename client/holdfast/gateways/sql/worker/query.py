@@ -149,6 +149,7 @@ class Query:
                 return source.frame(())
             name = f"source_{len(self._stand_ins)}"
             self._stand_ins[name] = key
+            self._scope.context.deregister_table(name)  # That of an earlier attempt.
             return self._scope.context.from_arrow(source.schema.empty_table(), name)
 
         if key not in self._frames:  # DataFusion cannot be called from within its own callback.
@@ -203,15 +204,25 @@ class Query:
                 self._frames[key] = self._sources[key].frame(list(bounds.get(name, ())))
             frame = self._plan(self._rewritten[0], self._values)
         try:
-            batches = _started(frame)
+            batches = _started(self._folded(frame))
         except Exception as error:
             if EXHAUSTED not in str(error) or not self._scope.engine.can_spill:
                 raise
             self._context = self._new_context(spills=True)
-            batches = _started(self._plan(self._rewritten[0], self._values))
+            batches = _started(self._folded(self._plan(self._rewritten[0], self._values)))
         self._frames = stand_ins
         for batch in batches:
             yield conformed(batch, schema)
+
+    def _folded(self, frame: DataFrame) -> DataFrame:
+        """DataFusion finds `n = 1 AND 1 + 0 = n` false, unless a first pass computes constants."""
+        written = frame.logical_plan()
+        if ") = " not in written.display_indent() or not plans.has_empty_part(frame):
+            return frame
+        context = self._new_context(spills=False)
+        context.remove_optimizer_rule("push_down_filter")
+        folded = context.create_dataframe_from_logical_plan(written).optimized_logical_plan()
+        return self._context.create_dataframe_from_logical_plan(folded)
 
 
 def _started(frame: DataFrame) -> Iterator[pa.RecordBatch]:

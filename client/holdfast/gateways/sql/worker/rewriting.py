@@ -25,7 +25,7 @@ _CAST_PARAMETER = re.compile(rf"CAST\((\$\d+) AS {_KIND}")
 _UUID_TEXT = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 _INTEGER_SUM = re.compile(r"(?m)^ *(?:Aggregate|WindowAggr):.*[\[ ]sum\([^:]*:U?Int64")
 _NULL_AWARE = re.compile(r"Anti Join: (?:(?! Filter:|, ).)+ = (?:(?! Filter:|, ).)+ null_aware")
-_MARK_AS_VALUE = re.compile(r"NOT \S+\.mark|\.mark (?:IS|=|!=) ")
+_IN_AS_VALUE = re.compile(r"NOT \S+\.mark|IN \(<subquery>\)(?: (?:IS|=|!=) |, )")
 _FIRST_PROBE = 20_000
 """The number of a parameter that no statement has."""
 
@@ -171,7 +171,9 @@ def _null_in(tokens: Tokens, frame: DataFrame) -> str:
     negations = sum(tokens.word(at - 1) == "NOT" for at in places)
     negations = max(negations, optimized.count("null_aware"))
     is_safe = len(_NULL_AWARE.findall(optimized)) >= negations
-    if not optimized or (is_safe and not _MARK_AS_VALUE.search(optimized)):
+    if not optimized or (
+        is_safe and not _IN_AS_VALUE.search(optimized + frame.logical_plan().display_indent())
+    ):
         return tokens.sql
     edits: Edits = {}
     for at in places:
