@@ -30,7 +30,7 @@ def test_only_the_files_with_matching_rows_are_rewritten(sql, volume):
     assert len(before.keys() & files_of(volume).keys()) == 2
     assert sql("UPDATE t AS x SET Part = 'p1', n = -n WHERE x.part IS NULL AND n > 0") == [(2,)]
     assert read_by_pyiceberg(volume, row_filter="part = 'p1'") == [-6, -3, 1, 4, 7]
-    assert sql("DELETE FROM t WHERE n IN (SELECT max(n) FROM t) OR t.n = 0") == [(2,)]
+    assert sql("DELETE FROM t WHERE n IN (SELECT max(n) AS m FROM t) OR t.n = 0") == [(2,)]
     assert sql("UPDATE t SET n = n + (SELECT count(*) FROM t)") == [(5,)]
     assert read_by_pyiceberg(volume) == [-1, 2, 6, 7, 9]
     assert sql("DELETE FROM t WHERE false") == [(0,)]

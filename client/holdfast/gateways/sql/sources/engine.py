@@ -23,10 +23,10 @@ _SPILLING_SETTINGS = {
     "execution.spill_compression": "lz4_frame",
 }
 """A hash join cannot spill, and a merge join is planned only for several partitions."""
-_BASE_BYTES = 128 << 20
-"""What a worker needs beside DataFusion."""
-_POOL_PART = 0.5
-"""Of the remaining memory, what operators may reserve. They do not count all that they use."""
+_MERGED_FILES_MAX = 8
+"""Without a limit, the merge of one sort takes the memory that another one still needs."""
+_POOL_PART = 0.4
+"""Of a statement's memory, what operators may reserve. They do not count all that they use."""
 _LOG = structlog.get_logger("gateway")
 
 
@@ -54,13 +54,14 @@ class Engine:
         config = config or SessionConfig()
         for name, value in (_SETTINGS | _SPILLING_SETTINGS if spills else _SETTINGS).items():
             config = config.set(f"datafusion.{name}", value)
-        pool_bytes = int(max(self.limits.memory_bytes - _BASE_BYTES, _BASE_BYTES) * _POOL_PART)
+        pool_bytes = int(self.limits.memory_bytes * _POOL_PART)
         runtime = RuntimeEnvBuilder()
         if spills:
             runtime = runtime.with_disk_manager_specified(self._spill_directory)
             context = SessionContext(config, runtime.with_fair_spill_pool(pool_bytes))
             size = f"{max(self.limits.spill_bytes >> 10, 1)}K"
             context.sql(f"SET datafusion.runtime.max_temp_directory_size = '{size}'")
+            context.sql(f"SET datafusion.runtime.max_spill_merge_fan_in = {_MERGED_FILES_MAX}")
         else:
             runtime = runtime.with_disk_manager_disabled().with_greedy_memory_pool(pool_bytes)
             context = SessionContext(config, runtime)
