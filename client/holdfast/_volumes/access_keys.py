@@ -65,7 +65,12 @@ class AccessKeys:
         return _key_of(reply.key, reply.secret)
 
     def derive(
-        self, volume: str, prefix: str, *, actions: Iterable[str] | None = None
+        self,
+        volume: str,
+        prefix: str,
+        *,
+        actions: Iterable[str] | None = None,
+        inherit_reads: bool = False,
     ) -> AccessKey:
         """Returns a short-lived key for one prefix of a volume, with its secret.
 
@@ -77,10 +82,13 @@ class AccessKeys:
             volume: The name of the volume, which includes its snapshots.
             prefix: What paths must start with.
             actions: At most these; by default "read", "list", "write" and "delete".
+            inherit_reads: Also let it get and stat, but not list or change, the other files of
+                the volume that the caller may read.
         """
         lists = {"volumes": [volume], "prefixes": [prefix], "actions": actions}
         scope = ns.AccessScope(**{what: _texts(what, names) for what, names in lists.items()})
-        reply = self._namespace.call(methods.DERIVE_ACCESS_KEY, ns.AccessKeyRequest(scope=scope))
+        request = ns.AccessKeyRequest(scope=scope, inherit_reads=bool(inherit_reads))
+        reply = self._namespace.call(methods.DERIVE_ACCESS_KEY, request)
         return _key_of(reply.key, reply.secret)
 
     def list(self) -> list[AccessKey]:

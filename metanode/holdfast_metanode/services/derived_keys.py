@@ -39,10 +39,15 @@ def derived_info(
     if not actions or not caller.covers_path(prefix):
         raise PermissionDenied(f"access key {parent} permits nothing on {shortened(prefix)}")
     end_ms = (now_ms // DERIVED_KEY_PERIOD_MS + 2) * DERIVED_KEY_PERIOD_MS
+    scope = ns.AccessScope(volumes=[volume], prefixes=[prefix], actions=actions)
+    description = f"derived from {parent}"
+    if request.inherit_reads and Action.READ in actions:
+        scope.read_prefixes.extend((caller.key and caller.key.scope.prefixes) or [""])
+        description += ", and reads what that key reads in the volume"
     return ns.AccessKeyInfo(
         parent=parent,
-        description=f"derived from {parent}",
-        scope=ns.AccessScope(volumes=[volume], prefixes=[prefix], actions=actions),
+        description=description,
+        scope=scope,
         expires_at_ms=min(end_ms, (caller.key and caller.key.expires_at_ms) or end_ms),
     )
 

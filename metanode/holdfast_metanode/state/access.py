@@ -189,6 +189,13 @@ class Caller:
         prefixes = self.key.scope.prefixes if self.key else ()
         return not prefixes or any(map(path.startswith, prefixes))
 
+    def inherits_read(self, path: str) -> bool:
+        """Returns whether a derived key may stat and open `path` because its parent may.
+
+        Commands must not ask this, because members of an earlier release would decide otherwise.
+        """
+        return self.key is not None and any(map(path.startswith, self.key.scope.read_prefixes))
+
     def require_volume(self, name: str, action: Action | None = None) -> None:
         """Raises PermissionDenied unless the key covers a volume, and permits `action` on all of
         its paths."""

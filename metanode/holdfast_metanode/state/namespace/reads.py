@@ -95,9 +95,10 @@ class Reads:
         caller = self._caller
         if operation.by_number:
             caller.require_path("", action)
-        path = encode_literal(
-            caller.require_path(operation.path, action, exact=operation.as_object)
-        )
+        permitted = operation.path
+        if not caller.inherits_read(permitted):
+            permitted = caller.require_path(permitted, action, exact=operation.as_object)
+        path = encode_literal(permitted)
         if operation.as_object:
             version = operation.version if operation.HasField("version") else None
             node = find_version(tree, path, version)
