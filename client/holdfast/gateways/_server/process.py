@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import mmap
+import multiprocessing
 import os
 import resource
 import signal
 import sys
 from collections.abc import Callable
+from contextlib import suppress
+from multiprocessing.connection import wait
 from pathlib import Path
+from threading import Thread
 from typing import Protocol
 
 import structlog
@@ -54,6 +59,32 @@ def run(name: str, create: Callable[[], Gateway], ready_path: Path | None = None
         _LOG.info("stopping", gateway=name)
     finally:
         gateway.stop()
+
+
+def become_worker() -> None:
+    """Prepares a process that a gateway has started with `multiprocessing`, and may kill."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Calls get the gateway's grace period.
+    Thread(target=_end_with_gateway, daemon=True).start()
+    with suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000")
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # A dump would hold keys and data.
+    configure_logging()
+
+
+def _end_with_gateway() -> None:
+    gateway = multiprocessing.parent_process()
+    assert gateway is not None
+    wait([gateway.sentinel])
+    os._exit(0)
+
+
+def private_memory_bytes(pid: int | None) -> int:
+    """Returns a process's memory, without libraries and what it shares with data nodes."""
+    try:
+        _, resident, shared, *_ = Path(f"/proc/{pid}/statm").read_text().split()
+    except (OSError, ValueError):
+        return 0
+    return (int(resident) - int(shared)) * mmap.PAGESIZE
 
 
 def configure_logging() -> None:

@@ -6,26 +6,23 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import pyiceberg.avro.file
-from pyiceberg.avro.decoder import StreamingBinaryDecoder
-
 from holdfast.errors import ConfigInvalid
 from holdfast.gateways._server import process
 from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.config import GatewayConfig
 from holdfast.gateways._server.http import HttpLimits, HttpServer
+from holdfast.gateways._server.maintainer import Maintainer, MaintenanceLimits
 from holdfast.gateways._server.metrics import GatewayMetrics
 from holdfast.gateways._server.refusals import RefusalReporter
 from holdfast.gateways.iceberg.dispatch import Dispatcher
-
-# A purge reads tenants' manifests in this shared process, so it uses the memory-safe decoder.
-vars(pyiceberg.avro.file)["new_decoder"] = StreamingBinaryDecoder
 
 
 class IcebergGateway:
     """A catalog that sends its clients to the S3 gateway at `s3_url`. Raises ConfigInvalid."""
 
-    def __init__(self, config: GatewayConfig, s3_url: str) -> None:
+    def __init__(
+        self, config: GatewayConfig, s3_url: str, maintenance: MaintenanceLimits | None = None
+    ) -> None:
         if not re.fullmatch(r"https?://[^/\s@]+/?", s3_url):
             raise ConfigInvalid(
                 "pass --s3-url with the S3 gateway's URL, such as https://s3.example.com:7320"
@@ -36,6 +33,7 @@ class IcebergGateway:
         self._threads = ThreadPoolExecutor(config.calls_max, "iceberg-call")
         self.metrics = GatewayMetrics("iceberg", config.metrics)
         self._refusals = RefusalReporter(upstream)
+        self._maintainer = Maintainer(upstream, self.metrics, maintenance or MaintenanceLimits())
         dispatcher = Dispatcher(
             s3_url.rstrip("/"),
             self._clients,
@@ -43,6 +41,7 @@ class IcebergGateway:
             config.calls_max,
             self.metrics,
             self._refusals,
+            self._maintainer,
         )
         limits = HttpLimits(stall_s=config.stall_s, grace_s=config.grace_s)
         self._server = HttpServer(config.listener, dispatcher, limits)
@@ -52,6 +51,7 @@ class IcebergGateway:
         self.metrics.start()
         address = self._server.start()
         self._refusals.start()
+        self._maintainer.start()
         self._clients.sweep_in_background()
         return address
 
@@ -59,6 +59,7 @@ class IcebergGateway:
         """Refuses new requests, and cancels those that outlast the grace period."""
         self._server.stop()
         self._threads.shutdown()  # Each call to the cluster has a deadline.
+        self._maintainer.stop()
         self._refusals.stop()
         self._clients.close()
         self.metrics.stop()

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeVar
 from urllib.parse import parse_qsl, unquote_plus
 
@@ -21,12 +22,13 @@ from holdfast.errors import Internal, InvalidArgument, Unauthenticated, Unsuppor
 from holdfast.gateways._server.call_slots import QueuedCallSlots
 from holdfast.gateways._server.client_cache import ClientCache, is_well_formed
 from holdfast.gateways._server.http import Disconnected, Exchange, Response
+from holdfast.gateways._server.maintainer import Maintainer, reporting_commits
 from holdfast.gateways._server.metrics import GatewayMetrics
 from holdfast.gateways._server.refusals import Refusal, RefusalReporter
 from holdfast.gateways._server.tables import Warehouse
 from holdfast.gateways.iceberg.messages import EXPECTED_ERRORS, status_of
 from holdfast.gateways.iceberg.operations import LEVEL_SEPARATOR, OPERATIONS, Call, Json
-from holdfast_kvstore.objects.access import token_of
+from holdfast_kvstore.objects.access import split_token, token_of
 from holdfast_kvstore.request_metrics import OK
 
 _BODY_BYTES_MAX = 4 << 20
@@ -61,6 +63,7 @@ class Dispatcher:
         calls_max: int,
         metrics: GatewayMetrics,
         refusals: RefusalReporter,
+        maintainer: Maintainer,
     ) -> None:
         self._s3_url = s3_url
         self._clients = clients
@@ -68,6 +71,7 @@ class Dispatcher:
         self._slots = QueuedCallSlots(calls_max, _SLOT_WAIT_S)
         self._metrics = metrics
         self._refusals = refusals
+        self._maintainer = maintainer
 
     async def __call__(self, exchange: Exchange) -> None:
         """Responds to one request."""
@@ -132,11 +136,15 @@ class Dispatcher:
         table = (*namespace, parts.get("table", ""))
         delegation = request.exchange.headers.get("x-iceberg-access-delegation")
         wants_key = delegation is None or "vended-credentials" in delegation
-        with self._clients.lease("", request.key) as client:
+        is_access_key = split_token(request.key) is not None
+        with (
+            self._clients.lease("", request.key) as client,
+            reporting_commits(partial(self._maintainer.note, request.tenant, request.key)),
+        ):
 
             def run(volume: Volume) -> Json | None:
                 where = (client.cluster, Warehouse(volume), namespace, table)
-                return operation(Call(*where, query, body, self._s3_url, wants_key))
+                return operation(Call(*where, query, body, self._s3_url, wants_key, is_access_key))
 
             result = client.volumes.run(name, run)
         return Response(204) if result is None else _json(200, result)

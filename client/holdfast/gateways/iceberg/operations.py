@@ -35,6 +35,7 @@ class Call:
     body: bytes
     s3_url: str
     wants_key: bool
+    is_access_key: bool
 
     def parsed(self, kind: type[_Message]) -> _Message:
         """Returns the body. Raises InvalidArgument."""
@@ -117,8 +118,8 @@ def _load_table(call: Call) -> Json:
 
 def _load_credentials(call: Call) -> Json:
     state = call.warehouse.state_of(call.table)
-    key = {"prefix": state.metadata.location, "config": vended_key(call.cluster, state)}
-    return {"storage-credentials": [key]}
+    key = vended_key(call.cluster, call.is_access_key, state)
+    return {"storage-credentials": [{"prefix": state.metadata.location, "config": key}]}
 
 
 def _table_exists(call: Call) -> None:
@@ -152,7 +153,7 @@ def _described(state: TableState) -> Json:
 def _access(call: Call, name: Identifier, state: TableState) -> Json:
     config = storage_settings(call.s3_url, state)
     if call.wants_key:
-        config |= vended_key(call.cluster, state, renewed_as=name)
+        config |= vended_key(call.cluster, call.is_access_key, state, renewed_as=name)
     return {"config": config}
 
 

@@ -8,6 +8,7 @@ from pyiceberg.typedef import Identifier
 
 from holdfast import Cluster
 from holdfast.gateways._server.tables import TableState
+from holdfast.gateways._server.tables.properties import may_have_outside_files
 from holdfast_kvstore.objects.access import NO_SESSION_TOKEN
 
 
@@ -25,18 +26,27 @@ def storage_settings(s3_url: str, state: TableState) -> dict[str, str]:
     }
 
 
-def vended_key(cluster: Cluster, state: TableState, renewed_as: Identifier = ()) -> dict[str, str]:
+def vended_key(
+    cluster: Cluster, is_access_key: bool, state: TableState, renewed_as: Identifier = ()
+) -> dict[str, str]:
     """Returns the FileIO properties of a key for the table's location.
+
+    The key also reads the caller's other files of the volume if the table may name such files, or
+    if the caller may add them. pyiceberg uses one key for all files, and does not announce them.
 
     Args:
         cluster: The caller's client.
+        is_access_key: Whether the caller's key is an access key, and not the tenant's own.
         state: The table.
         renewed_as: The table's name, under which Java clients renew the key before it expires.
     """
     io = state.io
     actions = ["read", "list"] if io.volume.is_snapshot else None
     prefix = f"{io.path_of(state.metadata.location.rstrip('/'))}/"
-    key = cluster.keys.derive(io.bucket, prefix, actions=actions)
+    inherit_reads = may_have_outside_files(state.metadata) or (
+        actions is None and (not is_access_key or "write" in cluster.keys.list()[0].actions)
+    )
+    key = cluster.keys.derive(io.bucket, prefix, actions=actions, inherit_reads=inherit_reads)
     properties = {
         "s3.access-key-id": key.id,
         "s3.secret-access-key": key.secret,

@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 from holdfast.errors import PermissionDenied
 from holdfast.gateways._server import process
 from holdfast.gateways._server.config import GatewayConfig, check_advertised
+from holdfast.gateways._server.maintainer import Maintainer, MaintenanceLimits
 from holdfast.gateways._server.refusals import Refusal
 from holdfast.gateways._server.rpc.server import RpcServer
 from holdfast.gateways._server.rpc.service import Call, Methods, Service
@@ -35,9 +36,16 @@ class SqlGateway:
         config: The settings that all gateways have.
         limits: What queries may use.
         advertise: The `host:port` at which clients reach it; by default the listen address.
+        maintenance: What the maintenance of tables may use.
     """
 
-    def __init__(self, config: GatewayConfig, limits: QueryLimits, advertise: str = "") -> None:
+    def __init__(
+        self,
+        config: GatewayConfig,
+        limits: QueryLimits,
+        advertise: str = "",
+        maintenance: MaintenanceLimits | None = None,
+    ) -> None:
         check_advertised("sql", config, advertise)
         self._advertise, self._has_tls = advertise, config.listener.certificate is not None
         methods: Methods = {
@@ -52,7 +60,9 @@ class SqlGateway:
             "sql", flight.SERVICE, _CONTRACT, methods, _MESSAGE_BYTES_MAX, key_of=_key_of
         )
         self._server = RpcServer(config, service)
-        self._pool = WorkerPool(self._server.upstream, limits)
+        maintenance = maintenance or MaintenanceLimits()
+        self._maintainer = Maintainer(self._server.upstream, self._server.metrics, maintenance)
+        self._pool = WorkerPool(self._server.upstream, limits, self._maintainer)
         self._announcer: Announcer | None = None
         self.metrics = self._server.metrics
 
@@ -60,6 +70,7 @@ class SqlGateway:
         """Starts to serve, and returns the address. Raises Unavailable if it cannot listen."""
         self._pool.start()
         address = self._server.start()
+        self._maintainer.start()
         try:
             self._announcer = Announcer(
                 self._server.upstream, self._advertise or address, self._has_tls
@@ -75,6 +86,7 @@ class SqlGateway:
             self._announcer.stop()
         self._server.stop()
         self._pool.stop()
+        self._maintainer.stop()
 
     def _reply(self, method: str, call: Call, request: Message) -> bytes:
         (reply,) = self._replies(method, call, iter([request]))

@@ -7,7 +7,6 @@ call at a time, and only one tenant in its life. A fork server makes a new one i
 from __future__ import annotations
 
 import json
-import mmap
 import multiprocessing
 import sys
 import time
@@ -16,7 +15,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from multiprocessing import forkserver
 from multiprocessing.connection import Connection
-from pathlib import Path
 from threading import Condition, Event, Lock, Thread
 
 import structlog
@@ -24,6 +22,8 @@ import structlog
 from holdfast.errors import Closed, DeadlineExceeded, HoldfastError, Internal, QuotaExceeded
 from holdfast.gateways._server.call_slots import CallSlots
 from holdfast.gateways._server.config import Upstream
+from holdfast.gateways._server.maintainer import Maintainer
+from holdfast.gateways._server.process import private_memory_bytes
 from holdfast.gateways.sql.protocol import (
     DONE,
     MESSAGE,
@@ -62,12 +62,7 @@ class _Worker:
         self.killed_for: HoldfastError | None = None
 
     def memory_bytes(self) -> int:
-        """Returns its private memory, without libraries and what it shares with data nodes."""
-        try:
-            _, resident, shared, *_ = Path(f"/proc/{self.process.pid}/statm").read_text().split()
-        except (OSError, ValueError):
-            return 0
-        return (int(resident) - int(shared)) * mmap.PAGESIZE
+        return private_memory_bytes(self.process.pid)
 
     def crash(self) -> Internal:
         """Logs that it has ended by itself, and returns the error for its caller."""
@@ -86,8 +81,9 @@ class _Worker:
 class WorkerPool:
     """Keeps at most `queries_max` busy and as many idle workers. Thread-safe."""
 
-    def __init__(self, upstream: Upstream, limits: QueryLimits) -> None:
+    def __init__(self, upstream: Upstream, limits: QueryLimits, maintainer: Maintainer) -> None:
         self._upstream = replace(upstream, token=None)
+        self._maintainer = maintainer
         self._limits = limits
         self._slots = CallSlots(limits.queries_max)
         self._changed = Condition()
@@ -131,6 +127,8 @@ class WorkerPool:
             except (EOFError, OSError):
                 raise worker.killed_for or worker.crash() from None
         outcome = json.loads(frame[1])
+        for table in outcome["committed"]:
+            self._maintainer.note(job.tenant, job.key, tuple(table))
         if "error" in outcome:
             raise from_wire(*outcome["error"])
         return int(outcome["scanned_bytes"])

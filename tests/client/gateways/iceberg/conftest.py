@@ -1,6 +1,11 @@
+from contextlib import ExitStack
+
 import pytest
 
+import holdfast
+from holdfast.gateways._server.tables import Warehouse
 from tests.client.gateways.iceberg.clients import connect, own_catalog
+from tests.patience import PATIENT
 
 
 @pytest.fixture(autouse=True)
@@ -25,3 +30,24 @@ def catalog(served, url, volume):
     with connect(url, volume.name, token=served.key) as opened:
         opened.create_namespace("db")
         yield opened
+
+
+@pytest.fixture
+def warehouse(volume):
+    """The catalog without HTTP, with the namespace `db`."""
+    created = Warehouse(volume)
+    created.create_namespace_if_not_exists("db")
+    return created
+
+
+@pytest.fixture
+def limited(served, library, volume):
+    """Returns the catalog without HTTP, with a new access key."""
+    with ExitStack() as stack:
+
+        def open_with(**scope):
+            key = library.keys.create(**scope).token
+            cluster = holdfast.connect(served.address, key=key, timeouts=PATIENT)
+            return Warehouse(stack.enter_context(cluster).volume(volume.name))
+
+        yield open_with

@@ -8,7 +8,8 @@ from pyiceberg import exceptions as iceberg
 import holdfast
 from holdfast.errors import PermissionDenied, Unauthenticated
 from holdfast_kvstore.objects.access import token_of
-from tests.client.gateways.iceberg.clients import ROWS, connect, ids
+from tests.client.gateways.iceberg.clients import ROWS, connect, ids, put_rows
+from tests.client.gateways.sql.serving import rows, running_gateway
 from tests.patience import PATIENT
 
 pytestmark = pytest.mark.process
@@ -112,3 +113,54 @@ def test_a_snapshot_is_a_read_only_warehouse(served, url, catalog, volume):
         assert ids(old.load_table("db.t")) == [1, 2, 3]
         with pytest.raises(OSError, match="ACCESS_DENIED"):
             old.load_table("db.t").append(ROWS)
+
+
+def test_added_files_are_read_by_the_keys_that_may_read_them(served, library, url, catalog, volume):
+    location, secret = put_rows(volume, "raw/a.parquet"), put_rows(volume, "secret/a.parquet")
+    writer, reader, outsider = (
+        library.keys.create(prefixes=prefixes, actions=["read", "list", *more]).token
+        for prefixes, more in [
+            (["db/", "raw/"], ["write", "delete"]),
+            (["db/", "raw/"], []),
+            (["db/"], []),
+        ]
+    )
+    with connect(url, volume.name, token=writer) as own:
+        table = own.create_table("db.t", ROWS.schema)
+        table.add_files([location])
+        with pytest.raises(OSError, match="ACCESS_DENIED"):
+            table.add_files([secret])
+    with client(served, vended(table)) as engine:
+        opened = engine.volume(volume.name)
+        for refused in (
+            lambda: opened.put("raw/a.parquet", b""),
+            lambda: opened.delete("raw/a.parquet"),
+            lambda: opened.put("db/t.iceberg", b""),
+            lambda: list(opened.list("raw/")),
+        ):
+            with pytest.raises(PermissionDenied):
+                refused()
+    with running_gateway(served):
+        with connect(url, volume.name, token=reader) as own, client(served, reader) as cluster:
+            assert ids(own.load_table("db.t")) == [1, 2, 3]
+            assert rows(cluster.sql("SELECT sum(id) FROM db.t", volume=volume.name)) == [(6,)]
+        with connect(url, volume.name, token=outsider) as own, client(served, outsider) as cluster:
+            with pytest.raises(OSError, match="ACCESS_DENIED"):
+                ids(own.load_table("db.t"))
+            with pytest.raises(PermissionDenied):
+                cluster.sql("SELECT sum(id) FROM db.t", volume=volume.name)
+    catalog.purge_table("db.t")
+    assert volume.exists("raw/a.parquet")
+
+
+def test_inherited_reads_end_at_the_volume_and_need_the_action(served, library, volume):
+    volume.put("raw/a", b"a")
+    other = library.volume(f"{volume.name}-other", create=True)
+    reading = library.keys.derive(volume.name, "t/", inherit_reads=True)
+    listing = library.keys.derive(volume.name, "t/", actions=["list"], inherit_reads=True)
+    with client(served, reading.token) as cluster:
+        assert cluster.volume(volume.name).get("raw/a") == b"a"
+        with pytest.raises(PermissionDenied):
+            cluster.volume(other.name)
+    with client(served, listing.token) as cluster, pytest.raises(PermissionDenied):
+        cluster.volume(volume.name).get("raw/a")

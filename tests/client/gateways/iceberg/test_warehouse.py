@@ -16,13 +16,6 @@ from tests.client.gateways.iceberg.clients import ROWS, ids
 pytestmark = pytest.mark.process
 
 
-@pytest.fixture
-def warehouse(volume):
-    created = Warehouse(volume)
-    created.create_namespace("db")
-    return created
-
-
 def test_snapshots_and_clones_of_the_volume_cover_its_tables(library, warehouse):
     volume = warehouse.volume
     with warehouse.create_table_transaction("db.t", ROWS.schema) as creation:

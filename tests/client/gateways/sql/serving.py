@@ -8,19 +8,21 @@ import pyarrow.parquet as pq
 
 from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
 from holdfast.gateways._server.key_lookup import token_from_secret
+from holdfast.gateways._server.maintainer import MaintenanceLimits
 from holdfast.gateways.sql.daemon import SqlGateway
 from holdfast.gateways.sql.protocol import QueryLimits
 
 
 @contextmanager
-def running_gateway(served, *tls_files, **limits):
+def running_gateway(served, *tls_files, maintenance=None, **limits):
     token = token_from_secret(f"file:{served.secret_path}")
     config = GatewayConfig(
         Upstream(served.address, metadata_s=60, token=token),
         Listener("127.0.0.1:0", *tls_files),
         grace_s=0,
     )
-    gateway = SqlGateway(config, QueryLimits(**limits))
+    maintenance = maintenance or MaintenanceLimits(delay_s=3600)
+    gateway = SqlGateway(config, QueryLimits(**limits), maintenance=maintenance)
     gateway.url = f"grpc+{'tls' if tls_files else 'tcp'}://{gateway.start()}"
     try:
         yield gateway

@@ -4,6 +4,7 @@ Every call is made with the caller's own key. docs/reference/formats.md describe
 """
 
 from holdfast.gateways._server.tables.file_io import VolumeFileIO
+from holdfast.gateways._server.tables.maintenance import MaintenanceReport, maintain_table
 from holdfast.gateways._server.tables.warehouse import TableState, Warehouse
 
-__all__ = ["TableState", "VolumeFileIO", "Warehouse"]
+__all__ = ["MaintenanceReport", "TableState", "VolumeFileIO", "Warehouse", "maintain_table"]

@@ -6,20 +6,15 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-import pyiceberg.avro.file
-import pyiceberg.manifest
 from pyiceberg.io import FileIO, InputFile, OutputFile
 
 from holdfast import Volume
 from holdfast.errors import InvalidArgument
-from holdfast.gateways._server.tables.avro import CheckedDecoder
+from holdfast.gateways._server.tables.corrections import correct_pyiceberg
 
 _LOCATION = re.compile(r"s3[an]?://([^/]+)/(.+)", re.DOTALL)
 
-# pyiceberg caches manifests by location for the whole process, and tenants can share a location.
-pyiceberg.manifest._manifest_cache._cache = None
-# With its own decoder, a false length in a manifest would copy this process's memory into a table.
-vars(pyiceberg.avro.file)["new_decoder"] = CheckedDecoder
+correct_pyiceberg()
 
 
 class VolumeFileIO(FileIO):

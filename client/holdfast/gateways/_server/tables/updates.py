@@ -13,8 +13,10 @@ from pyiceberg.exceptions import CommitFailedException, ValidationError
 from pyiceberg.schema import Schema
 from pyiceberg.table import update as u
 from pyiceberg.table.metadata import TableMetadata, TableMetadataV1
+from pyiceberg.table.refs import SnapshotRefType
 
 from holdfast.errors import InvalidArgument
+from holdfast.gateways._server.tables.properties import storable
 
 _ADDED: dict[type, tuple[str, str, str]] = {
     u.AddSchemaUpdate: ("schema_", "schemas", "schema_id"),
@@ -37,6 +39,7 @@ _CONFLICTS = {
     "assert-default-sort-order-id": "default sort order changed",
 }
 """Java's wording, which its tests and users search for."""
+_RETENTION = ("min_snapshots_to_keep", "max_snapshot_age_ms", "max_ref_age_ms")
 
 
 def check_requirements(base: TableMetadata | None, required: Iterable[u.TableRequirement]) -> None:
@@ -65,17 +68,55 @@ def updated(
 ) -> TableMetadata:
     """Returns the new metadata. Raises InvalidArgument and CommitFailedException."""
     start = base or TableMetadataV1.model_construct(last_column_id=-1, schema=Schema())
-    adapted = tuple(_tolerant(start, _renumbered(start, updates)))
+    adapted = tuple(_tolerant(start, _renumbered(start, _completed(start, updates))))
     try:
         new = u.update_table_metadata(start, adapted, base is None, base_location)
     except (ValueError, LookupError, AttributeError, StopIteration, ValidationError) as error:
         raise InvalidArgument(f"the commit cannot be applied to the table: {error}") from None
+    if removed := {it.snapshot_id for it in start.snapshots} - {
+        it.snapshot_id for it in new.snapshots
+    }:
+        new = _without_traces(start, new, removed)
     # A replacement that began before other commits must not lower the last sequence number.
     if (last := getattr(start, "last_sequence_number", 0)) > getattr(
         new, "last_sequence_number", 0
     ):
         return new.model_copy(update={"last_sequence_number": last})
     return new
+
+
+def _without_traces(base: TableMetadata, new: TableMetadata, removed: set[int]) -> TableMetadata:
+    """Cuts the log after its last gap, in which time travel would find the wrong snapshot."""
+    log = base.snapshot_log
+    gap = max((at for at, it in enumerate(log) if it.snapshot_id in removed), default=0)
+    before_gap = sum(it.snapshot_id not in removed for it in log[:gap])
+    statistics = [it for it in new.partition_statistics if it.snapshot_id not in removed]
+    return new.model_copy(
+        update={"snapshot_log": new.snapshot_log[before_gap:], "partition_statistics": statistics}
+    )
+
+
+def _completed(base: TableMetadata, updates: Iterable[Any]) -> Iterator[Any]:
+    """Does what a Java client does before it sends a commit, and pyiceberg leaves out."""
+    added = set()
+    for update in updates:
+        match update:
+            case u.AddSnapshotUpdate():
+                added.add(update.snapshot.snapshot_id)
+            case u.SetPropertiesUpdate(updates=wanted):
+                yield u.SetPropertiesUpdate(updates=storable(wanted, base.properties))
+                if version := wanted.get("format-version"):
+                    yield u.UpgradeFormatVersionUpdate.model_validate({"format-version": version})
+                continue
+            case u.SetSnapshotRefUpdate(type=SnapshotRefType.BRANCH) if (
+                update.snapshot_id in added
+                and update.ref_name in base.refs
+                and not any(getattr(update, field) for field in _RETENTION)
+            ):  # A write to a branch keeps its retention.
+                ref = base.refs[update.ref_name]
+                yield update.model_copy(update={it: getattr(ref, it) for it in _RETENTION})
+                continue
+        yield update
 
 
 def _renumbered(base: TableMetadata, updates: Iterable[Any]) -> Iterator[Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import uuid
 import zlib
 from collections.abc import Iterator, Sequence
@@ -9,7 +10,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+import structlog
 from pyiceberg import exceptions as iceberg
+from pyiceberg.io import FileIO
 from pyiceberg.partitioning import UNPARTITIONED_PARTITION_SPEC, PartitionSpec
 from pyiceberg.table import CommitTableResponse, StagedTable, Table, TableProperties
 from pyiceberg.table.metadata import TableMetadata, TableMetadataUtil, new_table_metadata
@@ -24,8 +27,11 @@ from holdfast.errors import (
     InvalidArgument,
     NotFound,
     OutcomeUnknown,
+    PermissionDenied,
     Unsupported,
 )
+from holdfast.gateways._server.maintainer import report_commit
+from holdfast.gateways._server.tables import properties as settings
 from holdfast.gateways._server.tables.avro import FILE_BYTES_MAX, LocationReader
 from holdfast.gateways._server.tables.entries import (
     Pointer,
@@ -39,6 +45,12 @@ from holdfast.gateways._server.tables.namespaces import ATTEMPTS_MAX, Namespaces
 from holdfast.gateways._server.tables.updates import check_requirements, updated
 
 METADATA_BYTES_MAX = 16 << 20
+METADATA_SUFFIXES = (".metadata.json", ".metadata.json.gz")
+REGISTERED = "metadata/holdfast-registered"
+"""In a location: an empty file which says that several tables may share the location's files."""
+UNREFERENCED = "metadata/holdfast-unreferenced"
+"""In a location: the files that maintenance has found unreferenced, and will delete."""
+_LOG = structlog.get_logger("gateway")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +64,11 @@ class TableState:
     etag: str = ""
     """Of the pointer."""
 
+    @property
+    def directory(self) -> str:
+        """The path of the table's location, with a final "/"."""
+        return self.io.path_of(self.metadata.location.rstrip("/")) + "/"
+
 
 class Warehouse(Namespaces):
     """A pyiceberg `Catalog` that keeps no state of its own, and acts with the key of `volume`.
@@ -61,12 +78,20 @@ class Warehouse(Namespaces):
 
     def state_of(self, name: Identifier) -> TableState:
         """Returns the current version of a table. Raises NoSuchTableError."""
-        found = read_entry(self.volume, pointer_of(name), Pointer) if len(name) > 1 else None
-        if found is None:
-            raise _no_such_table(name)
-        pointer, etag = found
+        missing = ""
+        for attempts_left in reversed(range(ATTEMPTS_MAX)):
+            found = read_entry(self.volume, pointer_of(name), Pointer) if len(name) > 1 else None
+            if found is None:
+                raise _no_such_table(name)
+            pointer, etag = found
+            try:
+                metadata = self._read_metadata(pointer.metadata)
+                break
+            except NotFound:  # Later commits may have deleted it.
+                if pointer.metadata == missing or not attempts_left:
+                    raise
+                missing = pointer.metadata
         io = VolumeFileIO(self.volume, pointer.origins)
-        metadata = self._read_metadata(pointer.metadata)
         metadata = metadata.model_copy(update={"location": io.location_of(pointer.directory)})
         return TableState(metadata, io.location_of(pointer.metadata), io, etag)
 
@@ -87,9 +112,10 @@ class Warehouse(Namespaces):
         default = directory_of(name).removesuffix("/") + _suffix_of(table_uuid)
         location = io.location_of(io.path_of(location.rstrip("/")) if location else default)
         schema = self._convert_schema_if_needed(schema)
+        properties = settings.of_new_table(properties, schema)
         try:
             metadata = new_table_metadata(
-                schema, partition_spec, sort_order, location, dict(properties), table_uuid
+                schema, partition_spec, sort_order, location, properties, table_uuid
             )
         except (ValueError, iceberg.ValidationError) as error:
             raise InvalidArgument(f"the table's definition is invalid: {error}") from None
@@ -115,12 +141,24 @@ class Warehouse(Namespaces):
         for _ in range(ATTEMPTS_MAX):
             base = self.state_of(name)
             check_requirements(base.metadata, required)
-            metadata = updated(base.metadata, base.metadata_location, updates)
-            if metadata == base.metadata:
-                return base
-            with suppress(ConditionFailed, NotFound):
-                return self._store(name, base, metadata)
+            if state := self.commit_on(name, base, updates):
+                return state
         raise iceberg.CommitFailedException("Too many concurrent commits to the table")
+
+    def commit_on(
+        self, name: Identifier, base: TableState, updates: Sequence[TableUpdate]
+    ) -> TableState | None:
+        """Applies updates if `base` is still the current version, and otherwise returns None."""
+        metadata = updated(base.metadata, base.metadata_location, updates)
+        if metadata == base.metadata:
+            return base
+        try:
+            state = self._store(name, base, metadata)
+        except (ConditionFailed, NotFound):
+            return None
+        if settings.flag(metadata, TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED, False):
+            self._delete_unlogged(base, state)
+        return state
 
     def register(self, name: Identifier, location: str, overwrite: bool = False) -> TableState:
         """Makes an existing metadata file of the volume the current version of a table."""
@@ -133,6 +171,8 @@ class Warehouse(Namespaces):
         pointer = Pointer(metadata=path, directory=directory, origins=io.origins)
         try:
             with self._inside(name[:-1]):
+                with suppress(PermissionDenied):
+                    self.volume.put(f"{directory}/{REGISTERED}", b"")
                 self.volume.put(pointer_of(name), pointer.encode(), if_absent=not overwrite)
         except AlreadyExists:
             raise _table_exists(name) from None
@@ -151,6 +191,7 @@ class Warehouse(Namespaces):
             raise _no_such_table(source) from None
         except AlreadyExists:
             raise _table_exists(target) from None
+        report_commit((self.volume.name, *target))
 
     # ------------------------------------------------------------------------ pyiceberg's Catalog
 
@@ -209,12 +250,13 @@ class Warehouse(Namespaces):
         state = self.state_of(name)
         metadata, io = state.metadata, state.io
         directory = io.path_of(metadata.location)
-        if metadata.properties.get("gc.enabled", "true").lower() != "true":
+        if not settings.flag(metadata, settings.GC_ENABLED, True):
             paths = set()  # Another table shares the files.
         elif directory.endswith(_suffix_of(metadata.table_uuid)):
             paths = {f"{directory}/"}
         else:  # A directory that the user chose may hold other files.
             paths = {path for path in _files_of(state) if path.startswith(f"{directory}/")}
+            paths |= {f"{directory}/{REGISTERED}", f"{directory}/{UNREFERENCED}"}
         try:
             self.volume.delete(pointer_of(name), if_match=state.etag)
         except (ConditionFailed, NotFound):
@@ -234,10 +276,12 @@ class Warehouse(Namespaces):
         directory = io.path_of(new.location.rstrip("/"))
         new = _supported(new).model_copy(update={"location": io.location_of(directory)})
         number = self._parse_metadata_version(base.metadata_location) + 1 if base else 0
-        path = f"{directory}/metadata/{number:05}-{uuid.uuid4()}.metadata.json"
+        folder = settings.folder_of(new, io, "metadata")
+        is_compressed = new.properties.get(settings.METADATA_CODEC, "").lower() == "gzip"
+        path = f"{folder}/{number:05}-{uuid.uuid4()}{'.gz' * is_compressed}.metadata.json"
         content = new.model_dump_json().encode()
         new = _parsed(content, "the new metadata")  # A table that cannot be loaded is never stored.
-        self.volume.put(path, content)
+        self.volume.put(path, gzip.compress(content, 1) if is_compressed else content)
         pointer = Pointer(metadata=path, directory=directory, origins=io.origins).encode()
         try:
             condition = base.etag if base else None
@@ -250,7 +294,33 @@ class Warehouse(Namespaces):
             with suppress(HoldfastError):
                 self.volume.delete(path)
             raise
+        report_commit((self.volume.name, *name))
         return TableState(new, io.location_of(path), io, entry.etag)
+
+    @staticmethod
+    def _delete_old_metadata(io: FileIO, base: TableMetadata, metadata: TableMetadata) -> None:
+        """Keeps pyiceberg from deleting whatever the log names. The commit has done its work."""
+
+    def _delete_unlogged(self, base: TableState, new: TableState) -> None:
+        """Deletes the metadata files that a commit has dropped from the log. It never raises."""
+        before, after = (
+            {it.metadata_file for it in one.metadata.metadata_log} for one in (base, new)
+        )
+        try:
+            # An engine can write any location into the log.
+            paths = [
+                path
+                for path in map(new.io.path_of, before - after)
+                if path.startswith(new.directory) and path.endswith(METADATA_SUFFIXES)
+            ]
+            for outcome in self.volume.batch.delete(paths, return_exceptions=True):
+                was_found(outcome)
+        except HoldfastError as error:
+            _LOG.warning(
+                "cannot delete old metadata files",
+                table=new.metadata.location,
+                reason=error.message,
+            )
 
     def _read_metadata(self, path: str) -> TableMetadata:
         content = self.volume.get(path, length=METADATA_BYTES_MAX + 1)

@@ -3,17 +3,11 @@
 from __future__ import annotations
 
 import json
-import multiprocessing
 import os
 import re
-import resource
-import signal
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import replace
-from multiprocessing.connection import Connection, wait
-from pathlib import Path
-from threading import Thread
+from multiprocessing.connection import Connection
 
 import pyarrow as pa
 import structlog
@@ -25,7 +19,8 @@ from holdfast import Cluster, errors, on_behalf_of
 from holdfast.gateways._server.allocator import keep_freed_memory
 from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.config import Upstream
-from holdfast.gateways._server.process import configure_logging
+from holdfast.gateways._server.maintainer import TablePath, reporting_commits
+from holdfast.gateways._server.process import become_worker
 from holdfast.gateways.sql.pool import out_of_memory
 from holdfast.gateways.sql.protocol import (
     DONE,
@@ -63,13 +58,8 @@ _LOG = structlog.get_logger("gateway")
 
 def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> None:
     """Serves calls until the gateway ends."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Calls get the gateway's grace period.
-    Thread(target=_end_with_gateway, daemon=True).start()
-    with suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("1000")
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # A dump would hold keys and data.
+    become_worker()
     keep_freed_memory()
-    configure_logging()
     os.environ.update(NO_PROXY="*", no_proxy="*")  # DataFusion reads from a loopback port.
     files = FileServer()
 
@@ -82,9 +72,11 @@ def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> No
         while True:
             job = Job(**json.loads(receive(connection)[1]))
             outcome: dict[str, object]
+            committed: set[TablePath] = set()
             try:
                 with (
                     on_behalf_of(job.host),
+                    reporting_commits(committed.add),
                     clients.lease(job.tenant, job.key) as client,
                     Scope(client.cluster, job, limits, files) as scope,
                 ):
@@ -94,16 +86,9 @@ def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> No
                 outcome = {"scanned_bytes": scope.scanned_bytes}
             except Exception as error:
                 outcome = {"error": to_wire(_explained(error, limits))}
-            send(connection, DONE, json.dumps(outcome).encode())
+            send(connection, DONE, json.dumps(outcome | {"committed": [*committed]}).encode())
     except (EOFError, ConnectionError):
         os._exit(0)
-
-
-def _end_with_gateway() -> None:
-    gateway = multiprocessing.parent_process()
-    assert gateway is not None
-    wait([gateway.sentinel])
-    os._exit(0)
 
 
 def _requests(connection: Connection) -> Iterator[bytes]:
