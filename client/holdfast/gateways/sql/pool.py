@@ -7,16 +7,15 @@ call at a time, and only one tenant in its life. A fork server makes a new one i
 from __future__ import annotations
 
 import json
-import mmap
 import multiprocessing
 import sys
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
+from itertools import chain
 from multiprocessing import forkserver
 from multiprocessing.connection import Connection
-from pathlib import Path
 from threading import Condition, Event, Lock, Thread
 
 import structlog
@@ -24,10 +23,15 @@ import structlog
 from holdfast.errors import Closed, DeadlineExceeded, HoldfastError, Internal, QuotaExceeded
 from holdfast.gateways._server.call_slots import CallSlots
 from holdfast.gateways._server.config import Upstream
+from holdfast.gateways._server.maintainer import Maintainer
+from holdfast.gateways._server.process import private_memory_bytes
 from holdfast.gateways.sql import spill_directories
 from holdfast.gateways.sql.protocol import (
+    ATTEMPTS_MAX,
     DONE,
     MESSAGE,
+    NO_RETRY,
+    RETRY,
     Job,
     QueryLimits,
     receive,
@@ -42,12 +46,38 @@ _WATCH_S = 0.02
 _SWEEP_S = 2.0
 _IDLE_S_MAX = 120.0
 _QUEUED_S_MAX = 30.0
+_KEPT_BYTES_MAX = 8 << 20
+_MEMORY = {"limit": "memory"}
 
 
 def _work(connection: Connection, upstream: Upstream, limits: QueryLimits) -> None:
     from holdfast.gateways.sql.worker.main import serve  # The server itself needs no DataFusion.
 
     serve(connection, upstream, limits)
+
+
+class _Call:
+    """What lasts from one attempt to the next."""
+
+    def __init__(self, requests: Iterator[bytes], is_active: Callable[[], bool]) -> None:
+        self.is_active, self._requests = is_active, requests
+        self.start_s, self.may_retry, self.is_repeatable = 0.0, False, True
+        self._kept: list[bytes] = []
+        self._kept_bytes = 0
+
+    def next_request(self) -> bytes | None:
+        request = next(self._requests, None)
+        self._kept_bytes += len(request or b"")
+        self.is_repeatable &= self._kept_bytes <= _KEPT_BYTES_MAX
+        if request is not None and self.is_repeatable:
+            self._kept.append(request)
+        return request
+
+    def rewind(self) -> bool:
+        """Returns whether the call can start again."""
+        may_retry, self.may_retry = self.may_retry, False
+        self._requests, self._kept, self._kept_bytes = chain(self._kept, self._requests), [], 0
+        return may_retry and self.is_repeatable
 
 
 class _Worker:
@@ -59,17 +89,13 @@ class _Worker:
                 target=_work, args=(theirs, upstream, limits), daemon=True
             )
             self.process.start()
+        self._inherited_bytes = private_memory_bytes(self.process.pid)
         self.since_s = time.monotonic()
-        """When it last became busy or idle."""
+        """When it last became idle."""
         self.killed_for: HoldfastError | None = None
 
     def memory_bytes(self) -> int:
-        """Returns its private memory, without libraries and what it shares with data nodes."""
-        try:
-            _, resident, shared, *_ = Path(f"/proc/{self.process.pid}/statm").read_text().split()
-        except (OSError, ValueError):
-            return 0
-        return (int(resident) - int(shared)) * mmap.PAGESIZE
+        return private_memory_bytes(self.process.pid) - self._inherited_bytes
 
     def crash(self) -> Internal:
         """Logs that it has ended by itself, and returns the error for its caller."""
@@ -88,15 +114,15 @@ class _Worker:
 class WorkerPool:
     """Keeps at most `queries_max` busy and as many idle workers. Thread-safe."""
 
-    def __init__(self, upstream: Upstream, limits: QueryLimits) -> None:
+    def __init__(self, upstream: Upstream, limits: QueryLimits, maintainer: Maintainer) -> None:
         self._upstream = replace(upstream, token=None)
+        self._maintainer = maintainer
         self._limits = limits
         self._slots = CallSlots(limits.queries_max)
         self._changed = Condition()
         self._starting = Lock()
         self._idle: list[_Worker] = []
-        self._busy: dict[_Worker, Callable[[], bool]] = {}
-        """Each with the function that returns whether its caller is still there."""
+        self._busy: dict[_Worker, _Call] = {}
         self._stopping = Event()
 
     def start(self) -> None:
@@ -122,31 +148,47 @@ class WorkerPool:
         self, job: Job, requests: Iterator[bytes], is_active: Callable[[], bool]
     ) -> Generator[bytes, None, int]:
         """Yields the replies to a call, and returns the number of bytes scanned."""
-        with self._worker(job.tenant, is_active) as worker:
+        call = _Call(requests, is_active)
+        while True:
+            try:
+                return (yield from self._attempt(job, call))
+            except QuotaExceeded as error:
+                job = replace(job, attempt=job.attempt + 1)
+                if error.details != _MEMORY or job.attempt == ATTEMPTS_MAX or not call.rewind():
+                    raise
+
+    def _attempt(self, job: Job, call: _Call) -> Generator[bytes, None, int]:
+        with self._worker(job, call) as worker:
             try:
                 send(worker.connection, MESSAGE, json.dumps(asdict(job)).encode())
                 while (frame := receive(worker.connection))[0] != DONE:
-                    if frame[0] == MESSAGE:
+                    if frame[0] in (RETRY, NO_RETRY):
+                        call.may_retry = frame[0] == RETRY
+                    elif frame[0] == MESSAGE:
+                        call.is_repeatable = False
                         yield frame[1]
-                    elif (request := next(requests, None)) is not None:
+                    elif (request := call.next_request()) is not None:
                         send(worker.connection, MESSAGE, request)
                     else:
-                        if not is_active():
+                        if not call.is_active():
                             raise Closed("the call was cancelled")
                         send(worker.connection, DONE)
             except (EOFError, OSError):
                 raise worker.killed_for or worker.crash() from None
         outcome = json.loads(frame[1])
+        for table in outcome["committed"]:
+            self._maintainer.note(job.tenant, job.key, tuple(table))
         if "error" in outcome:
             raise from_wire(*outcome["error"])
         return int(outcome["scanned_bytes"])
 
     @contextmanager
-    def _worker(self, tenant: str, is_active: Callable[[], bool]) -> Iterator[_Worker]:
+    def _worker(self, job: Job, call: _Call) -> Iterator[_Worker]:
+        tenant = job.tenant
         with self._changed:
             if not self._changed.wait_for(lambda: self._slots.try_take(tenant), _QUEUED_S_MAX):
                 raise self._slots.refusal()
-            idle = [each for each in self._idle if each.tenant == tenant]
+            idle = [each for each in self._idle if each.tenant == tenant and not job.attempt]
             worker = next((each for each in reversed(idle) if each.process.is_alive()), None)
             if worker is not None:
                 self._idle.remove(worker)
@@ -156,7 +198,8 @@ class WorkerPool:
                 with self._starting:
                     worker = _Worker(tenant, self._upstream, self._limits)
             with self._changed:
-                worker.since_s, self._busy[worker] = time.monotonic(), is_active
+                call.start_s = call.start_s or time.monotonic()
+                self._busy[worker] = call
             yield worker
             is_reusable = worker.memory_bytes() < self._limits.memory_bytes // 2
         finally:
@@ -179,8 +222,8 @@ class WorkerPool:
         while not self._stopping.is_set():
             with self._changed:
                 self._changed.wait(_WATCH_S if self._busy else 10 * _WATCH_S)
-                for worker, is_active in self._busy.items():
-                    if worker.killed_for is None and (reason := self._offence(worker, is_active)):
+                for worker, call in self._busy.items():
+                    if worker.killed_for is None and (reason := self._offence(worker, call)):
                         worker.killed_for = reason
                         with suppress(OSError):
                             worker.process.kill()
@@ -190,10 +233,10 @@ class WorkerPool:
                 ):
                     self._idle.pop(0).close()
 
-    def _offence(self, worker: _Worker, is_active: Callable[[], bool]) -> HoldfastError | None:
-        if not is_active():
+    def _offence(self, worker: _Worker, call: _Call) -> HoldfastError | None:
+        if not call.is_active():
             return Closed("the call was cancelled")
-        if time.monotonic() - worker.since_s > self._limits.time_s:
+        if time.monotonic() - call.start_s > self._limits.time_s:
             return DeadlineExceeded(
                 f"the statement ran for longer than the limit of {self._limits.time_s:g} s"
             )
@@ -204,7 +247,9 @@ class WorkerPool:
 
 def out_of_memory(limits: QueryLimits, detail: str = "") -> QuotaExceeded:
     """Returns the error of a statement that exceeds the memory limit."""
-    return QuotaExceeded(
+    error = QuotaExceeded(
         f"the statement needs more memory than the limit of {limits.memory_bytes >> 20} MiB"
         f"{detail}: filter it, add a LIMIT, or run it on Spark or Daft through the Iceberg catalog"
     )
+    error.details = dict(_MEMORY)
+    return error

@@ -3,6 +3,9 @@
 The server sends a `Job`. The worker then sends frames, each a kind followed by a payload, until
 `DONE`. The server answers each `PULL` with a frame: `MESSAGE`, or `DONE` after the last request.
 If the caller has cancelled its upload, the server kills the worker instead.
+
+A call that runs out of memory is started again in a new worker, with settings that spill, if it has
+not replied yet and the last of its frames `RETRY` and `NO_RETRY` was `RETRY`.
 """
 
 from __future__ import annotations
@@ -10,7 +13,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 
-MESSAGE, PULL, DONE = b"m", b"p", b"d"
+MESSAGE, PULL, DONE, RETRY, NO_RETRY = b"m", b"p", b"d", b"r", b"n"
+ATTEMPTS_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,7 +24,7 @@ class QueryLimits:
     queries_max: int = 8
     """Statements that run at once. Others wait."""
     memory_bytes: int = 2 << 30
-    """The memory of one worker process."""
+    """The memory of one worker process, beyond what it shares with the fork server."""
     time_s: float = 600.0
     """The time for one call, including the transfer of its result."""
     ticket_life_s: float = 600.0
@@ -45,6 +49,8 @@ class Job:
     gateway_token: str = field(repr=False)
     is_java: bool
     """Whether the caller uses gRPC for Java, as the JDBC driver does."""
+    attempt: int = 0
+    """How often it has run out of memory."""
 
 
 def send(connection: Connection, kind: bytes, payload: bytes = b"") -> None:

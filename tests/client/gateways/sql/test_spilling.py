@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from holdfast.errors import QuotaExceeded
-from tests.client.gateways.sql.serving import rows, running_gateway
+from tests.client.gateways.sql.serving import put_parquet, rows, running_gateway
 from tests.datanode.waiting import wait_for
 
 pytestmark = pytest.mark.process
@@ -56,6 +56,19 @@ def test_a_sort_and_an_aggregate(small, library):
         f"SELECT count(*) FROM (SELECT s FROM {half} GROUP BY s HAVING count(*) = 1)",
     ):
         assert rows(library.sql(query, gateway=small.url)) == [(ROW_COUNT // 2,)]
+
+
+def test_long_documents_are_joined_into_a_table_once(small, library, volume):
+    count = 2 * MEMORY_BYTES // 8192
+    query = f"SELECT value AS n, repeat(md5(CAST(value AS TEXT)), 256) AS s FROM range({count})"
+    options = {"volume": volume.name, "gateway": small.url}
+    put_parquet(volume, "ids.parquet", {"n": [it * 7919 % count for it in range(count)]})
+    library.sql("CREATE TABLE t (n BIGINT, s TEXT)", **options)
+    ids = f"'holdfast://{volume.name}/ids.parquet'"
+    joined = f"SELECT n, max(s) FROM ({query}) JOIN {ids} USING (n) GROUP BY n"
+    assert rows(library.sql(f"INSERT INTO t {joined}", **options)) == [(count,)]
+    found = library.sql("SELECT count(*), count(DISTINCT n) FROM t", **options)
+    assert rows(found) == [(count, count)]
 
 
 def test_spilled_rows_are_encrypted_and_go_with_a_killed_worker(served, library, tmp_path):

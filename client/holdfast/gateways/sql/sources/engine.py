@@ -19,14 +19,15 @@ _SETTINGS = {
 _SPILLING_SETTINGS = {
     "optimizer.prefer_hash_join": "false",
     "execution.target_partitions": "2",
-    "execution.batch_size": "1024",
     "execution.spill_compression": "lz4_frame",
 }
 """A hash join cannot spill, and a merge join is planned only for several partitions."""
 _MERGED_FILES_MAX = 8
 """Without a limit, the merge of one sort takes the memory that another one still needs."""
-_POOL_PART = 0.4
-"""Of a statement's memory, what operators may reserve. They do not count all that they use."""
+_POOL_PARTS = (0.6, 0.35, 0.25)
+"""For each attempt, what operators may reserve of the memory. They do not count all they use."""
+_BATCH_ROWS = (8192, 2048, 64)
+"""For each attempt. The last one is slow, but copes with rows of many KiB."""
 _LOG = structlog.get_logger("gateway")
 
 
@@ -49,12 +50,15 @@ class Engine:
         """Whether there is a directory to spill to."""
         return bool(self._spill_directory)
 
-    def session(self, config: SessionConfig | None = None, spills: bool = False) -> SessionContext:
-        """Returns a session that is fast, or else one that spills what exceeds its memory."""
-        config = config or SessionConfig()
+    def session(self, config: SessionConfig | None = None, attempt: int = 0) -> SessionContext:
+        """Returns a session that is fast, or for a later attempt one that spills."""
+        config, spills = (
+            (config or SessionConfig()).with_batch_size(_BATCH_ROWS[attempt]),
+            attempt > 0,
+        )
         for name, value in (_SETTINGS | _SPILLING_SETTINGS if spills else _SETTINGS).items():
             config = config.set(f"datafusion.{name}", value)
-        pool_bytes = int(self.limits.memory_bytes * _POOL_PART)
+        pool_bytes = int(self.limits.memory_bytes * _POOL_PARTS[attempt])
         runtime = RuntimeEnvBuilder()
         if spills:
             runtime = runtime.with_disk_manager_specified(self._spill_directory)

@@ -41,7 +41,10 @@ class Scope:
     DataFusion turns the errors of callbacks into text. Leaving the scope raises the original.
     """
 
-    def __init__(self, cluster: Cluster, job: Job, engine: Engine) -> None:
+    def __init__(
+        self, cluster: Cluster, job: Job, engine: Engine, allow_retry: Callable[[bool], None]
+    ) -> None:
+        self._allow_retry, self._has_changed = allow_retry, False
         self.cluster, self.job, self.engine, self.limits = cluster, job, engine, engine.limits
         self.tables: dict[tuple[str, tuple[str, ...]], Table] = {}
         """The Iceberg tables that were loaded, by volume and name."""
@@ -80,6 +83,16 @@ class Scope:
         except Exception as error:
             self._failure = self._failure or error
             raise
+
+    def may_spill(self) -> None:
+        """Notes that the statement would need less memory if it ran again, and spilled."""
+        if self.engine.can_spill and not self._has_changed:
+            self._allow_retry(True)
+
+    def begin_commit(self) -> None:
+        """Keeps the statement from running again, which could apply it twice."""
+        self._has_changed = True
+        self._allow_retry(False)
 
     def count(self, scanned_bytes: int) -> None:
         """Adds to the bytes scanned."""

@@ -13,6 +13,7 @@ from pyiceberg.types import UUIDType
 
 from holdfast.errors import ConditionFailed, InvalidArgument
 from holdfast.gateways._server.tables import Warehouse
+from holdfast.gateways._server.tables.maintenance import maintain_table
 from holdfast.gateways.sql.sources.catalog import Name, table_name
 from holdfast.gateways.sql.sources.scope import Scope
 from holdfast.gateways.sql.syntax.statements import Statement
@@ -43,6 +44,14 @@ def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Sc
     name = table_name(scope, statement.target)
     if kind in ("delete", "update"):
         return sum(change_rows(scope, name, statement, row) for row in rows)
+    if kind == "optimize":
+        warehouse, limits = Warehouse(scope.volume(name.volume)), scope.limits
+        return maintain_table(
+            warehouse,
+            name.identifier,
+            memory_bytes=limits.memory_bytes,
+            rewrite_s=limits.time_s / 2,
+        ).files_rewritten
     if kind in ("insert", "overwrite"):
         transaction = scope.table(name.volume, name.identifier).transaction()
         query = Query(scope, statement)
@@ -137,6 +146,7 @@ def _store(
         files = writer.flush()
     table = transaction._table
     may_rebase = bool(table.metadata_location) and not replaces
+    scope.begin_commit()
     if commit(transaction, files, None if replaces else (), may_rebase):
         return sum(file.record_count for file in files)
     writer.discard()

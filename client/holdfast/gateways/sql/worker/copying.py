@@ -42,6 +42,7 @@ def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
 
     with scope.volume(volume).open(path, "wb") as file:
         write(file, schema, groups())
+        scope.begin_commit()
     return count
 
 

@@ -3,17 +3,11 @@
 from __future__ import annotations
 
 import json
-import multiprocessing
 import os
 import re
-import resource
-import signal
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import replace
-from multiprocessing.connection import Connection, wait
-from pathlib import Path
-from threading import Thread
+from multiprocessing.connection import Connection
 
 import pyarrow as pa
 import structlog
@@ -25,12 +19,15 @@ from holdfast import Cluster, errors, on_behalf_of
 from holdfast.gateways._server.allocator import keep_freed_memory
 from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.config import Upstream
-from holdfast.gateways._server.process import configure_logging
+from holdfast.gateways._server.maintainer import TablePath, reporting_commits
+from holdfast.gateways._server.process import become_worker
 from holdfast.gateways.sql.pool import out_of_memory
 from holdfast.gateways.sql.protocol import (
     DONE,
     MESSAGE,
+    NO_RETRY,
     PULL,
+    RETRY,
     Job,
     QueryLimits,
     receive,
@@ -39,7 +36,6 @@ from holdfast.gateways.sql.protocol import (
 from holdfast.gateways.sql.sources.engine import Engine
 from holdfast.gateways.sql.sources.scope import Scope
 from holdfast.gateways.sql.worker.flight import FlightCall
-from holdfast.gateways.sql.worker.query import EXHAUSTED
 from holdfast_kvstore.errors import to_wire
 
 _CLIENTS_MAX = 8
@@ -64,13 +60,8 @@ _LOG = structlog.get_logger("gateway")
 
 def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> None:
     """Serves calls until the gateway ends."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Calls get the gateway's grace period.
-    Thread(target=_end_with_gateway, daemon=True).start()
-    with suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("1000")
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # A dump would hold keys and data.
+    become_worker()
     keep_freed_memory()
-    configure_logging()
     os.environ.update(NO_PROXY="*", no_proxy="*")  # DataFusion reads from a loopback port.
     engine = Engine(limits)
 
@@ -78,16 +69,21 @@ def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> No
         token = (lambda: job.gateway_token) if job.gateway_token else None
         return replace(upstream, token=token).connect(tenant, key)
 
+    def allow_retry(is_allowed: bool) -> None:
+        send(connection, RETRY if is_allowed else NO_RETRY)
+
     clients = ClientCache(connect, _CLIENTS_MAX)
     try:
         while True:
             job = Job(**json.loads(receive(connection)[1]))
             outcome: dict[str, object]
+            committed: set[TablePath] = set()
             try:
                 with (
                     on_behalf_of(job.host),
+                    reporting_commits(committed.add),
                     clients.lease(job.tenant, job.key) as client,
-                    Scope(client.cluster, job, engine) as scope,
+                    Scope(client.cluster, job, engine, allow_retry) as scope,
                 ):
                     call = FlightCall(scope)
                     for reply in call.run(_requests(connection)):
@@ -95,16 +91,9 @@ def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> No
                 outcome = {"scanned_bytes": scope.scanned_bytes}
             except Exception as error:
                 outcome = {"error": to_wire(_explained(error, engine))}
-            send(connection, DONE, json.dumps(outcome).encode())
+            send(connection, DONE, json.dumps(outcome | {"committed": [*committed]}).encode())
     except (EOFError, ConnectionError):
         os._exit(0)
-
-
-def _end_with_gateway() -> None:
-    gateway = multiprocessing.parent_process()
-    assert gateway is not None
-    wait([gateway.sentinel])
-    os._exit(0)
 
 
 def _requests(connection: Connection) -> Iterator[bytes]:
@@ -122,8 +111,8 @@ def _explained(error: Exception, engine: Engine) -> errors.HoldfastError:
     message = _ENGINE_PREFIX.sub("", str(error))
     if "used disk space during the spilling" in message or "No space left on device" in message:
         room = f"its room on disk (at most {engine.limits.spill_bytes >> 20} MiB) is used up"
-        return out_of_memory(engine.limits, f", and {room}")
-    if isinstance(error, MemoryError) or EXHAUSTED in message:
+        return errors.QuotaExceeded(out_of_memory(engine.limits, f", and {room}").message)
+    if isinstance(error, MemoryError) or "Resources exhausted: " in message:
         why = "a part of it" if engine.can_spill else "this gateway"
         return out_of_memory(engine.limits, f", and {why} cannot spill to disk")
     if type(error) is Exception:  # DataFusion has no classes of its own.

@@ -6,6 +6,7 @@ bounds with which those sources then choose what to read.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import date
@@ -32,8 +33,7 @@ from holdfast.gateways.sql.syntax.time_travel import MARK
 from holdfast.gateways.sql.worker import plans
 from holdfast.gateways.sql.worker.rewriting import Rewriter, Values
 
-EXHAUSTED = "Resources exhausted: "
-"""Marks the error of an operator that cannot get more memory."""
+_CAN_SPILL = re.compile(r"(?m)^ *(Sort|Aggregate|Distinct\w*|WindowAggr|Subquery|[\w ]*Join):")
 _HELD_BYTES_MAX = 4 << 20
 _TABLE_FUNCTIONS = ("generate_series", "range", "vector_search")
 _READ_ONLY = SQLOptions().with_allow_ddl(False).with_allow_statements(False).with_allow_dml(False)
@@ -82,11 +82,13 @@ class Query:
         self._frames: dict[object, DataFrame] = {}
         self._stand_ins: dict[str, object] = {}
         self._values: dict[str, pa.Scalar] = {}
-        self._context = self._new_context(spills=False)
+        self._context = self._new_context()
 
-    def _new_context(self, spills: bool) -> SessionContext:
+    def _new_context(self) -> SessionContext:
         config = SessionConfig().with_default_catalog_and_schema(DEFAULT, DEFAULT)
-        context = self._scope.engine.session(config.with_information_schema(False), spills)
+        context = self._scope.engine.session(
+            config.with_information_schema(False), self._scope.job.attempt
+        )
         context.register_catalog_provider_list(_Lookup(self._table))
         context.register_udtf(udtf(self._vector_search, "vector_search"))
         text = pa.string()
@@ -194,24 +196,19 @@ class Query:
         return source.files(list(plans.bounds_of_scans(optimized).get("source_0", ())))
 
     def batches(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-        """Runs the query. If memory runs out before its first rows are gone, it starts again."""
+        """Runs the query."""
         frame, stand_ins = self._first, dict(self._frames)
-        written = frame.logical_plan().display_indent() if self._stand_ins else ""
+        written = frame.logical_plan().display_indent()
+        if _CAN_SPILL.search(written):
+            self._scope.may_spill()
         if scanned := [name for name in self._stand_ins if f"TableScan: {name}" in written]:
             bounds = plans.bounds_of_scans(frame.optimized_logical_plan())
             for name in scanned:
                 key = self._stand_ins[name]
                 self._frames[key] = self._sources[key].frame(list(bounds.get(name, ())))
             frame = self._plan(self._rewritten[0], self._values)
-        try:
-            batches = _started(self._folded(frame))
-        except Exception as error:
-            if EXHAUSTED not in str(error) or not self._scope.engine.can_spill:
-                raise
-            self._context = self._new_context(spills=True)
-            batches = _started(self._folded(self._plan(self._rewritten[0], self._values)))
         self._frames = stand_ins
-        for batch in batches:
+        for batch in _started(self._folded(frame)):
             yield conformed(batch, schema)
 
     def _folded(self, frame: DataFrame) -> DataFrame:
@@ -219,14 +216,14 @@ class Query:
         written = frame.logical_plan()
         if ") = " not in written.display_indent() or not plans.has_empty_part(frame):
             return frame
-        context = self._new_context(spills=False)
+        context = self._new_context()
         context.remove_optimizer_rule("push_down_filter")
         folded = context.create_dataframe_from_logical_plan(written).optimized_logical_plan()
         return self._context.create_dataframe_from_logical_plan(folded)
 
 
 def _started(frame: DataFrame) -> Iterator[pa.RecordBatch]:
-    """Holds back the first rows, because one partition can have some before another one fails."""
+    """Holds back the first rows. Until they are sent, a query that lacks memory can run again."""
     batches = (batch.to_pyarrow() for batch in frame.execute_stream())
     held, held_bytes = [], 0
     while held_bytes < _HELD_BYTES_MAX and (batch := next(batches, None)) is not None:

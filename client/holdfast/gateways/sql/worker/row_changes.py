@@ -46,6 +46,7 @@ def change_rows(scope: Scope, name: Name, statement: Statement, values: Sequence
                     writer.write([batch.drop_columns([_FILE, _ROW])])
             writer.write(target.unmarked_rows())
             files = writer.flush()
+        scope.begin_commit()
         if not count or commit(transaction, files, target.marked_files()):
             return count
         writer.discard()
