@@ -20,9 +20,9 @@ pub fn sound_parquet_footer(
         .ok_or_else(|| PyValueError::new_err("the footer is malformed"))
 }
 
-/// Encrypts what a loaded library writes below a directory.
+/// Encrypts and limits what a loaded library writes below a directory.
 #[pyfunction]
-pub fn encrypt_spill_files(library: PathBuf, directory: PathBuf) -> PyResult<()> {
+pub fn encrypt_spill_files(library: PathBuf, directory: PathBuf, bytes_max: u64) -> PyResult<()> {
     let library = CString::new(library.into_os_string().into_vec())?;
-    Ok(spill::encrypt(&library, &directory)?)
+    Ok(spill::encrypt(&library, &directory, bytes_max)?)
 }

@@ -1048,10 +1048,11 @@ def sound_parquet_footer(footer: bytes, columns: Sequence[str]) -> bytes:
     Raises ValueError if the footer is malformed.
     """
 
-def encrypt_spill_files(library: str, directory: str) -> None:
+def encrypt_spill_files(library: str, directory: str, bytes_max: int) -> None:
     """Encrypts what a loaded library writes below a directory, with a key of this process.
 
-    Call it once, before the library is used. Raises OSError if its calls cannot be redirected.
+    Its writes fail once the directory holds more than `bytes_max`. Call it once, before the library
+    is used. Raises OSError if the library's calls cannot be redirected.
     """
 
 class EncryptionKey:

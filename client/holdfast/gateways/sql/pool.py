@@ -44,6 +44,7 @@ _PROCESSES = multiprocessing.get_context("forkserver")
 _LOG = structlog.get_logger("gateway")
 _WATCH_S = 0.02
 _SWEEP_S = 2.0
+_EXIT_S = 5.0
 _IDLE_S_MAX = 120.0
 _QUEUED_S_MAX = 30.0
 _KEPT_BYTES_MAX = 8 << 20
@@ -141,7 +142,7 @@ class WorkerPool:
             idle, self._idle = self._idle, []
         for worker in idle:
             worker.close()
-            worker.process.join(1)
+            worker.process.join(_EXIT_S)
         spill_directories.sweep(self._limits.spill_directory)
 
     def run(
@@ -213,6 +214,9 @@ class WorkerPool:
                         worker.close()
                 self._slots.give_back(tenant)
                 self._changed.notify_all()
+            if worker is not None and worker.connection.closed:
+                worker.process.join(_EXIT_S)
+                spill_directories.sweep(self._limits.spill_directory)
 
     def _sweep(self) -> None:
         while not self._stopping.wait(_SWEEP_S):

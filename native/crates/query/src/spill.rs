@@ -15,6 +15,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::slice;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use holdfast_cipher::{Key, TRAILER_BYTES};
@@ -23,6 +24,8 @@ use crate::imports::redirect;
 
 const HEADER_BYTES: usize = 4;
 const RECORD_BYTES_MAX: usize = 64 << 10;
+/// The directory is measured whenever this part of its limit has been written.
+const MEASURED_PARTS: u64 = 64;
 
 static SPILL: OnceLock<Spill> = OnceLock::new();
 
@@ -31,18 +34,22 @@ type Leftovers = HashMap<c_int, (Vec<u8>, Vec<u8>)>;
 
 struct Spill {
     directory: PathBuf,
+    bytes_max: u64,
+    written_bytes: AtomicU64,
     key: Key,
     leftovers: Mutex<Leftovers>,
 }
 
-/// Encrypts what the loaded library `engine` writes below `directory`. Call it once, before the
-/// library is used.
+/// Encrypts what the loaded library `engine` writes below `directory`. Writes fail with `EDQUOT`
+/// once that holds more than `bytes_max`. Call it once, before the library is used.
 ///
 /// # Errors
 /// The library does not import `read` and `write`. It must then not be allowed to spill.
-pub fn encrypt(engine: &CStr, directory: &Path) -> io::Result<()> {
+pub fn encrypt(engine: &CStr, directory: &Path, bytes_max: u64) -> io::Result<()> {
     let spill = Spill {
         directory: directory.canonicalize()?,
+        bytes_max,
+        written_bytes: AtomicU64::new(0),
         key: Key::generate(),
         leftovers: Mutex::default(),
     };
@@ -105,6 +112,11 @@ unsafe fn on_spill_file(
 
 impl Spill {
     fn append(&self, mut file: &File, path: &Path, data: &[u8]) -> io::Result<usize> {
+        let (step, length) = (self.bytes_max / MEASURED_PARTS + 1, data.len() as u64);
+        let before = self.written_bytes.fetch_add(length, Ordering::Relaxed);
+        if before % step + length >= step && size_of_tree(&self.directory) > self.bytes_max {
+            return Err(io::Error::from_raw_os_error(libc::EDQUOT));
+        }
         let context = context_of(path, file.stream_position()?);
         let header = (data.len() as u32).to_le_bytes();
         let mut record = [&header, data, &[0; TRAILER_BYTES]].concat();
@@ -167,4 +179,13 @@ fn context_of(path: &Path, offset: u64) -> Vec<u8> {
     let mut context = path.to_owned().into_os_string().into_vec();
     context.extend(offset.to_le_bytes());
     context
+}
+
+fn size_of_tree(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = entries.map(|entry| match entry.metadata() {
+        Ok(found) if found.is_dir() => size_of_tree(&entry.path()),
+        found => found.map_or(0, |it| it.len()),
+    });
+    sizes.sum()
 }

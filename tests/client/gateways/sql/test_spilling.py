@@ -65,7 +65,7 @@ def test_long_documents_are_joined_into_a_table_once(small, library, volume):
     put_parquet(volume, "ids.parquet", {"n": [it * 7919 % count for it in range(count)]})
     library.sql("CREATE TABLE t (n BIGINT, s TEXT)", **options)
     ids = f"'holdfast://{volume.name}/ids.parquet'"
-    joined = f"SELECT n, max(s) FROM ({query}) JOIN {ids} USING (n) GROUP BY n"
+    joined = f"SELECT a.n, s FROM ({query}) a JOIN {ids} b ON a.n = b.n ORDER BY s"
     assert rows(library.sql(f"INSERT INTO t {joined}", **options)) == [(count,)]
     found = library.sql("SELECT count(*), count(DISTINCT n) FROM t", **options)
     assert rows(found) == [(count, count)]
@@ -81,7 +81,7 @@ def test_spilled_rows_are_encrypted_and_go_with_a_killed_worker(served, library,
             wait_for(lambda: starts.extend(spilled(tmp_path)) or starts)
         assert running.exception()
     assert not any(SECRET.encode() in start for start in starts)
-    assert not list(tmp_path.iterdir())
+    wait_for(lambda: not list(tmp_path.iterdir()))
 
 
 def test_the_room_on_disk_is_limited(served, library, tmp_path):

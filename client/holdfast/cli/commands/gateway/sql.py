@@ -31,7 +31,7 @@ QuerySpill = Annotated[
     int,
     typer.Option(
         help="Disk space that one statement may spill to, encrypted; 0 for none.",
-        parser=size(least=0),
+        parser=size(most=100 << 30),
         metavar="SIZE",
         show_default="32GiB",
     ),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import datafusion
 import structlog
 from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
@@ -36,35 +38,29 @@ class Engine:
 
     def __init__(self, limits: QueryLimits) -> None:
         self.limits, self.files = limits, FileServer()
-        self._spill_directory = ""
+        self.can_spill = False
         try:
             if limits.spill_bytes:
                 directory = spill_directories.claim(limits.spill_directory)
-                holdfast_native.encrypt_spill_files(datafusion._internal.__file__, directory)
-                self._spill_directory = directory
+                library = datafusion._internal.__file__
+                holdfast_native.encrypt_spill_files(library, directory, limits.spill_bytes)
+                # A session goes back to this default whenever one of its limits is set.
+                os.environ["TMPDIR"], self.can_spill = directory, True
         except OSError as error:
             _LOG.warning("statements cannot spill to disk: check --spill-dir", reason=str(error))
-
-    @property
-    def can_spill(self) -> bool:
-        """Whether there is a directory to spill to."""
-        return bool(self._spill_directory)
 
     def session(self, config: SessionConfig | None = None, attempt: int = 0) -> SessionContext:
         """Returns a session that is fast, or for a later attempt one that spills."""
         config, spills = (
             (config or SessionConfig()).with_batch_size(_BATCH_ROWS[attempt]),
-            attempt > 0,
+            attempt > 0 and self.can_spill,
         )
         for name, value in (_SETTINGS | _SPILLING_SETTINGS if spills else _SETTINGS).items():
             config = config.set(f"datafusion.{name}", value)
         pool_bytes = int(self.limits.memory_bytes * _POOL_PARTS[attempt])
         runtime = RuntimeEnvBuilder()
         if spills:
-            runtime = runtime.with_disk_manager_specified(self._spill_directory)
             context = SessionContext(config, runtime.with_fair_spill_pool(pool_bytes))
-            size = f"{max(self.limits.spill_bytes >> 10, 1)}K"
-            context.sql(f"SET datafusion.runtime.max_temp_directory_size = '{size}'")
             context.sql(f"SET datafusion.runtime.max_spill_merge_fan_in = {_MERGED_FILES_MAX}")
         else:
             runtime = runtime.with_disk_manager_disabled().with_greedy_memory_pool(pool_bytes)

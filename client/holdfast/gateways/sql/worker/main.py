@@ -40,6 +40,7 @@ from holdfast_kvstore.errors import to_wire
 
 _CLIENTS_MAX = 8
 _ENGINE_PREFIX = re.compile(r"^(DataFusion error: |Arrow error: |Execution error: )+")
+_DISK_FULL = re.compile(r"\(os error (28|122)\)|used disk space during the spilling")
 _ERRORS: dict[type[Exception], type[errors.HoldfastError]] = {
     iceberg.NoSuchTableError: errors.NotFound,
     iceberg.NoSuchNamespaceError: errors.NotFound,
@@ -109,7 +110,7 @@ def _explained(error: Exception, engine: Engine) -> errors.HoldfastError:
     if isinstance(error, errors.HoldfastError):
         return error
     message = _ENGINE_PREFIX.sub("", str(error))
-    if "used disk space during the spilling" in message or "No space left on device" in message:
+    if _DISK_FULL.search(message):
         room = f"its room on disk (at most {engine.limits.spill_bytes >> 20} MiB) is used up"
         return errors.QuotaExceeded(out_of_memory(engine.limits, f", and {room}").message)
     if isinstance(error, MemoryError) or "Resources exhausted: " in message:

@@ -23,7 +23,7 @@ _KIND = r"(Decimal|Float|FixedSizeBinary\(16\)|Timestamp)"
 _COLUMN = re.compile(rf'(?:\[|, |\()"?([^\[\](),:"]+)"?: ?(?:List\()*{_KIND}')
 _CAST_PARAMETER = re.compile(rf"CAST\((\$\d+) AS {_KIND}")
 _UUID_TEXT = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
-_INTEGER_SUM = re.compile(r"(?m)^ *(?:Aggregate|WindowAggr):.*[\[ ]sum\([^:]*:U?Int64")
+_INTEGER_SUM = re.compile(r"(?:\]\] \[|[;:]\w+, )sum\((?:(?!;N|\]\] \[).)*:U?Int64;N")
 _NULL_AWARE = re.compile(r"Anti Join: (?:(?! Filter:|, ).)+ = (?:(?! Filter:|, ).)+ null_aware")
 _IN_AS_VALUE = re.compile(r"NOT \S+\.mark|IN \(<subquery>\)(?: (?:IS|=|!=) |, )")
 _FIRST_PROBE = 20_000
@@ -57,7 +57,9 @@ class Rewriter:
         steps = (self._exact_numbers, self._exact_numbers, _uuids_as_text, _checked_sums, _null_in)
         for step in steps:
             if (changed := step(tokens_of(sql), frame)) != sql:
-                sql, frame = changed, self._plan(changed, self._values)
+                # Durations, for example, cannot be added as decimals.
+                with suppress(*[Exception] if step is _checked_sums else []):
+                    sql, frame = changed, self._plan(changed, self._values)
         return sql, frame, names
 
     def _value(self, tokens: Tokens, at: int) -> pa.Scalar:
