@@ -65,6 +65,11 @@ class IcebergGateway:
         self.metrics.stop()
 
 
-def serve(config: GatewayConfig, s3_url: str, ready_path: Path | None = None) -> None:
+def serve(
+    config: GatewayConfig,
+    s3_url: str,
+    ready_path: Path | None = None,
+    maintenance: MaintenanceLimits | None = None,
+) -> None:
     """Runs the gateway until SIGTERM or SIGINT."""
-    process.run("iceberg", lambda: IcebergGateway(config, s3_url), ready_path)
+    process.run("iceberg", lambda: IcebergGateway(config, s3_url, maintenance), ready_path)

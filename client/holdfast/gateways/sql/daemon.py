@@ -36,7 +36,7 @@ class SqlGateway:
         config: The settings that all gateways have.
         limits: What queries may use.
         advertise: The `host:port` at which clients reach it; by default the listen address.
-        maintenance: What the maintenance of tables may use.
+        maintenance: What the maintenance of tables may use; by default a query's memory.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class SqlGateway:
             "sql", flight.SERVICE, _CONTRACT, methods, _MESSAGE_BYTES_MAX, key_of=_key_of
         )
         self._server = RpcServer(config, service)
-        maintenance = maintenance or MaintenanceLimits()
+        maintenance = maintenance or MaintenanceLimits(memory_bytes=limits.memory_bytes)
         self._maintainer = Maintainer(self._server.upstream, self._server.metrics, maintenance)
         self._pool = WorkerPool(self._server.upstream, limits, self._maintainer)
         self._announcer: Announcer | None = None

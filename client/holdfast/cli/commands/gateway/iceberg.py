@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from holdfast.cli.options import size
 from holdfast.gateways._server.config import GatewayConfig
 
 S3Url = Annotated[
@@ -16,9 +17,20 @@ S3Url = Annotated[
         show_default=False,
     ),
 ]
+MaintenanceMemory = Annotated[
+    int,
+    typer.Option(
+        help="Memory for the maintenance of a table, such as 8GiB.",
+        parser=size(least=256 << 20),
+        metavar="SIZE",
+        show_default="2GiB",
+    ),
+]
 
 
-def command(config: GatewayConfig, s3_url: S3Url = "") -> None:
+def command(
+    config: GatewayConfig, s3_url: S3Url = "", maintenance_memory: MaintenanceMemory = 2 << 30
+) -> None:
     """Serve the Iceberg REST catalog until SIGTERM.
 
     A warehouse is a volume. Engines read and write a table's files through the S3 gateway, with
@@ -26,6 +38,7 @@ def command(config: GatewayConfig, s3_url: S3Url = "") -> None:
 
     Example: [bold]holdfast gateway iceberg --address meta-1:7300 --s3-url https://s3:7320[/]
     """
+    from holdfast.gateways._server.maintainer import MaintenanceLimits
     from holdfast.gateways.iceberg.daemon import serve
 
-    serve(config, s3_url)
+    serve(config, s3_url, maintenance=MaintenanceLimits(memory_bytes=maintenance_memory))

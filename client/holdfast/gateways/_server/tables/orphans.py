@@ -142,6 +142,10 @@ def _sharing_tables(
     for other_name in _visible_tables(warehouse, name, must_see_all=is_registered):
         try:
             other = warehouse.state_of(other_name)
+        except PermissionDenied:
+            if is_registered:
+                raise
+            continue
         except NoSuchTableError:
             raise ConditionFailed("another table was renamed or dropped meanwhile") from None
         if (
