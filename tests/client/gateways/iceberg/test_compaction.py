@@ -146,8 +146,8 @@ def test_files_that_fill_the_memory_are_not_merged_again(warehouse):
     table = warehouse.create_table(NAME, rows.schema)
     for _ in range(4):
         table.append(rows)
-    assert maintain_table(warehouse, NAME, memory_bytes=8 * 300_000).files_written == 2
-    assert maintain_table(warehouse, NAME, memory_bytes=8 * 300_000).files_rewritten == 0
+    assert maintain_table(warehouse, NAME, memory_bytes=16 * 300_000).files_written == 2
+    assert maintain_table(warehouse, NAME, memory_bytes=16 * 300_000).files_rewritten == 0
     assert ids(table.refresh()) == [7] * 80_000
 
 

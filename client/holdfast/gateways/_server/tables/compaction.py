@@ -63,7 +63,8 @@ class Compaction:
         self._state, self._metadata, self._io = state, state.metadata, OwnFiles(state)
         self._fully, self._files_min = fully, 2 if fully else _FILES_MIN
         target_bytes = properties.number(state.metadata, properties.TARGET_FILE_BYTES, 512 << 20)
-        self._buffer_bytes = int(min(target_bytes, memory_bytes // 8))
+        # Writing a partition's rows takes about six times their size.
+        self._buffer_bytes = int(min(target_bytes, memory_bytes // 16))
         self._small_bytes = min(target_bytes / 2, self._buffer_bytes / 8)
         self._snapshot_id = state.metadata.new_snapshot_id()
         self._entries: dict[m.ManifestFile, list[m.ManifestEntry]] = {}

@@ -53,7 +53,7 @@ def maintain_table(
     Args:
         warehouse: Its key does everything.
         name: The table, with its namespace.
-        memory_bytes: What the process may use. A new file holds an eighth of it, uncompressed.
+        memory_bytes: What the process may use. A new file holds a 16th of it, uncompressed.
         rewrite_s: After this time, compaction commits what it has, and leaves the rest.
         in_background: Merge only what is worth it, and do nothing if the table has turned it off.
     """
