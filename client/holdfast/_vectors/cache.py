@@ -32,12 +32,18 @@ class Cache:
         self._entries: OrderedDict[Hashable, tuple[Any, int]] = OrderedDict()
         self._lock = Lock()
 
+    def find(self, key: Hashable) -> Any:
+        """Returns the value of `key`, or None."""
+        with self._lock:
+            if key not in self._entries:
+                return None
+            self._entries.move_to_end(key)
+            return self._entries[key][0]
+
     def get(self, key: Hashable, load: Callable[[], Value]) -> Value:
         """Returns the value of `key`, and calls `load` if it is not cached."""
-        with self._lock:
-            if key in self._entries:
-                self._entries.move_to_end(key)
-                return cast(Value, self._entries[key][0])
+        if (found := self.find(key)) is not None:
+            return cast(Value, found)
         value = load()
         size = len(value) if isinstance(value, bytes) else getattr(value, "nbytes", 0)
         with self._lock:
@@ -50,9 +56,9 @@ class Cache:
 
 
 _SHARE_BYTES = _capacity_bytes() // 16
-CACHE = Cache(5 * _SHARE_BYTES)
-"""Blocks of files, and the columns of keys and metadata."""
+CACHE = Cache(9 * _SHARE_BYTES)
+"""Blocks of files and of vectors, and the columns of keys and metadata."""
 SESSION = lance.Session(
-    index_cache_size_bytes=10 * _SHARE_BYTES, metadata_cache_size_bytes=_SHARE_BYTES
+    index_cache_size_bytes=6 * _SHARE_BYTES, metadata_cache_size_bytes=_SHARE_BYTES
 )
 """Lance's caches, whose keys start with the URI of the dataset."""

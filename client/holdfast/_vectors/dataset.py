@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from typing import Any
 
 import lance
 import pyarrow as pa
@@ -71,14 +72,15 @@ class Dataset(Channel):
             updated_fragments=[rest for rest in left.values() if rest is not None],
             new_fragments=added,
         )
+        self.publish(dataset, operation if offsets else lance.LanceOperation.Append(added))
+
+    def publish(self, base: lance.LanceDataset, operation: Any, retries: int = 0) -> None:
+        """Commits an operation on a version that this channel has opened."""
+        number = base.version
         try:
             self._last = lance.LanceDataset.commit(
-                dataset,
-                operation if offsets else lance.LanceOperation.Append(added),
-                version.number,
-                storage_options=self._options,
-                max_retries=0,
+                base, operation, number, storage_options=self._options, max_retries=retries
             )
         except OSError:
-            if self.committed != version.number + 1:  # Otherwise only a later read has failed.
+            if self.committed <= number:  # Otherwise only a later read has failed.
                 raise

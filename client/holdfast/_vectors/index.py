@@ -26,7 +26,8 @@ class VectorIndex:
         index.query([1, 1, 0], top_k=5, filter={"year": {"$gte": 2020}})
 
     It is thread-safe. A put or delete is atomic and durable, and every later call of any client
-    sees it. Calls raise the errors of `Volume`, and `Corrupt` for damaged files.
+    sees it. Concurrent ones share a commit. Calls raise the errors of `Volume`, and `Corrupt` for
+    damaged files.
     """
 
     DIRECTORY = values.DIRECTORY
@@ -122,6 +123,7 @@ class VectorIndex:
             with_data, with_metadata: Whether the results have these fields.
         """
         from holdfast._vectors.filters import FilterParser
+        from holdfast._vectors.search import Search
 
         check_integer("top_k", top_k, 1, _RESULTS_MAX)
 
@@ -131,7 +133,7 @@ class VectorIndex:
             matches = (
                 None if filter in (None, {}) else FilterParser(info.non_filterable).parse(filter)
             )
-            addresses, distances = version.nearest(checked, int(top_k), matches)
+            addresses, distances = Search(version, checked, int(top_k), matches).run()
             return version.vectors(addresses, with_data, with_metadata, distances)
 
         return self._store.read(query)

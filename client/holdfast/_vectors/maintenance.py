@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import dataclasses
 import math
 import secrets
 import time
 from itertools import pairwise
+from typing import Any
+
+import lance
 
 from holdfast._vectors.dataset import Dataset
 from holdfast._vectors.manifests import manifest_path, newest_first
@@ -21,12 +25,28 @@ _SMALL_FRAGMENTS_MAX = 16
 _DELETED_SHARE_MAX = 0.2
 _TRAINING_ROWS_PER_PARTITION = 64
 _TRAINING_ROUNDS = 20
+_COMMIT_RETRIES = 20
+_QUANTIZED_BITS = 5
+_QUANTIZED_DIMENSION_MIN = 32
+"""The code of a shorter vector, with its correction factors, would save little."""
+
+
+def _index_options(version: Version) -> dict[str, Any]:
+    dimension = version.mount.info.dimension
+    if dimension < _QUANTIZED_DIMENSION_MIN or dimension % 8:  # Lance's RaBitQ needs whole bytes.
+        return {"index_type": "IVF_FLAT"}
+    return {"index_type": "IVF_RQ", "num_bits": _QUANTIZED_BITS}
+
+
+def _is_outdated(version: Version) -> bool:
+    return any(it.index_type != _index_options(version)["index_type"] for it in version.indexes)
 
 
 def is_neglected(version: Version) -> bool:
     """Returns whether a version's writer has evidently ended without maintaining it."""
     rows = version.unindexed.values()
-    if version.dataset is None or (len(rows) <= _SEGMENTS_MAX and sum(rows) < _UNINDEXED_ROWS_MAX):
+    is_small = len(rows) <= _SEGMENTS_MAX and sum(rows) < _UNINDEXED_ROWS_MAX
+    if is_small and not _is_outdated(version):
         return False
     return time.time() - version.mount.committed_s > _NEGLECTED_AFTER_S
 
@@ -42,34 +62,57 @@ def compact(dataset: Dataset, version: Version, *, fully: bool) -> None:
         or version.count < (1 - _DELETED_SHARE_MAX) * stored_rows
     )
     if fragments and (is_whole or len(recent) > 1):
-        with dataset.change(version.number, may_rebase=True):
-            dataset.open(version.number).optimize.compact_files(
-                target_rows_per_fragment=FRAGMENT_ROWS_MAX,
-                excluded_fragment_ids=[] if is_whole else list(fragments.keys() - recent.keys()),
-                num_threads=1,
-            )
+        merge(dataset, version, list(fragments if is_whole else recent))
+
+
+def merge(dataset: Dataset, version: Version, fragments: list[int]) -> None:
+    """Compacts these fragments. Raises Conflict."""
+    with dataset.change(version.number, may_rebase=True):
+        dataset.open(version.number).optimize.compact_files(
+            target_rows_per_fragment=FRAGMENT_ROWS_MAX,
+            excluded_fragment_ids=list(version.fragments.keys() - fragments),
+            num_threads=1,
+        )
 
 
 def index(dataset: Dataset, version: Version, *, fully: bool) -> None:
     """Indexes the recent vectors if they are many, or `fully` is set. Raises Conflict."""
     rows, segments = sum(version.unindexed.values()), len(version.segments)
-    if rows < _UNINDEXED_ROWS_MAX and not (fully and segments and (rows or segments > 1)):
-        return
-    with dataset.change(version.number, may_rebase=True):
-        if math.isqrt(version.count) > 1.5 * version.partitions:
-            dataset.open(version.number).create_index(
-                "vector",
-                "IVF_FLAT",
-                INDEX_NAME,
-                METRICS[version.mount.info.metric],
-                replace=True,
-                num_partitions=math.isqrt(version.count),
-                sample_rate=_TRAINING_ROWS_PER_PARTITION,
-                max_iters=_TRAINING_ROUNDS,
-            )
-        else:
+    is_due = rows >= _UNINDEXED_ROWS_MAX or (fully and segments and (rows or segments > 1))
+    has_grown = is_due and math.isqrt(version.count) > 1.5 * version.partitions
+    if has_grown or (version.count and _is_outdated(version)):
+        _rebuild(dataset, version)
+    elif is_due:
+        with dataset.change(version.number, may_rebase=True):
             merged = segments if fully or segments >= _SEGMENTS_MAX else 0
             dataset.open(version.number).optimize.optimize_indices(num_indices_to_merge=merged)
+
+
+def _rebuild(dataset: Dataset, version: Version) -> None:
+    """Trains a new index, and commits it on whichever version is the newest by then.
+
+    Rows never change in place, so the index stays right for those of its fragments that remain.
+    """
+    mount = dataset.mount
+    with dataset.change(version.number, may_rebase=True):
+        built = dataset.open(version.number).create_index_uncommitted(
+            "vector",
+            name=INDEX_NAME,
+            metric=METRICS[mount.info.metric],
+            replace=True,
+            fragment_ids=list(version.fragments),
+            num_partitions=math.isqrt(version.count),
+            sample_rate=_TRAINING_ROWS_PER_PARTITION,
+            max_iters=_TRAINING_ROUNDS,
+            **_index_options(version),
+        )
+        dataset.pause_writes(True)
+        newest = dataset.open(mount.newest())
+        dataset.rebase(newest.version)
+        segments = Version(mount, newest).segments
+        replaced = [dataclasses.replace(built, uuid=segment.uuid) for segment in segments]
+        operation = lance.LanceOperation.CreateIndex([built], replaced)
+        dataset.publish(newest, operation, _COMMIT_RETRIES)
 
 
 def remove_old_versions(dataset: Dataset) -> bool:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
 from threading import Lock
 from time import monotonic
 
-from holdfast._meta.audit.origin import CLIENT_ADDRESS
+from holdfast._meta.audit.origin import CLIENT_ADDRESS, on_behalf_of
 from holdfast._vectors.cache import CACHE
 from holdfast._vectors.manifests import VERSIONS, check_manifest, newest_first, version_of
 from holdfast._vectors.values import SETTINGS_FILE, VectorIndexInfo
@@ -29,10 +29,12 @@ from holdfast.errors import (
 )
 
 STAGED = "_staged/"
+UNCACHED_BYTES = 128 << 10
+"""Whoever reads this much of a data file at once caches what it decodes."""
 _BLOCK_BYTES = 1 << 20
 _READ_BYTES_MAX = 256 << 20
 _MANIFESTS_MAX = 100_000
-_DELETING_THREADS = 16
+_THREADS = 16
 _CONFLICT = re.compile("commit conflict|incompatible transaction|concurrent writers", re.IGNORECASE)
 """Lance raises most conflicts as a plain OSError."""
 
@@ -68,6 +70,13 @@ class Mount:
         self.is_retired |= len(self._etags) > _MANIFESTS_MAX
         return entry
 
+    def newest(self) -> int:
+        """Returns the number of the newest version, or 0."""
+        for number, entry in newest_first(self.volume, self.directory, 1):
+            self.note(entry)
+            return number
+        return 0
+
     def retire(self) -> Expired:
         """Ends the mount, and returns the error for the calls that use it."""
         self.is_retired = True
@@ -97,7 +106,7 @@ class Mount:
         if is_manifest:
             content = CACHE.get((self.id, path, entry.etag), partial(self._read_manifest, entry))
             return content[start:end]
-        if end - start > 2 * _BLOCK_BYTES:
+        if end - start > (UNCACHED_BYTES if path.startswith("data/") else 2 * _BLOCK_BYTES):
             return self.volume.get(entry.path, start, end - start)
         pieces = []
         for offset in range(start - start % _BLOCK_BYTES, end, _BLOCK_BYTES):
@@ -130,6 +139,8 @@ class Channel:
         """The directory that takes the deleted files during a cleanup."""
         self.committed = 0
         """The last version that this channel has created."""
+        self.pause_writes: Callable[[bool], None] = lambda _: None
+        """Is called with True before a commit catches up with the history, and False after it."""
         self._base: int | None = None
         self._may_rebase = False
         self._uncommitted: set[str] = set()
@@ -169,6 +180,7 @@ class Channel:
             self.mount.retire()
             raise
         finally:
+            self.pause_writes(False)
             self.discard()
             self._base = None
 
@@ -196,6 +208,16 @@ class Channel:
             self._uncommitted.add(path)
         return self.mount.directory + path
 
+    def record(self, addresses: set[str]) -> None:
+        """Writes an empty file for each client of a shared commit, so the audit log names it."""
+
+        def put(address: str) -> None:
+            with on_behalf_of(address):
+                self.mount.volume.put(self.writable(STAGED + secrets.token_hex(16)), b"")
+
+        with ThreadPoolExecutor(_THREADS) as threads:
+            list(threads.map(put, addresses))
+
     def delete(self, paths: list[str]) -> None:
         """Moves files to the trash. That fails after a rollback, which may need them again.
 
@@ -209,14 +231,16 @@ class Channel:
             with suppress(NotFound):
                 self.mount.volume.posix.rename(NameRef(self.mount.directory + path, 0), target)
 
-        with ThreadPoolExecutor(_DELETING_THREADS) as threads:  # Their calls share batches.
+        with ThreadPoolExecutor(_THREADS) as threads:  # Their calls share batches.
             list(threads.map(move, paths))
 
     def versions(self) -> Iterator[Entry]:
         """Yields the manifests, newest first. A change needs none before its base."""
         base = self._base or 0
         mount = self.mount
-        for version, entry in newest_first(mount.volume, mount.directory, 4 if base else 1000):
+        self.pause_writes(base > 0)
+        page_size = 1000 if not base else 64 if self._may_rebase else 4
+        for version, entry in newest_first(mount.volume, mount.directory, page_size):
             if version >= base:
                 yield mount.note(entry)
             if version <= base:
@@ -256,6 +280,7 @@ class Channel:
                 if each.startswith(STAGED)
                 or (each.startswith("data/") and each[len("data/") :].encode() not in content)
             }
+        self.pause_writes(False)
         return self.mount.note(entry)
 
     def _check_history(self, version: int) -> None:

@@ -6,17 +6,20 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from threading import Condition, Lock, Thread
 from typing import NamedTuple, TypeVar
 
 import pyarrow as pa
 
+from holdfast._meta.audit.origin import CLIENT_ADDRESS
 from holdfast._vectors import maintenance
 from holdfast._vectors.dataset import Dataset
-from holdfast._vectors.manifests import manifest_path, newest_first
+from holdfast._vectors.manifests import manifest_path
 from holdfast._vectors.mount import Conflict, Mount
 from holdfast._vectors.values import SETTINGS_FILE, VectorIndexInfo, decode_settings, missing
-from holdfast._vectors.version import Version
+from holdfast._vectors.version import FRAGMENT_ROWS_MAX, Version
+from holdfast._vectors.writes import Write, WriteQueue, merged
 from holdfast._volumes.volume import Volume
 from holdfast.errors import (
     Busy,
@@ -24,6 +27,7 @@ from holdfast.errors import (
     Corrupt,
     Expired,
     HoldfastError,
+    InvalidArgument,
     NotFound,
     PermissionDenied,
     Unauthenticated,
@@ -36,7 +40,8 @@ _PAUSE_S = 1.0
 """Between two passes of maintenance, so that each finds many writes."""
 _FAILURES_MAX = 8
 _BACKLOG = 128
-"""Unindexed fragments at which a write waits for maintenance."""
+"""Small unindexed fragments at which a write first merges them."""
+_SMALL_ROWS_MAX = FRAGMENT_ROWS_MAX // 8
 _LOG = logging.getLogger("holdfast")
 Result = TypeVar("Result")
 
@@ -48,6 +53,26 @@ class _State(NamedTuple):
     maintainer: Dataset
 
 
+class _Pause:
+    """Holds the lock of the writes for one step of maintenance, whichever thread asks for it."""
+
+    def __init__(self, writing: Lock) -> None:
+        self._writing, self._lock = writing, Lock()
+        self._is_paused = self._has_ended = False
+
+    def set(self, is_paused: bool) -> None:
+        with self._lock:
+            if self._is_paused and not is_paused:
+                self._is_paused = False
+                self._writing.release()
+            elif is_paused and not (self._is_paused or self._has_ended):
+                self._is_paused = self._writing.acquire(timeout=_WAIT_S)
+
+    def end(self) -> None:
+        self._has_ended = True
+        self.set(False)
+
+
 class Store:
     """Thread-safe. Every call asks the cluster for the newest version, which checks the key."""
 
@@ -56,6 +81,9 @@ class Store:
         self._state: _State | None = None
         self._may_write, self._has_deleted = True, False
         self._refreshing, self._writing, self._maintaining = Lock(), Lock(), Lock()
+        self._queue = WriteQueue(_WAIT_S)
+        self._maintained_id_max = -1
+        """The fragments up to this id belong to the step of maintenance that is running."""
         self._changed = Condition()
         self._worker: Thread | None = None
         self._is_due = self._is_closed = False
@@ -83,17 +111,11 @@ class Store:
         state = self._state
         if state is not None and not state.version.mount.is_retired:
             with suppress(NotFound, Expired):
-                if self._newest(state.version.mount) == state.version.number > 0:
+                if state.version.mount.newest() == state.version.number > 0:
                     return state
         with _holding(self._refreshing, _WAIT_S):
             self._state = state = self._refresh(self._state)
         return state
-
-    def _newest(self, mount: Mount) -> int:
-        for number, entry in newest_first(mount.volume, self._directory, 1):
-            mount.note(entry)
-            return number
-        return 0
 
     def _refresh(self, state: _State | None) -> _State:
         if state is not None:
@@ -112,7 +134,7 @@ class Store:
 
     def _advance(self, state: _State) -> _State:
         mount, known = state.version.mount, state.version.number
-        number = self._newest(mount)
+        number = mount.newest()
         mount.check_files([manifest_path(known)] if known else [])
         if number < known:
             raise mount.retire()
@@ -127,32 +149,67 @@ class Store:
         self, keys: Sequence[str], rows_of: Callable[[VectorIndexInfo], pa.Table] | None
     ) -> None:
         """Replaces the vectors of `keys` with the rows that `rows_of` makes, or deletes them."""
-        deadline_s = time.monotonic() + _WAIT_S
-        if self._state is not None and len(self._state.version.fragments) >= _BACKLOG:
-            self._await_maintenance()
-        with _holding(self._writing, _WAIT_S):
-            for attempt in range(3):
-                try:
-                    self._write(keys, rows_of, deadline_s + _WAIT_S)
-                    break
-                except (Expired, Corrupt):  # Nothing was committed.
-                    if attempt == 2:
-                        raise
+        if self._worker is None and self._backlog(self._state):
+            # Writers that each end after a few calls would never get to their background work.
+            with suppress(HoldfastError):
+                self.optimize(fully=False, wait_s=0)
+                self.clean(0)
+        for attempt in range(3):
+            try:
+                self._queue.submit(self._prepare(keys, rows_of), self._commit)
+                break
+            except (Expired, Corrupt):  # Nothing was committed.
+                if attempt == 2:
+                    raise
         self._schedule()
 
-    def _write(
-        self,
-        keys: Sequence[str],
-        rows_of: Callable[[VectorIndexInfo], pa.Table] | None,
-        deadline_s: float,
-    ) -> None:
-        version, _, writer, _ = self._current()
-        rows, added = None if rows_of is None else rows_of(version.mount.info), None
-        if rows is None and not self._has_deleted:
+    def _prepare(
+        self, keys: Sequence[str], rows_of: Callable[[VectorIndexInfo], pa.Table] | None
+    ) -> Write:
+        """Checks a call in its own thread, so that its faults never reach a shared commit."""
+        info, rows = self.info, None
+        if rows_of is not None:
+            try:
+                rows = rows_of(info)
+            except InvalidArgument:  # The index may have been replaced by one with other settings.
+                rows = rows_of(info := self._current().version.mount.info)
+        elif not self._has_deleted:
             # Deleting vectors only writes files, so the cluster is asked for the right.
-            version.mount.volume.delete(f"{self._directory}_absent", missing_ok=True)
+            volume = self._current().version.mount.volume
+            volume.delete(f"{self._directory}_absent", missing_ok=True)
             self._has_deleted = True
+        return Write(keys, rows, info, CLIENT_ADDRESS.get())
+
+    def _backlog(self, state: _State | None) -> list[int]:
+        """Returns the small fragments that maintenance has not got to, if they are too many."""
+        if state is None or len(state.version.fragments) < _BACKLOG:
+            return []
+        with suppress(HoldfastError), state.reader.use():
+            small = [
+                number
+                for number, rows in state.version.unindexed.items()
+                if number > self._maintained_id_max and rows < _SMALL_ROWS_MAX
+            ]
+            return small if len(small) >= _BACKLOG else []
+        return []
+
+    def _commit(self, batch: list[Write]) -> None:
+        deadline_s = time.monotonic() + 2 * _WAIT_S
+        with _holding(self._writing, _WAIT_S):
+            state = self._current()
+            if backlog := self._backlog(state):
+                with suppress(HoldfastError, Conflict):
+                    maintenance.merge(state.writer, state.version, backlog)
+                state = self._current()
+            if state.version.mount.info != batch[0].info:
+                raise Expired(f"{self._directory} was replaced during the call")
+            self._write(state, batch, deadline_s)
+
+    def _write(self, state: _State, batch: list[Write], deadline_s: float) -> None:
+        version, writer, added = state.version, state.writer, None
+        keys, rows = merged(batch)
         with writer.change(version.number, may_rebase=False):
+            writer.record({write.address for write in batch} - {batch[0].address})
             while True:
                 started_s = time.monotonic()
                 try:
@@ -181,14 +238,27 @@ class Store:
                 for attempt in range(_FAILURES_MAX):
                     # A write that replaces a vector makes a compaction of its fragment fail.
                     is_exclusive = attempt > 0 and step is maintenance.compact
-                    with _holding(self._writing if is_exclusive else Lock(), _WAIT_S):
-                        with suppress(Conflict, Expired):
-                            state = self._current()
-                            with state.reader.use():
-                                step(state.maintainer, state.version, fully=fully)
-                            break
+                    with suppress(Conflict, Expired):
+                        self._maintain(partial(step, fully=fully), is_exclusive=is_exclusive)
+                        break
                 else:
                     raise Busy("other writers keep changing the index: retry")
+
+    def _maintain(self, step: Callable[[Dataset, Version], None], *, is_exclusive: bool) -> None:
+        """Runs one step. Writes pause while it commits, or they would always be first."""
+        pause = _Pause(self._writing)
+        try:
+            pause.set(True)
+            state = self._current()
+            with state.reader.use():
+                self._maintained_id_max = max(state.version.fragments, default=-1)
+                if not is_exclusive:
+                    state.maintainer.pause_writes = pause.set
+                    pause.set(False)
+                step(state.maintainer, state.version)
+        finally:
+            self._maintained_id_max = -1
+            pause.end()
 
     def close(self, deadline_s: float) -> None:
         """Ends the background work, and gives a pass in progress until the deadline."""
@@ -197,12 +267,6 @@ class Store:
             self._changed.notify_all()
         if worker is not None:
             worker.join(max(deadline_s - time.monotonic(), 0))
-
-    def _await_maintenance(self) -> None:
-        if self.read(lambda version: len(version.unindexed)) >= _BACKLOG:
-            with suppress(HoldfastError):
-                self.optimize(fully=False, wait_s=_WAIT_S)
-                self.clean(_WAIT_S)
 
     def _schedule(self) -> None:
         with self._changed:

@@ -1,16 +1,14 @@
-"""Reads one version of an index: searches, lookups and listings.
+"""Reads one version of an index: its vectors, lookups and listings.
 
 A row's address is the id of its fragment times 2**32, plus its offset there. Keys and filterable
-metadata are cached by fragment, so a warm search reads nothing from storage.
+metadata are cached by fragment, and vectors by block, so a warm search reads nothing from storage.
 """
 
 from __future__ import annotations
 
 import json
-import math
-import struct
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from functools import cached_property
 from typing import Any, TypeVar
 
@@ -18,24 +16,22 @@ import lance
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from lance.bitmap import Bitmap
 from numpy.typing import NDArray
 
 from holdfast._vectors.cache import CACHE
-from holdfast._vectors.filters import ATTRIBUTE, Filter, Mask, attributes_of
-from holdfast._vectors.mount import Mount
+from holdfast._vectors.filters import ATTRIBUTE, Mask, attributes_of
+from holdfast._vectors.mount import UNCACHED_BYTES, Mount
 from holdfast._vectors.values import Vector, VectorIndexInfo, to_json
 from holdfast.errors import Corrupt
 
 INDEX_NAME = "vector"
 FRAGMENT_ROWS_MAX = 1 << 17
 METRICS = {"cosine": "cosine", "euclidean": "l2"}
-_PROBES_PER_ROOT = 7
-"""A search reads this many partitions times the square root of their number."""
-_SPARSE = 2000
-"""If a filter keeps fewer than one row in so many, reading those beats reading the index."""
+_BLOCK_BYTES = 2 * UNCACHED_BYTES
+_BLOCKS_PER_READ = 64
 _CACHED_METADATA_BYTES_MAX = 16 << 20
 Value = TypeVar("Value")
+Addresses = NDArray[np.int64]
 
 
 def schema_of(info: VectorIndexInfo) -> pa.Schema:
@@ -55,14 +51,19 @@ def table_of(
     return pa.table([keys, vectors, list(map(to_json, metadata)), attributes], schema_of(info))
 
 
+def _matrix_of(vectors: pa.FixedSizeListArray) -> NDArray[np.float32]:
+    return np.asarray(vectors.flatten()).reshape(len(vectors), -1)
+
+
 class Fragment:
     """The rows of one data file, including the deleted ones. Implements `Rows`."""
 
     def __init__(self, mount: Mount, fragment: lance.LanceFragment) -> None:
-        self._fragment, self.stored = fragment, fragment.metadata
+        self.source, self.stored = fragment, fragment.metadata
         self._key = (mount.id, self.stored.files[0].path)
         self.id: int = self.stored.id
         self.size: int = self.stored.physical_rows
+        self.count: int = self.stored.num_rows
         if self.size > 8 * FRAGMENT_ROWS_MAX:
             raise Corrupt(f"a fragment of {mount.directory} has too many rows: {self.size}")
         other_bytes = self.stored.files[0].file_size_bytes - 4 * self.size * mount.info.dimension
@@ -78,12 +79,21 @@ class Fragment:
             return np.ones(self.size, np.bool_)
 
         def load() -> Mask:
-            rows = self._fragment.to_table(columns=[], with_row_id=True)["_rowid"].to_numpy()
+            rows = self.source.to_table(columns=[], with_row_id=True)["_rowid"].to_numpy()
             mask = np.zeros(self.size, np.bool_)
             mask[rows.astype(np.uint32)] = True
             return mask
 
         return self._cached(("live", deletions.num_deleted_rows), load)
+
+    def block(self, start: int, rows: int) -> tuple[Hashable, Addresses]:
+        """Returns the cache key of a range of vectors, and the addresses of its live rows."""
+        if self.count == self.size:
+            offsets = np.arange(start, min(start + rows, self.size))
+        else:
+            offsets = np.flatnonzero(self.live()[start : start + rows]) + start
+        # Lance reads no deleted rows, so a block suits only versions with the same deletions.
+        return (self._key, ("vectors", start, len(offsets))), offsets + (self.id << 32)
 
     def attribute(self, name: str) -> pa.RecordBatch:
         """Returns the values of one metadata key, and their rows."""
@@ -109,7 +119,7 @@ class Fragment:
         return CACHE.get((self._key, name), load)
 
     def _read(self, name: str) -> pa.Array:
-        table = self._fragment.to_table([name], with_row_id=True, include_deleted_rows=True)
+        table = self.source.to_table([name], with_row_id=True, include_deleted_rows=True)
         return table[name].combine_chunks()
 
 
@@ -129,31 +139,42 @@ class Version:
     @cached_property
     def count(self) -> int:
         """The number of vectors."""
-        return sum(fragment.stored.num_rows for fragment in self.fragments.values())
+        return sum(fragment.count for fragment in self.fragments.values())
+
+    @cached_property
+    def indexes(self) -> list[Any]:
+        """Lance's description of the IVF index, if there is one."""
+        return [] if self.dataset is None else self.dataset.describe_indices()
 
     @cached_property
     def segments(self) -> list[Any]:
         """The parts of the IVF index, oldest first."""
-        indexes = [] if self.dataset is None else self.dataset.describe_indices()
-        return [segment for index in indexes for segment in index.segments]
+        return [segment for index in self.indexes for segment in index.segments]
 
     @cached_property
     def unindexed(self) -> dict[int, int]:
         """The fragments that every search reads whole, with their numbers of vectors."""
         indexed = [segment.fragment_ids for segment in self.segments]
         return {
-            number: fragment.stored.num_rows
+            number: fragment.count
             for number, fragment in self.fragments.items()
             if not any(number in ids for ids in indexed)
         }
 
-    @cached_property
+    @property
     def partitions(self) -> int:
         """The number of partitions of the IVF index, or 0."""
-        if self.dataset is None or not self.segments:
-            return 0
-        dataset, key = self.dataset, (self.mount.id, "partitions", self.segments[0].uuid)
-        return CACHE.get(key, lambda: len(dataset.centroids(index_name=INDEX_NAME)))
+        return len(self.centroids) if self.segments else 0
+
+    @property
+    def centroids(self) -> NDArray[np.float32]:
+        """The centers of the partitions. There must be an IVF index."""
+
+        def load() -> NDArray[np.float32]:
+            assert self.dataset is not None
+            return _matrix_of(self.dataset.centroids(index_name=INDEX_NAME))
+
+        return CACHE.get((self.mount.id, "centroids", self.segments[0].uuid), load)
 
     def find(self, keys: Sequence[str]) -> dict[str, int]:
         """Returns the addresses of those keys that exist."""
@@ -182,44 +203,30 @@ class Version:
                 candidates += zip(column.take(rows).to_pylist(), addresses, strict=True)
         return [address for _, address in sorted(candidates)[:limit]]
 
-    def nearest(
-        self, vector: NDArray[np.float32], top_k: int, matches: Filter | None
-    ) -> tuple[list[int], list[float]]:
-        """Returns the addresses and distances of the nearest vectors that match, nearest first."""
-        kept, allowed = (self.count, None) if matches is None else self._allow(matches)
-        if self.dataset is None or not kept:
-            return [], []
-        # A filter thins out every partition, so the search widens until it sees as many vectors
-        # as it would without one.
-        probes = _PROBES_PER_ROOT * math.sqrt(self.partitions) * self.count / kept
-        probes *= max(top_k / 10, 1) ** 0.25
-        search = {"column": "vector", "q": pa.array(vector), "k": min(top_k, kept)}
-        search |= {
-            "metric": METRICS[self.mount.info.metric],
-            "minimum_nprobes": max(min(math.ceil(probes), 4 * self.partitions), 1),
-            "use_index": kept * _SPARSE > self.count,
-        }
-        found = self.dataset.scanner(
-            ["_distance"],
-            nearest=search,
-            with_row_id=True,
-            prefilter=True,
-            row_addr_allowlist=allowed,
-        ).to_table()
-        distances = np.maximum(found["_distance"].to_numpy(), 0)
-        if self.mount.info.metric == "euclidean":
-            distances = np.sqrt(distances)
-        return found["_rowid"].to_pylist(), distances.tolist()
-
-    def _allow(self, matches: Filter) -> tuple[int, bytes]:
-        """Returns the number of matching rows, and their addresses as Lance's `RowAddrTreeMap`."""
-        kept, pieces = 0, []
-        for fragment in self.fragments.values():
-            if len(rows := np.flatnonzero(matches(fragment) & fragment.live())):
-                _, (roaring,) = Bitmap(pa.array(rows.astype(np.uint32))).__reduce__()
-                pieces.append(struct.pack("<II", fragment.id, len(roaring)) + roaring)
-                kept += len(rows)
-        return kept, struct.pack("<I", len(pieces)) + b"".join(pieces)
+    def matrix(self, addresses: Addresses) -> NDArray[np.float32]:
+        """Returns the vectors at `addresses`."""
+        matrix = np.empty((len(addresses), self.mount.info.dimension), np.float32)
+        if self.dataset is None or not len(addresses):
+            return matrix
+        rows = _BLOCK_BYTES // matrix[0].nbytes
+        positions: dict[int, list[int]] = {}
+        for position, address in enumerate(addresses.tolist()):
+            positions.setdefault(address - (address & 0xFFFF_FFFF) % rows, []).append(position)
+        missing = []
+        for start, wanted in positions.items():
+            key, live = self.fragments[start >> 32].block(start & 0xFFFF_FFFF, rows)
+            if (block := CACHE.find(key)) is None:
+                missing.append((key, live, wanted))
+            else:
+                matrix[wanted] = block[live.searchsorted(addresses[wanted])]
+        for first in range(0, len(missing), _BLOCKS_PER_READ):
+            part = missing[first : first + _BLOCKS_PER_READ]
+            taken = np.concatenate([live for _, live, _ in part]).tolist()
+            rest = _matrix_of(self.dataset._take_rows(taken, ["vector"])["vector"].combine_chunks())
+            for key, live, wanted in part:
+                block, rest = CACHE.get(key, rest[: len(live)].copy), rest[len(live) :]
+                matrix[wanted] = block[live.searchsorted(addresses[wanted])]
+        return matrix
 
     def vectors(
         self,
@@ -235,8 +242,7 @@ class Version:
         absent: list[Any] = [None] * len(rows)
         data = metadata = absent
         if with_data:
-            taken = self.dataset._take_rows(addresses, ["vector"])["vector"].combine_chunks()
-            data = list(taken.flatten().to_numpy().reshape(len(rows), -1).copy())
+            data = list(self.matrix(np.array(addresses, np.int64)))
         if with_metadata:
             if all(fragment.has_small_metadata for fragment, _ in rows):
                 texts = [fragment.column("metadata")[row].as_py() for fragment, row in rows]
