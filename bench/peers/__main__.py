@@ -18,6 +18,7 @@ from bench.peers.kv import comparison as kv
 from bench.peers.servers import enter_private_namespaces
 from bench.peers.sql import tpch
 from bench.peers.streams import kafka
+from bench.peers.vectors import million, puts
 from bench.peers.vectors import search as vectors
 from bench.peers.volumes import creates, large_files, scale
 from bench.peers.weights import comparison as weights
@@ -35,6 +36,8 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "kafka": kafka.measure,
     "sql": tpch.measure,
     "vectors": vectors.measure,
+    "million-vectors": million.measure,
+    "vector-puts": puts.measure,
 }
 """Each part takes the number of rounds and returns its figures."""
 

@@ -11,14 +11,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import boto3
 import numpy as np
-from botocore.config import Config
 from numpy.typing import NDArray
 
 import holdfast
 from bench.figure import Bound, Figure
-from bench.peers.vectors import corpus
+from bench.peers.vectors import corpus, gateway
 
 LAYOUT = holdfast.LocalLayout(arena_mib=512, flash_mib=2048, serve="vectors")
 TOP_K = 10
@@ -39,14 +37,7 @@ class Bed:
         self._distances = 1 - self.queries @ self.vectors.T
         self.index = cluster.vector_index(*_NAMES.values(), create=True, dimension=384)
         key = cluster.keys.create()
-        self._api = boto3.client(
-            "s3vectors",
-            "us-east-1",
-            endpoint_url=f"http://{local.gateway_address('vectors')}",
-            aws_access_key_id=key.id,
-            aws_secret_access_key=key.secret,
-            config=Config(proxies={}),
-        )
+        self._api = gateway.connect(local.gateway_address("vectors"), key.id, key.secret)
 
     def load(self) -> float:
         """Puts the corpus and indexes all of it. Returns the vectors put per second."""
