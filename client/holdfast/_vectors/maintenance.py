@@ -10,6 +10,8 @@ from itertools import pairwise
 from typing import Any
 
 import lance
+import numpy as np
+import pyarrow as pa
 
 from holdfast._vectors.dataset import Dataset
 from holdfast._vectors.manifests import manifest_path, newest_first
@@ -25,6 +27,7 @@ _SMALL_FRAGMENTS_MAX = 16
 _DELETED_SHARE_MAX = 0.2
 _TRAINING_ROWS_PER_PARTITION = 64
 _TRAINING_ROUNDS = 20
+_SCAN_BYTES = 8 << 20
 _COMMIT_RETRIES = 20
 _QUANTIZED_BITS = 5
 _QUANTIZED_DIMENSION_MIN = 32
@@ -95,15 +98,16 @@ def _rebuild(dataset: Dataset, version: Version) -> None:
     """
     mount = dataset.mount
     with dataset.change(version.number, may_rebase=True):
-        built = dataset.open(version.number).create_index_uncommitted(
+        source = dataset.open(version.number)
+        centroids = _train(source, version)
+        built = source.create_index_uncommitted(
             "vector",
             name=INDEX_NAME,
             metric=METRICS[mount.info.metric],
             replace=True,
             fragment_ids=list(version.fragments),
-            num_partitions=math.isqrt(version.count),
-            sample_rate=_TRAINING_ROWS_PER_PARTITION,
-            max_iters=_TRAINING_ROUNDS,
+            num_partitions=len(centroids),
+            ivf_centroids=centroids,
             **_index_options(version),
         )
         dataset.pause_writes(True)
@@ -113,6 +117,34 @@ def _rebuild(dataset: Dataset, version: Version) -> None:
         replaced = [dataclasses.replace(built, uuid=segment.uuid) for segment in segments]
         operation = lance.LanceOperation.CreateIndex([built], replaced)
         dataset.publish(newest, operation, _COMMIT_RETRIES)
+
+
+def _train(source: lance.LanceDataset, version: Version) -> pa.FixedSizeListArray:
+    """Returns centroids for a random sample, which is drawn in one scan.
+
+    Lance would fetch each row of it with a request of its own, and starve all other calls.
+    """
+    info, partitions = version.mount.info, math.isqrt(version.count)
+    size = min(_TRAINING_ROWS_PER_PARTITION * partitions, version.count)
+    chosen = np.random.default_rng(version.number).choice(version.count, size, replace=False)
+    batches = source.to_batches(
+        ["vector"], batch_size=_SCAN_BYTES // (4 * info.dimension), io_buffer_size=4 * _SCAN_BYTES
+    )
+    parts = []
+    for batch in batches:
+        parts.append(batch.take(chosen[(chosen >= 0) & (chosen < len(batch))]))
+        chosen -= len(batch)
+    sample = lance.write_dataset(pa.Table.from_batches(parts), f"memory://{secrets.token_hex(8)}")
+    sample.create_index(
+        "vector",
+        "IVF_FLAT",
+        INDEX_NAME,
+        METRICS[info.metric],
+        num_partitions=partitions,
+        sample_rate=_TRAINING_ROWS_PER_PARTITION,
+        max_iters=_TRAINING_ROUNDS,
+    )
+    return sample.centroids(index_name=INDEX_NAME)
 
 
 def remove_old_versions(dataset: Dataset) -> bool:
