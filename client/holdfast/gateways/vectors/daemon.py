@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -29,6 +30,8 @@ from holdfast_kvstore.text import shortened
 
 _BODY_BYTES_MAX = 20 << 20
 _ADMISSION_S = 10.0
+_LANCE_SETTINGS = {"LANCE_DEFAULT_BATCH_SIZE": 1024, "LANCE_DEFAULT_IO_BUFFER_SIZE": 256 << 20}
+"""Calls queue for Lance's threads behind the batches of an index build, so those are small."""
 _ERRORS = (
     (errors.Unauthenticated | errors.PermissionDenied, 403, "AccessDeniedException"),
     (errors.NotFound, 404, "NotFoundException"),
@@ -186,4 +189,6 @@ class VectorGateway:
 
 def serve(config: GatewayConfig, ready_path: Path | None = None) -> None:
     """Runs the gateway until SIGTERM or SIGINT."""
+    for name, value in _LANCE_SETTINGS.items():
+        os.environ.setdefault(name, str(value))
     process.run("vectors", lambda: VectorGateway(config), ready_path)
