@@ -15,7 +15,7 @@ from bench.peers.vectors import gateway
 
 LAYOUT = holdfast.LocalLayout(arena_mib=512, flash_mib=8192, serve="vectors")
 SIZES = {"large": 1_000_000, "small": 100_000}
-DIMENSION, LATENT_DIMENSION, CLUSTERS = 128, 32, 1000
+DIMENSION, LATENT_DIMENSION, CLUSTERS = 128, 32, 3000
 TOP_K = 10
 QUERIES_PER_ROUND = 100
 WARM_UP_QUERIES = 500

@@ -122,7 +122,7 @@ class Search:
 
     def _ask_lance(self, nearest: dict[str, Any], **options: Any) -> Addresses:
         assert self._version.dataset is not None
-        query = {"column": "vector", "q": pa.array(self._vector), "metric": METRICS[self._metric]}
+        query = {"column": "vector", "q": self._vector, "metric": METRICS[self._metric]}
         found = self._version.dataset.scanner(
             ["_distance"],
             nearest=query | nearest,

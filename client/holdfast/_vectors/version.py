@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import cached_property
 from typing import Any, TypeVar
 
@@ -86,14 +86,13 @@ class Fragment:
 
         return self._cached(("live", deletions.num_deleted_rows), load)
 
-    def block(self, start: int, rows: int) -> tuple[Hashable, Addresses]:
-        """Returns the cache key of a range of vectors, and the addresses of its live rows."""
-        if self.count == self.size:
-            offsets = np.arange(start, min(start + rows, self.size))
-        else:
-            offsets = np.flatnonzero(self.live()[start : start + rows]) + start
-        # Lance reads no deleted rows, so a block suits only versions with the same deletions.
-        return (self._key, ("vectors", start, len(offsets))), offsets + (self.id << 32)
+    def block_key(self, start: int, rows: int) -> Hashable:
+        """Returns the cache key of a range of vectors.
+
+        Lance reads no deleted rows, so a block suits only versions with the same deletions in it.
+        """
+        deleted = self.size > self.count and np.count_nonzero(~self.live()[start : start + rows])
+        return self._key, ("vectors", start, int(deleted))
 
     def attribute(self, name: str) -> pa.RecordBatch:
         """Returns the values of one metadata key, and their rows."""
@@ -206,27 +205,38 @@ class Version:
     def matrix(self, addresses: Addresses) -> NDArray[np.float32]:
         """Returns the vectors at `addresses`."""
         matrix = np.empty((len(addresses), self.mount.info.dimension), np.float32)
-        if self.dataset is None or not len(addresses):
-            return matrix
-        rows = _BLOCK_BYTES // matrix[0].nbytes
-        positions: dict[int, list[int]] = {}
+        rows = _BLOCK_BYTES // (4 * self.mount.info.dimension)
+        missing: dict[tuple[int, int], list[int]] = {}
         for position, address in enumerate(addresses.tolist()):
-            positions.setdefault(address - (address & 0xFFFF_FFFF) % rows, []).append(position)
-        missing = []
-        for start, wanted in positions.items():
-            key, live = self.fragments[start >> 32].block(start & 0xFFFF_FFFF, rows)
-            if (block := CACHE.find(key)) is None:
-                missing.append((key, live, wanted))
+            number, offset = address >> 32, address & 0xFFFF_FFFF
+            start = offset - offset % rows
+            if (block := CACHE.find(self.fragments[number].block_key(start, rows))) is None:
+                missing.setdefault((number, start), []).append(position)
             else:
-                matrix[wanted] = block[live.searchsorted(addresses[wanted])]
-        for first in range(0, len(missing), _BLOCKS_PER_READ):
-            part = missing[first : first + _BLOCKS_PER_READ]
-            taken = np.concatenate([live for _, live, _ in part]).tolist()
-            rest = _matrix_of(self.dataset._take_rows(taken, ["vector"])["vector"].combine_chunks())
-            for key, live, wanted in part:
-                block, rest = CACHE.get(key, rest[: len(live)].copy), rest[len(live) :]
-                matrix[wanted] = block[live.searchsorted(addresses[wanted])]
+                matrix[position] = block[offset - start]
+        starts = list(missing)
+        for first in range(0, len(starts), _BLOCKS_PER_READ):
+            part = starts[first : first + _BLOCKS_PER_READ]
+            for each, block in zip(part, self._read_blocks(part, rows), strict=True):
+                matrix[missing[each]] = block[(addresses[missing[each]] & 0xFFFF_FFFF) - each[1]]
         return matrix
+
+    def _read_blocks(
+        self, starts: list[tuple[int, int]], rows: int
+    ) -> Iterator[NDArray[np.float32]]:
+        """Caches and yields blocks of vectors, given their fragments and first offsets."""
+        assert self.dataset is not None
+        masks = [self.fragments[number].live()[start : start + rows] for number, start in starts]
+        live = [
+            np.flatnonzero(mask) + (number << 32) + start
+            for (number, start), mask in zip(starts, masks, strict=True)
+        ]
+        taken = self.dataset._take_rows(np.concatenate(live).tolist(), ["vector"])
+        rest = _matrix_of(taken["vector"].combine_chunks())
+        for (number, start), mask in zip(starts, masks, strict=True):
+            block = np.zeros((len(mask), rest.shape[1]), np.float32)
+            block[mask], rest = np.split(rest, [np.count_nonzero(mask)])
+            yield CACHE.get(self.fragments[number].block_key(start, rows), block.view)
 
     def vectors(
         self,
