@@ -120,6 +120,6 @@ def measure(rounds: int, scale: float = 1) -> list[Figure]:
     sizes = {"holdfast": f"{stats.returned_bytes} B", "s3": f"{fetched_bytes / 1e6:.1f} MB"}
     share = stats.returned_bytes / fetched_bytes
     return [
-        Figure("sql_tpch_vs_local", "", ratios, Bound(2, 1.2, at_least=False), times),
+        Figure("sql_tpch_vs_local", "", ratios, Bound(1.5, 1.1, at_least=False), times),
         Figure("sql_pushdown_bytes", "", [share], Bound(0.01, 0.01, at_least=False), sizes),
     ]

@@ -22,11 +22,13 @@ _SPILLING_SETTINGS = {
     "optimizer.prefer_hash_join": "false",
     "execution.target_partitions": "2",
     "execution.spill_compression": "lz4_frame",
+    "execution.sort_spill_reservation_bytes": str(4 << 20),
+    "sql_parser.map_string_types_to_utf8view": "false",
 }
 """A hash join cannot spill, and a merge join is planned only for several partitions."""
 _MERGED_FILES_MAX = 8
 """Without a limit, the merge of one sort takes the memory that another one still needs."""
-_POOL_PARTS = (0.6, 0.35, 0.25)
+_POOL_PARTS = (0.6, 0.35, 0.35)
 """For each attempt, what operators may reserve of the memory. They do not count all they use."""
 _BATCH_ROWS = (8192, 2048, 64)
 """For each attempt. The last one is slow, but copes with rows of many KiB."""

@@ -133,6 +133,7 @@ class Scope:
         served = [SoundFile(*pair, columns) for pair in zip(files, footers, strict=True)]
         name = self.held.enter_context(self.engine.files.directory(served))
         self._directories[name] = files
-        view = pa.string_view()  # DataFusion reads and compares it faster.
+        # Views are faster, but keep buffers alive that DataFusion does not count.
+        view = pa.string() if self.job.attempt else pa.string_view()
         schema = pa.schema(it.with_type(view) if it.type == pa.string() else it for it in schema)
         return self.context.read_parquet(f"s3://{BUCKET}/{name}/", schema=schema)
