@@ -30,7 +30,7 @@ from holdfast_kvstore.addresses import is_loopback, split_address
 from holdfast_kvstore.bearer import AUTHORIZATION
 from holdfast_kvstore.checks import check_deadline, check_integer, check_text
 from holdfast_kvstore.errors import from_wire
-from holdfast_kvstore.flight import NAMESPACE_HEADER, VOLUME_HEADER, url_of
+from holdfast_kvstore.flight import NAMESPACE_HEADER, NO_SCHEMA_HEADER, VOLUME_HEADER, url_of
 from holdfast_kvstore.randomness import RANDOM
 from holdfast_proto import flight_pb2 as pb
 
@@ -90,7 +90,7 @@ class SqlClient(ABC):
 
             cluster.sql("SELECT * FROM 'holdfast://logs/*.parquet' WHERE level = ?", ["error"])
 
-        A statement that changes a table returns the number of rows added, in the column `count`.
+        A statement that changes a table returns the number of rows, in the column `count`.
 
         Args:
             statement: The SQL text.
@@ -155,7 +155,7 @@ class _Call:
             check_text("volume or namespace", value)
             if not (value.isascii() and value.isprintable()):
                 raise InvalidArgument(f"the volume or namespace {value!r} is not ASCII text")
-        self._headers = ((AUTHORIZATION, f"Bearer {key}"), *defaults.items())
+        self._headers = ((AUTHORIZATION, f"Bearer {key}"), (NO_SCHEMA_HEADER, "1"), *defaults.items())
         self._tls, self._stats = tls, stats
         self._due_s = time.monotonic() + deadline
         self._bytes_left = math.inf if max_bytes is None else max_bytes

@@ -108,6 +108,7 @@ class SqlGateway:
             headers.get(flight.NAMESPACE_HEADER, "default"),
             token() if token else "",
             "grpc-java" in headers.get("user-agent", ""),
+            flight.NO_SCHEMA_HEADER not in headers,
         )
         bodies = (request.SerializeToString() for request in requests)
         try:

@@ -45,6 +45,8 @@ _LOG = structlog.get_logger("gateway")
 _WATCH_S = 0.02
 _SWEEP_S = 2.0
 _EXIT_S = 5.0
+_REUSABLE_PART = 0.7
+"""Of its memory, what a worker may keep between calls: its cache, and what it has freed."""
 _IDLE_S_MAX = 120.0
 _QUEUED_S_MAX = 30.0
 _KEPT_BYTES_MAX = 8 << 20
@@ -202,7 +204,7 @@ class WorkerPool:
                 call.start_s = call.start_s or time.monotonic()
                 self._busy[worker] = call
             yield worker
-            is_reusable = worker.memory_bytes() < self._limits.memory_bytes // 2
+            is_reusable = worker.memory_bytes() < self._limits.memory_bytes * _REUSABLE_PART
         finally:
             with self._changed:
                 if worker is not None:

@@ -49,6 +49,7 @@ class Job:
     gateway_token: str = field(repr=False)
     is_java: bool
     """Whether the caller uses gRPC for Java, as the JDBC driver does."""
+    wants_schema: bool
     attempt: int = 0
     """How often it has run out of memory."""
 

@@ -11,6 +11,7 @@ from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
 import holdfast_native
 from holdfast.gateways.sql import spill_directories
 from holdfast.gateways.sql.protocol import QueryLimits
+from holdfast.gateways.sql.sources.cache import LruCache
 from holdfast.gateways.sql.sources.file_server import BUCKET, FileServer
 
 _SETTINGS = {
@@ -28,8 +29,10 @@ _SPILLING_SETTINGS = {
 """A hash join cannot spill, and a merge join is planned only for several partitions."""
 _MERGED_FILES_MAX = 8
 """Without a limit, the merge of one sort takes the memory that another one still needs."""
-_POOL_PARTS = (0.6, 0.35, 0.35)
+_POOL_PARTS = (0.5, 0.35, 0.35)
 """For each attempt, what operators may reserve of the memory. They do not count all they use."""
+_CACHE_PARTS = (0.2, 0.02, 0.02)
+"""For each attempt, the part of the memory that caches chunks of files."""
 _BATCH_ROWS = (8192, 2048, 64)
 """For each attempt. The last one is slow, but copes with rows of many KiB."""
 _LOG = structlog.get_logger("gateway")
@@ -41,6 +44,7 @@ class Engine:
     def __init__(self, limits: QueryLimits) -> None:
         self.limits, self.files = limits, FileServer()
         self.can_spill = False
+        self.chunks: LruCache[bytes] = LruCache(0)
         try:
             if limits.spill_bytes:
                 directory = spill_directories.claim(limits.spill_directory)
@@ -50,6 +54,10 @@ class Engine:
                 os.environ["TMPDIR"], self.can_spill = directory, True
         except OSError as error:
             _LOG.warning("statements cannot spill to disk: check --spill-dir", reason=str(error))
+
+    def begin(self, attempt: int) -> None:
+        """Prepares for a call. One that has run out of memory before gets only a small cache."""
+        self.chunks.bytes_max = int(self.limits.memory_bytes * _CACHE_PARTS[attempt])
 
     def session(self, config: SessionConfig | None = None, attempt: int = 0) -> SessionContext:
         """Returns a session that is fast, or for a later attempt one that spills."""

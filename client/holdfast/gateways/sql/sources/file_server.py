@@ -22,6 +22,7 @@ from holdfast.gateways._server.http.server import HttpServer
 
 BUCKET = "files"
 FILE_NAME = re.compile(rf"(?:s3://{BUCKET}/)?([0-9a-f]{{32}})/(\d+)\.parquet")
+_WINDOW_BYTES = 16 << 20
 _RANGE = re.compile(r"bytes=(\d+)-(\d+)")
 _MODIFIED = "<LastModified>2000-01-01T00:00:00Z</LastModified>"
 
@@ -31,7 +32,7 @@ class Readable(Protocol):
 
     size: int
 
-    def read(self, offset: int, length: int) -> memoryview:
+    def pieces(self, start: int, end: int) -> list[memoryview]:
         """Returns a range."""
 
 
@@ -76,14 +77,23 @@ class FileServer:
         file = self._directories[name][int(number)]
         ((first, last),) = _RANGE.findall(exchange.headers["range"])
         start, end = int(first), min(int(last) + 1, file.size)
-        data = await asyncio.to_thread(file.read, start, end - start)
+        first_pieces = await asyncio.to_thread(file.pieces, start, min(end, start + _WINDOW_BYTES))
         headers = {
             "Content-Range": f"bytes {start}-{end - 1}/{file.size}",
-            "Content-Length": str(len(data)),
+            "Content-Length": str(end - start),
             "ETag": '"0"',
         }
-        return Response(206, headers, _once(data))
+        return Response(206, headers, _body(first_pieces, file, start + _WINDOW_BYTES, end))
 
 
-async def _once(data: memoryview) -> AsyncIterator[memoryview]:
-    yield data
+async def _body(
+    pieces: list[memoryview], file: Readable, start: int, end: int
+) -> AsyncIterator[memoryview]:
+    """Yields `pieces` and then a range, of which it holds only a window in memory."""
+    while True:
+        for piece in pieces:
+            yield piece
+        if start >= end:
+            return
+        pieces = await asyncio.to_thread(file.pieces, start, min(end, start + _WINDOW_BYTES))
+        start += _WINDOW_BYTES

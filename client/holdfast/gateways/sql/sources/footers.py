@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from threading import Lock
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
 import holdfast_native
 from holdfast.errors import InvalidArgument
+from holdfast.gateways.sql.sources.cache import LruCache
 from holdfast.gateways.sql.sources.open_file import OpenFile
 
 _MAGIC = b"PAR1"
@@ -38,36 +37,24 @@ def _with_end(content: bytes) -> bytes:
     return content + len(content).to_bytes(4, "little") + _MAGIC
 
 
-class _Cache:
-    """The footers that were read last. A worker serves only one tenant."""
+_footers: LruCache[Footer] = LruCache(_CACHE_BYTES_MAX)
 
-    def __init__(self) -> None:
-        self._footers: OrderedDict[Hashable, Footer] = OrderedDict()
-        self._held_bytes, self._lock = 0, Lock()
 
-    def footer_of(self, file: OpenFile) -> Footer:
-        """Returns a file's footer. Raises InvalidArgument if it is not a Parquet file."""
-        if (footer := self._footers.get(file.version)) is not None:
-            return footer
+def footer_of(file: OpenFile) -> Footer:
+    """Returns a file's footer. Raises InvalidArgument if it is not a Parquet file."""
+    if (footer := _footers.get(file.version)) is None:
         footer = _read(file)
-        with self._lock:
-            if self._footers.setdefault(file.version, footer) is footer:
-                self._held_bytes += len(footer.content)
-            while self._held_bytes > _CACHE_BYTES_MAX:
-                self._held_bytes -= len(self._footers.popitem(last=False)[1].content)
-        return footer
-
-
-footer_of = _Cache().footer_of
+        _footers.put(file.version, footer, len(footer.content))
+    return footer
 
 
 def _read(file: OpenFile) -> Footer:
-    end = bytes(file.read(max(0, file.size - _FIRST_READ_BYTES), _FIRST_READ_BYTES))
+    end = file.read(max(0, file.size - _FIRST_READ_BYTES), _FIRST_READ_BYTES)
     length = int.from_bytes(end[-_END_BYTES:-4], "little") + _END_BYTES
     try:
         if not end.endswith(_MAGIC) or length + len(_MAGIC) > file.size:
             raise ValueError("it is truncated, encrypted or in another format")
-        end = end[-length:] if length <= len(end) else bytes(file.read(file.size - length, length))
+        end = end[-length:] if length <= len(end) else file.read(file.size - length, length)
         return Footer(end[:-_END_BYTES], pq.read_schema(pa.BufferReader(_MAGIC + end)))
     except (pa.ArrowException, OSError, ValueError) as error:
         raise InvalidArgument(f"{file.url} is not a valid Parquet file: {error}") from None
@@ -82,13 +69,10 @@ class SoundFile:
         self._data_bytes = file.size - len(footer.content) - _END_BYTES
         self.size = self._data_bytes + len(self._end)
 
-    def read(self, offset: int, length: int) -> memoryview:
+    def pieces(self, start: int, end: int) -> list[memoryview]:
         """Returns a range."""
-        data = self._file.read(offset, min(length, self._data_bytes - offset))
-        if len(data) == length:
-            return data
-        start = max(0, offset - self._data_bytes)
-        return memoryview(bytes(data) + self._end[start : start + length - len(data)])
+        own = slice(max(0, start - self._data_bytes), max(0, end - self._data_bytes))
+        return [*self._file.pieces(start, min(end, self._data_bytes)), memoryview(self._end)[own]]
 
 
 def comparable_columns(wanted: pa.Schema, footers: Sequence[Footer]) -> list[str]:

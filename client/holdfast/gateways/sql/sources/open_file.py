@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -14,6 +15,8 @@ if TYPE_CHECKING:
     from holdfast.gateways.sql.sources.scope import Scope
 
 _CHUNK_BYTES = max(CHUNK_BYTES)
+_ENTRY_BYTES = 512
+"""What the cache needs for a chunk beside its content."""
 
 
 class OpenFile:
@@ -25,22 +28,39 @@ class OpenFile:
         self.path, self.url = path, f"holdfast://{volume.name}/{path}"
         self.entry = self._pinned.info
         self.size, self.etag = self.entry.size, self.entry.etag
-        self.version = (self.url, self.etag, self.size, self.entry.inode, self.entry.ctime_ns)
-        """Differs between any two contents."""
+        self._content_id = self._pinned.content_id()
+        self.version = (self.url, self._content_id)
 
-    def read(self, offset: int, length: int) -> memoryview:
+    def read(self, offset: int, length: int) -> bytes:
         """Returns a range, and counts it as scanned."""
-        # Data nodes deliver whole chunks, which go straight into the buffer without a copy.
-        end = min(offset + length, self.size)
-        first, last = offset - offset % _CHUNK_BYTES, min(end + -end % _CHUNK_BYTES, self.size)
-        if end <= offset:
-            return memoryview(b"")
-        chunks = np.empty(last - first, np.uint8).data
+        return b"".join(self.pieces(offset, offset + length))
+
+    def pieces(self, start: int, end: int) -> list[memoryview]:
+        """Returns a range without copying it, and counts it as scanned.
+
+        Data nodes deliver whole chunks, and neighboring ranges share them, so they are cached.
+        """
+        if (end := min(end, self.size)) <= start:
+            return []
+        cache, first = self._scope.engine.chunks, start - start % _CHUNK_BYTES
+        chunks = {at: cache.get((self._content_id, at)) for at in range(first, end, _CHUNK_BYTES)}
+        missing = {at for at, chunk in chunks.items() if chunk is None}
+        for is_missing, run in groupby(list(chunks), missing.__contains__):
+            if is_missing:
+                chunks |= self._fetch(list(run))
+        self._scope.count(end - start)
+        return [memoryview(it or b"")[max(0, start - at) : end - at] for at, it in chunks.items()]
+
+    def _fetch(self, offsets: list[int]) -> dict[int, bytes]:
+        first, last = offsets[0], min(offsets[-1] + _CHUNK_BYTES, self.size)
+        data = np.empty(last - first, np.uint8).data
         with self._scope.callback():
-            count = self._pinned.read_into(chunks, first)
-        assert count == len(chunks)
-        self._scope.count(end - offset)
-        return chunks[offset - first : end - first]
+            count = self._pinned.read_into(data, first)
+        assert count == len(data)
+        chunks = {at: bytes(data[at - first :][:_CHUNK_BYTES]) for at in offsets}
+        for at, chunk in chunks.items():
+            self._scope.engine.chunks.put((self._content_id, at), chunk, len(chunk) + _ENTRY_BYTES)
+        return chunks
 
     def stream(self, buffer_bytes: int = 1 << 20) -> io.BufferedReader:
         """Returns a file object with a position of its own."""

@@ -56,6 +56,7 @@ class Scope:
         self._directories: dict[str, Sequence[OpenFile]] = {}
 
     def __enter__(self) -> Scope:
+        self.engine.begin(self.job.attempt)
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
@@ -128,7 +129,7 @@ class Scope:
 
     def read_parquet(self, files: Sequence[OpenFile], schema: pa.Schema) -> DataFrame:
         """Returns a frame of files, whose columns are matched by name."""
-        footers = self.in_threads(footer_of, files)
+        footers = self.in_threads(footer_of, files) if files[1:] else [*map(footer_of, files)]
         columns = comparable_columns(schema, footers)
         served = [SoundFile(*pair, columns) for pair in zip(files, footers, strict=True)]
         name = self.held.enter_context(self.engine.files.directory(served))

@@ -93,7 +93,8 @@ class FlightCall:
             endpoints = [self._endpoint({"browse": name, "body": body.hex()})]
         elif parse((request := self._request(name, body))["sql"]).kind == "query":
             query = self._query(request)
-            schema, endpoints = query.schema(), self._spread(request, query)
+            schema = query.schema() if self._scope.job.wants_schema else pa.schema([])
+            endpoints = self._spread(request, query)
         else:  # It runs now, because a client may fetch its result twice or not at all.
             schema, endpoints = _COUNT, [self._endpoint({"count": self._change(request)})]
         return pb.FlightInfo(
