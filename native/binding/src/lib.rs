@@ -57,7 +57,7 @@ mod _native {
     #[pymodule_export]
     use crate::operation::{KeyStatus, Operation, OperationKind};
     #[pymodule_export]
-    use crate::query::{encrypt_spill_files, sound_parquet_footer};
+    use crate::query::{intercept_engine_files, sound_parquet_footer};
     #[pymodule_export]
     use crate::raft::RaftCore;
     #[pymodule_export]

@@ -2,9 +2,10 @@
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use holdfast_query::{footer, spill};
+use holdfast_query::{files, footer};
+use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
@@ -20,9 +21,34 @@ pub fn sound_parquet_footer(
         .ok_or_else(|| PyValueError::new_err("the footer is malformed"))
 }
 
-/// Encrypts and limits what a loaded library writes below a directory.
+/// Supplies the input files of a loaded library, and encrypts the files that it spills.
 #[pyfunction]
-pub fn encrypt_spill_files(library: PathBuf, directory: PathBuf, bytes_max: u64) -> PyResult<()> {
+pub fn intercept_engine_files(
+    library: PathBuf,
+    directory: PathBuf,
+    read: Py<PyAny>,
+    spill_bytes_max: u64,
+) -> PyResult<()> {
     let library = CString::new(library.into_os_string().into_vec())?;
-    Ok(spill::encrypt(&library, &directory, bytes_max)?)
+    let reader: files::Reader = Box::new(move |path, offset, buffer| {
+        let count = Python::attach(|py| read_into(read.bind(py), path, offset, buffer));
+        Ok(count?)
+    });
+    Ok(files::intercept(
+        &library,
+        &directory,
+        reader,
+        spill_bytes_max,
+    )?)
+}
+
+fn read_into(read: &Bound<'_, PyAny>, path: &Path, at: u64, buffer: &mut [u8]) -> PyResult<usize> {
+    let (mut count, end) = (0, at + buffer.len() as u64);
+    for piece in read.call1((path.as_os_str(), at, end))?.try_iter()? {
+        let piece = PyBuffer::<u8>::get(&piece?)?;
+        let end = buffer.len().min(count + piece.len_bytes());
+        piece.copy_to_slice(read.py(), &mut buffer[count..end])?;
+        count = end;
+    }
+    Ok(count)
 }

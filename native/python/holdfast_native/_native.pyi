@@ -1,7 +1,7 @@
 """Types of the compiled module. One section per native crate; shared errors first."""
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, Literal, Self, TypeAlias, final
 
 from typing_extensions import Buffer
@@ -1048,11 +1048,17 @@ def sound_parquet_footer(footer: bytes, columns: Sequence[str]) -> bytes:
     Raises ValueError if the footer is malformed.
     """
 
-def encrypt_spill_files(library: str, directory: str, bytes_max: int) -> None:
-    """Encrypts what a loaded library writes below a directory, with a key of this process.
+def intercept_engine_files(
+    library: str,
+    directory: str,
+    read: Callable[[str, int, int], Iterable[memoryview]],
+    spill_bytes_max: int,
+) -> None:
+    """Takes over the files that a loaded library has below a directory. Call it before its use.
 
-    Its writes fail once the directory holds more than `bytes_max`. Call it once, before the library
-    is used. Raises OSError if the library's calls cannot be redirected.
+    The bytes of `input/PATH` come from `read(PATH, start, end)`, which may return only their start.
+    Files below `spill/` are encrypted with a key of this process, and limited in their total size.
+    Raises OSError if the library's calls cannot be redirected.
     """
 
 class EncryptionKey:

@@ -25,7 +25,7 @@ from holdfast.gateways._server.call_slots import CallSlots
 from holdfast.gateways._server.config import Upstream
 from holdfast.gateways._server.maintainer import Maintainer
 from holdfast.gateways._server.process import private_memory_bytes
-from holdfast.gateways.sql import spill_directories
+from holdfast.gateways.sql import worker_directories
 from holdfast.gateways.sql.protocol import (
     ATTEMPTS_MAX,
     DONE,
@@ -145,7 +145,7 @@ class WorkerPool:
         for worker in idle:
             worker.close()
             worker.process.join(_EXIT_S)
-        spill_directories.sweep(self._limits.spill_directory)
+        worker_directories.sweep(self._limits.spill_directory)
 
     def run(
         self, job: Job, requests: Iterator[bytes], is_active: Callable[[], bool]
@@ -218,11 +218,11 @@ class WorkerPool:
                 self._changed.notify_all()
             if worker is not None and worker.connection.closed:
                 worker.process.join(_EXIT_S)
-                spill_directories.sweep(self._limits.spill_directory)
+                worker_directories.sweep(self._limits.spill_directory)
 
     def _sweep(self) -> None:
         while not self._stopping.wait(_SWEEP_S):
-            spill_directories.sweep(self._limits.spill_directory)
+            worker_directories.sweep(self._limits.spill_directory)
 
     def _watch(self) -> None:
         while not self._stopping.is_set():

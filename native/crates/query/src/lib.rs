@@ -1,7 +1,8 @@
 //! What the SQL gateway does to the bytes that its engine reads and spills.
 #![warn(missing_docs)]
 
+pub mod files;
 pub mod footer;
 mod imports;
-pub mod spill;
+mod spill;
 mod thrift;

@@ -33,7 +33,7 @@ def spilled(folder):
     """Returns the starts of the files that have some length, and are still there."""
     found = []
     with suppress(OSError):
-        for path in folder.glob("*/*/*"):
+        for path in folder.glob("*/spill/*/*"):
             with path.open("rb") as file:
                 found.append(file.read(1 << 20))
     return [start for start in found if len(start) > 100_000]

@@ -9,10 +9,10 @@ import structlog
 from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
 
 import holdfast_native
-from holdfast.gateways.sql import spill_directories
+from holdfast.gateways.sql import worker_directories
 from holdfast.gateways.sql.protocol import QueryLimits
 from holdfast.gateways.sql.sources.cache import LruCache
-from holdfast.gateways.sql.sources.file_server import BUCKET, FileServer
+from holdfast.gateways.sql.sources.input_files import BUCKET, InputFiles
 
 _SETTINGS = {
     "execution.parquet.coerce_int96": "us",
@@ -39,21 +39,25 @@ _LOG = structlog.get_logger("gateway")
 
 
 class Engine:
-    """Makes sessions that can read only the files of the file server. One to a process."""
+    """Makes sessions that can read only the files that a call has opened. One to a process."""
 
     def __init__(self, limits: QueryLimits) -> None:
-        self.limits, self.files = limits, FileServer()
-        self.can_spill = False
+        self.limits, self.can_spill = limits, limits.spill_bytes > 0
         self.chunks: LruCache[bytes] = LruCache(0)
         try:
-            if limits.spill_bytes:
-                directory = spill_directories.claim(limits.spill_directory)
-                library = datafusion._internal.__file__
-                holdfast_native.encrypt_spill_files(library, directory, limits.spill_bytes)
-                # A session goes back to this default whenever one of its limits is set.
-                os.environ["TMPDIR"], self.can_spill = directory, True
+            root = worker_directories.root_on_disk(limits.spill_directory)
+            directory = worker_directories.claim(root)
         except OSError as error:
             _LOG.warning("statements cannot spill to disk: check --spill-dir", reason=str(error))
+            self.can_spill = False
+            directory = worker_directories.claim(worker_directories.IN_MEMORY)
+        self.files = InputFiles(directory / "input")
+        (spill := directory / "spill").mkdir()
+        # A session goes back to this default whenever one of its limits is set.
+        os.environ["TMPDIR"] = str(spill)
+        holdfast_native.intercept_engine_files(
+            datafusion._internal.__file__, str(directory), self.files.read, limits.spill_bytes
+        )
 
     def begin(self, attempt: int) -> None:
         """Prepares for a call. One that has run out of memory before gets only a small cache."""

@@ -63,7 +63,7 @@ def _decoded(text: str | bytes) -> pa.Schema:
 def _with_partitions(
     frame: DataFrame, values: Mapping[OpenFile, Mapping[str, pa.Scalar]], added: pa.Schema
 ) -> DataFrame:
-    """Looks up each row's values by its file, which the file server names DIRECTORY/NUMBER.parquet.
+    """Looks up each row's values by its file, which `InputFiles` names DIRECTORY/NUMBER.parquet.
 
     A union with a scan for each partition would hold a row group of every one in memory at once.
     """

@@ -19,8 +19,8 @@ from holdfast.errors import PermissionDenied
 from holdfast.gateways._server.tables import Warehouse
 from holdfast.gateways.sql.protocol import Job
 from holdfast.gateways.sql.sources.engine import Engine
-from holdfast.gateways.sql.sources.file_server import BUCKET, FILE_NAME
 from holdfast.gateways.sql.sources.footers import SoundFile, comparable_columns, footer_of
+from holdfast.gateways.sql.sources.input_files import BUCKET, FILE_NAME
 from holdfast.gateways.sql.sources.open_file import OpenFile
 
 T = TypeVar("T")

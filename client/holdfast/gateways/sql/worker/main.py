@@ -63,7 +63,6 @@ def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> No
     """Serves calls until the gateway ends."""
     become_worker()
     keep_freed_memory()
-    os.environ.update(NO_PROXY="*", no_proxy="*")  # DataFusion reads from a loopback port.
     engine = Engine(limits)
 
     def connect(tenant: str, key: str) -> Cluster:
