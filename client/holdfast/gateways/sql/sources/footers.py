@@ -17,7 +17,7 @@ _MAGIC = b"PAR1"
 _END_BYTES = 8
 """The length of the footer, and the magic number."""
 _FIRST_READ_BYTES = 64 << 10
-_CACHE_BYTES_MAX = 16 << 20
+_CACHE_BYTES_MAX = 8 << 20
 _TEXTS = (pa.string(), pa.large_string(), pa.string_view())
 
 
@@ -38,6 +38,7 @@ def _with_end(content: bytes) -> bytes:
 
 
 _footers: LruCache[Footer] = LruCache(_CACHE_BYTES_MAX)
+_sound_ends: LruCache[bytes] = LruCache(_CACHE_BYTES_MAX)
 
 
 def footer_of(file: OpenFile) -> Footer:
@@ -64,8 +65,10 @@ class SoundFile:
     """A Parquet file whose footer has statistics only for those of `columns` that are sound."""
 
     def __init__(self, file: OpenFile, footer: Footer, columns: Sequence[str]) -> None:
-        content = holdfast_native.sound_parquet_footer(footer.content, columns)
-        self._file, self._end = file, _with_end(content)
+        if (end := _sound_ends.get(key := (file.version, *columns))) is None:
+            end = _with_end(holdfast_native.sound_parquet_footer(footer.content, columns))
+            _sound_ends.put(key, end, len(end))
+        self._file, self._end = file, end
         self._data_bytes = file.size - len(footer.content) - _END_BYTES
         self.size = self._data_bytes + len(self._end)
 

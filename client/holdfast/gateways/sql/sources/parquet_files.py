@@ -47,7 +47,8 @@ def parquet_source(
     def frame(bounds: Sequence[Bound]) -> DataFrame:
         if not (values := partitions.within(bounds)):
             return scope.context.from_arrow(schema.empty_table())
-        return _with_partitions(scope.read_parquet(list(values), stored), values, partitions.schema)
+        rows = scope.read_parquet(list(values), stored)
+        return _with_partitions(rows, values, partitions.schema) if partitions.schema else rows
 
     def divided(bounds: Sequence[Bound]) -> Divisible:
         parts = (base64.b64encode(it.serialize()).decode() for it in (stored, partitions.schema))

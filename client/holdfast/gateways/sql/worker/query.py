@@ -83,6 +83,8 @@ class Query:
         self._stand_ins: dict[str, object] = {}
         self._values: dict[str, pa.Scalar] = {}
         self._context = self._new_context()
+        # The session refers back to this object from Rust, where Python cannot see the cycle.
+        scope.held.callback(self.__dict__.clear)
 
     def _new_context(self) -> SessionContext:
         config = SessionConfig().with_default_catalog_and_schema(DEFAULT, DEFAULT)
