@@ -20,6 +20,19 @@ public class JdbcClient {
         query.setLong(1, 1);
         print(query.executeQuery(), "id", "name", "price");
       }
+      System.out.println("transactions " + about.supportsTransactions());
+      statement.execute("CREATE TABLE times (at TIMESTAMP, t TIME, d DATE)");
+      try (PreparedStatement insert = db.prepareStatement("INSERT INTO times VALUES (?, ?, ?)");
+          PreparedStatement update = db.prepareStatement("UPDATE times SET d = ? WHERE at = ?")) {
+        insert.setTimestamp(1, Timestamp.valueOf("9999-01-02 03:04:05.678"));
+        insert.setTime(2, Time.valueOf("03:04:05"));
+        insert.setNull(3, Types.DATE);
+        insert.executeUpdate();
+        update.setDate(1, Date.valueOf("2026-01-02"));
+        update.setTimestamp(2, Timestamp.valueOf("9999-01-02 03:04:05.678"));
+        System.out.println("updated " + update.executeUpdate());
+      }
+      print(statement.executeQuery("SELECT concat_ws(' ', at, t, d) AS s FROM times"), "s");
       print(about.getTables(null, "d_", null, null), "TABLE_CAT", "TABLE_SCHEM", "TABLE_NAME");
       print(about.getColumns(null, "db", "t", null), "COLUMN_NAME", "TYPE_NAME");
       print(about.getPrimaryKeys(null, "db", "t"), "COLUMN_NAME");

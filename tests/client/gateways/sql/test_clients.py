@@ -199,6 +199,7 @@ def test_jdbc(gateway, library, volume):
     address = gateway.url.partition("://")[2]
     url = f"jdbc:arrow-flight-sql://{address}?useEncryption=false&holdfast-volume={volume.name}"
     java = ["java", "-XX:TieredStopAtLevel=1", "--add-opens=java.base/java.nio=ALL-UNNAMED"]
+    java += ["-Duser.timezone=UTC"]
     program = ["-cp", f"{find('flight-jdbc')}/*", Path(__file__).with_name("JdbcClient.java")]
     output = subprocess.check_output(
         [*java, *program, url, key.id, key.secret], text=True, timeout=200
@@ -207,6 +208,9 @@ def test_jdbc(gateway, library, volume):
         "Holdfast",
         "inserted 1",
         "2 it's 2.50",
+        "transactions false",
+        "updated 1",
+        "9999-01-02T03:04:05.678 03:04:05 2026-01-02",
         f"{volume.name} db t",
         "id BIGINT",
         "name VARCHAR",

@@ -54,6 +54,13 @@ def test_a_replacement_that_meets_an_insert_is_a_conflict(sql, ingest):
     assert sql("SELECT n FROM t ORDER BY n") == [(1,), (2,)]
 
 
+def test_a_replacement_follows_a_compaction(sql, ingest):
+    sql("CREATE TABLE t AS SELECT 1 AS n, 2 AS m")
+    sql("INSERT INTO t VALUES (3, 4)")
+    ingest("replace", lambda: sql("OPTIMIZE t"))
+    assert sql("SELECT DISTINCT * FROM t") == [(7,)]
+
+
 def test_the_slower_of_two_creations_finds_that_the_table_exists(sql, ingest, volume):
     with pytest.raises(dbapi.Error, match="already exists"):
         ingest("create", lambda: sql("CREATE TABLE t (n BIGINT)"))

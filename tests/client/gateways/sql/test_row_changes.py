@@ -108,6 +108,17 @@ def test_partitions_and_overwriting(sql, volume):
         sql("INSERT OVERWRITE t PARTITION (n = 1) VALUES (1, 2)")
 
 
+def test_optimize_merges_files_also_when_maintenance_is_off(sql, volume):
+    sql("CREATE TABLE t (n INT)")
+    sql("ALTER TABLE t SET TBLPROPERTIES ('holdfast.maintenance.enabled' = 'false')")
+    for number in range(3):
+        sql("INSERT INTO t VALUES (?)", number)
+    assert sql("OPTIMIZE t") == [(3,)]
+    assert (len(files_of(volume)), read_by_pyiceberg(volume)) == (1, [0, 1, 2])
+    properties = Warehouse(volume).load_table("default.t").properties
+    assert properties["holdfast.maintenance.enabled"] == "false"
+
+
 def test_time_travel(sql):
     sql("CREATE TABLE t AS SELECT 1 AS n")
     sql("UPDATE t SET n = 2")

@@ -144,12 +144,11 @@ def _store(
     with FileWriter(scope, transaction) as writer:
         writer.write(batches)
         files = writer.flush()
-    table = transaction._table
-    may_rebase = bool(table.metadata_location) and not replaces
     scope.begin_commit()
-    if commit(transaction, files, None if replaces else (), may_rebase):
+    if commit(transaction, files, None if replaces else ()):
         return sum(file.record_count for file in files)
     writer.discard()
     if must_be_new:
-        raise iceberg.TableAlreadyExistsError(f"Table already exists: {'.'.join(table.name())}")
+        name = ".".join(transaction._table.name())
+        raise iceberg.TableAlreadyExistsError(f"Table already exists: {name}")
     raise ConditionFailed("another writer changed the table, and nothing was stored: try again")

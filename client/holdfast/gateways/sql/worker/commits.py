@@ -22,24 +22,25 @@ from pyiceberg.table.update.snapshot import _SnapshotProducer
 from holdfast_kvstore.randomness import RANDOM
 
 _ATTEMPTS_MAX = 20
+_KEEPING_ROWS = [Operation.APPEND, Operation.REPLACE]
 
 
 def commit(
     transaction: Transaction,
     added: Sequence[DataFile],
     removed: Collection[DataFile] | None = (),
-    may_rebase: bool = True,
 ) -> bool:
     """Commits one snapshot. Returns False if another writer's change is in conflict with it.
 
     Args:
-        transaction: It may already change the table in other ways, unless it may be rebased.
+        transaction: It may already give the table other columns, partitions or properties.
         added: The new files.
         removed: The files that they replace, or None for all.
-        may_rebase: Whether it may follow what others have appended or compacted meanwhile.
     """
     table = transaction._table
-    base = table.metadata
+    base, redefinition = table.metadata, transaction._updates
+    # Files are replaced only after appends and compactions, and all rows only after compactions.
+    allowed = [Operation.REPLACE] if removed is None else _KEEPING_ROWS if removed else []
     for attempt in range(1, _ATTEMPTS_MAX + 1):
         main = {"ref": "main", "snapshot-id": table.metadata.current_snapshot_id}
         # In other columns the rows would be nulls, and in other partitions they would be pruned.
@@ -54,26 +55,26 @@ def commit(
         with suppress(iceberg.CommitFailedException, iceberg.ValidationException):
             transaction.commit_transaction()
             return True
-        if not may_rebase:
+        if not table.metadata_location:  # Another writer has created it first.
             break
         time.sleep(RANDOM.uniform(0, 0.02 * attempt))
         table = table.catalog.load_table(table.name())
-        if not _may_follow(base, table.metadata, bool(removed)):
+        if not _may_follow(base, table.metadata, allowed):
             break
-        transaction = table.transaction()
+        transaction = table.transaction()._apply(redefinition)
     return False
 
 
-def _may_follow(base: TableMetadata, new: TableMetadata, removes_files: bool) -> bool:
+def _may_follow(base: TableMetadata, new: TableMetadata, allowed: Collection[Operation]) -> bool:
+    """Returns whether the layout is the same, and new snapshots are of `allowed` kinds, if any."""
     if new.table_uuid != base.table_uuid or _layout_of(new) != _layout_of(base):
         return False
-    for snapshot in ancestors_of(new.current_snapshot(), new) if removes_files else ():
+    for snapshot in ancestors_of(new.current_snapshot(), new):
         if snapshot.snapshot_id == base.current_snapshot_id:
             return True
-        operation = None if snapshot.summary is None else snapshot.summary.operation
-        if operation not in (Operation.APPEND, Operation.REPLACE):
+        if snapshot.summary is None or snapshot.summary.operation not in allowed:
             break
-    return not removes_files
+    return not allowed
 
 
 def _layout_of(metadata: TableMetadata) -> tuple[AssertCurrentSchemaId, AssertDefaultSpecId]:
