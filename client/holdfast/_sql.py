@@ -155,7 +155,11 @@ class _Call:
             check_text("volume or namespace", value)
             if not (value.isascii() and value.isprintable()):
                 raise InvalidArgument(f"the volume or namespace {value!r} is not ASCII text")
-        self._headers = ((AUTHORIZATION, f"Bearer {key}"), (NO_SCHEMA_HEADER, "1"), *defaults.items())
+        self._headers = (
+            (AUTHORIZATION, f"Bearer {key}"),
+            (NO_SCHEMA_HEADER, "1"),
+            *defaults.items(),
+        )
         self._tls, self._stats = tls, stats
         self._due_s = time.monotonic() + deadline
         self._bytes_left = math.inf if max_bytes is None else max_bytes

@@ -195,3 +195,12 @@ def test_every_share_of_a_scan_has_the_same_types(served, sql, volume):
 
     with running_gateway(served):
         wait_for("the spread scan", is_spread, 60)
+
+
+def test_a_damaged_page_or_footer_is_an_error_that_names_the_file(sql, volume):
+    size = put_parquet(volume, "good.parquet", {"n": range(1000)})
+    content = volume.get("good.parquet")
+    for start in (4, size - 8 - int.from_bytes(content[-8:-4], "little")):
+        volume.put("bad.parquet", content[:start] + b"\xff" * 20 + content[start + 20 :])
+        with pytest.raises(InvalidArgument, match=r"bad\.parquet"):
+            sql("SELECT sum(n) FROM 'holdfast://./*.parquet'")

@@ -48,7 +48,7 @@ class OpenFile:
         for is_missing, run in groupby(list(chunks), missing.__contains__):
             if is_missing:
                 chunks |= self._fetch(list(run))
-        self._scope.count(end - start)
+        self._scope.count(end - start, self.url)
         return [memoryview(it or b"")[max(0, start - at) : end - at] for at, it in chunks.items()]
 
     def _fetch(self, offsets: list[int]) -> dict[int, bytes]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -49,6 +50,8 @@ class Scope:
         self.tables: dict[tuple[str, tuple[str, ...]], Table] = {}
         """The Iceberg tables that were loaded, by volume and name."""
         self.scanned_bytes = 0
+        self._last_read: deque[str] = deque(maxlen=8)
+        """The URLs of the last files. DataFusion does not say which one has a damaged page."""
         self.held = ExitStack()
         self._lock = Lock()
         self._failure: Exception | None = None
@@ -64,7 +67,10 @@ class Scope:
         if error is not None and self._failure is not None:
             raise self._failure from None
         if type(error) in (Exception, ValueError):
-            raise Exception(FILE_NAME.sub(self._url_of, str(error))) from None
+            message, count = FILE_NAME.subn(self._url_of, str(error))
+            if not count and "Parquet error" in message and self._last_read:
+                message += f", in {' or '.join(reversed(self._last_read))}"
+            raise Exception(message) from None
 
     @property
     def has_failed(self) -> bool:
@@ -95,9 +101,11 @@ class Scope:
         self._has_changed = True
         self._allow_retry(False)
 
-    def count(self, scanned_bytes: int) -> None:
+    def count(self, scanned_bytes: int, url: str = "") -> None:
         """Adds to the bytes scanned."""
         with self._lock:
+            if url and url not in self._last_read:
+                self._last_read.append(url)
             self.scanned_bytes += scanned_bytes
 
     def volume(self, name: str) -> Volume:
