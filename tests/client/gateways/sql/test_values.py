@@ -49,11 +49,49 @@ def test_other_numbers_stay_doubles(sql):
     assert repr(found) == repr([(1.5, 1 / 3, 100 / 3, 0.5, 1e300, Decimal("1.00"))])
 
 
+def test_divisions_and_long_factors_keep_their_places_beside_decimals(sql):
+    sql("CREATE TABLE t (n INT, d DECIMAL(10, 2), f DOUBLE)")
+    sql("INSERT INTO t VALUES (1, 1.25, 1.0 / 3)")
+    sql("INSERT INTO t SELECT 1, 1.25, (n * 1.0) / nullif(3.0, 0) FROM t")
+    for expression, expected in {
+        "f": 1 / 3,
+        "d * (1 / 30000.0)": 1.25 * (1 / 30000),
+        "count(d) OVER () / 7.0": 2 / 7,
+        "d * 0.017453292519943295 * 0.017453292519943295 * 0.5": 1.25 * math.radians(1) ** 2 / 2,
+        "count(*) OVER (ORDER BY d RANGE BETWEEN 1.5 PRECEDING AND CURRENT ROW)": 2,
+    }.items():
+        assert sql(f"SELECT {expression} FROM t") == [(pytest.approx(expected, rel=1e-15),)] * 2
+    assert sql("SELECT n * 1.5 + sum(d) FROM t GROUP BY n * 1.5") == [(4.0,)]
+    assert sql("SELECT count(*) FROM t WHERE (d, n) = (1.25, 1)") == [(2,)]
+
+
+def test_the_optimizer_changes_no_comparison(sql):
+    sql("CREATE TABLE t AS SELECT 1.25::decimal(9, 2) AS d, 1 AS n, NULL::text AS k")
+    for condition, count in {
+        "CAST(d AS INT) = 1": 1,
+        "d::int > 1": 0,
+        "CAST(d AS DECIMAL(9, 1)) IN (1.3, 2, 3, 4)": 1,
+        "n IN (1, 3) AND n NOT IN (2, NULL)": 0,
+        "k NOT IN ('a', 'b', 'c', 'd') OR k NOT IN ('e', 'f', 'g', 'h')": 0,
+    }.items():
+        assert sql(f"SELECT count(*) FROM t WHERE {condition}") == [(count,)], condition
+
+
+def test_declared_structs_and_comments(sql, volume):
+    sql("CREATE TABLE t (n INT COMMENT 'it''s', s STRUCT<comment TEXT, b ARRAY<INT>>, m INT)")
+    fields = Warehouse(volume).load_table("default.t").schema().fields
+    assert [(it.name, it.doc) for it in fields] == [("n", "it's"), ("s", None), ("m", None)]
+
+
 def test_distant_times(sql):
     sql("CREATE TABLE t (at TIMESTAMP)")
     sql("INSERT INTO t VALUES ('9999-12-31'), (TIMESTAMP '0001-01-01 00:00:00')")
     for value in ("'9999-12-31'", "TIMESTAMP '9999-12-31'", "'9999-12-31'::timestamp"):
         assert sql(f"SELECT at FROM t WHERE at = {value}") == [(dt.datetime(9999, 12, 31),)]
+    for condition in ("BETWEEN '2019-01-01' AND '9999-12-31'", "IN ('9999-12-31', '2020-01-01')"):
+        assert sql(f"SELECT count(*) FROM t WHERE at {condition}") == [(1,)]
+    far = dt.datetime(9999, 12, 31)
+    assert sql("SELECT TRY_CAST('9999-12-31' AS TIMESTAMP), ?::timestamp", far) == [(far, far)]
     sql("CREATE TABLE far AS SELECT CAST(3000000 AS DATE) AS day")
     assert sql("SELECT CAST(day AS INT) FROM far WHERE day > '2026-01-01'") == [(3_000_000,)]
 
@@ -75,9 +113,16 @@ def test_uuids_compare_with_text(sql, volume):
         assert sql("SELECT name FROM t WHERE id = ?", value) == [(str(ID),)]
     with pytest.raises(InvalidArgument):
         sql("SELECT CAST('5ff0' AS UUID)")
-    sql("CREATE TABLE copy AS SELECT id FROM t WHERE name = 'b'")
+    assert sql("SELECT name FROM t WHERE id = ?", pa.scalar(None, pa.string())) == []
+    assert sql("SELECT CAST(? AS UUID)", ID) == [(ID.bytes,)]
+    twice = "SELECT CAST(id AS TEXT) FROM (SELECT CAST(max(id) AS TEXT) AS id FROM t)"
+    assert sql(twice) == [(str(ID),)]
+    assert sql(twice.replace("max(id)", "id").replace("t)", "t WHERE name > 'b')")) == [(None,)]
+    with pytest.raises(InvalidArgument, match="CAST a UUID"):
+        sql("COPY t TO 'holdfast://./t.csv'")
+    sql("CREATE TABLE copy AS SELECT t.id AS other FROM t WHERE name = 'b'")
     copy = Warehouse(volume).load_table("default.copy")
-    assert copy.scan().to_arrow()["id"].to_pylist() == [uuid.UUID(int=1)]
+    assert copy.scan().to_arrow()["other"].to_pylist() == [uuid.UUID(int=1)]
 
 
 @pytest.mark.parametrize(
@@ -160,6 +205,8 @@ def test_such_words_can_still_be_names(sql):
 def test_a_cast_to_a_length_cuts_the_text(sql):
     query = "SELECT CAST('abcd' AS VARCHAR(3)), upper('ab' || 'c')::char(2), 12.5::int::varchar(1)"
     assert sql(query) == [("abc", "AB", "1")]
+    query = "SELECT count(*) FILTER (WHERE true)::varchar(1), DATE '2026-01-02'::varchar(4)"
+    assert sql(f"{query}, sum(12) OVER ()::char(1) FROM range(20)") == [("2", "2026", "1")]
 
 
 def test_not_in_heeds_nulls(sql, volume):
@@ -190,8 +237,9 @@ def test_a_sum_keeps_its_name_and_type_and_does_not_wrap(sql, library):
     assert result.column_names[0] == "sum(range().value)"
     assert list(result.to_pylist()[0].values()) == [6, 1, 2.0]
     assert sql("SELECT sum(sum(value)) OVER () FROM range(4) GROUP BY value % 2") == [(6,), (6,)]
-    with pytest.raises(InvalidArgument, match="out of range"):
-        sql(f"SELECT sum({2**62} + value) FROM range(2)")
+    for rest in (")", " ORDER BY value)", "), sum(INTERVAL '1 day')"):
+        with pytest.raises(InvalidArgument, match="out of range"):
+            sql(f"SELECT sum({2**62} + value{rest} FROM range(2)")
 
 
 def test_other_engines_get_no_bounds_that_leave_out_values(sql, volume):

@@ -65,10 +65,8 @@ class Engine:
 
     def session(self, config: SessionConfig | None = None, attempt: int = 0) -> SessionContext:
         """Returns a session that is fast, or for a later attempt one that spills."""
-        config, spills = (
-            (config or SessionConfig()).with_batch_size(_BATCH_ROWS[attempt]),
-            attempt > 0 and self.can_spill,
-        )
+        config = (config or SessionConfig()).with_batch_size(_BATCH_ROWS[attempt])
+        spills = attempt > 0 and self.can_spill
         for name, value in (_SETTINGS | _SPILLING_SETTINGS if spills else _SETTINGS).items():
             config = config.set(f"datafusion.{name}", value)
         pool_bytes = int(self.limits.memory_bytes * _POOL_PARTS[attempt])

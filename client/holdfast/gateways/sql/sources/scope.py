@@ -68,7 +68,7 @@ class Scope:
             raise self._failure from None
         if type(error) in (Exception, ValueError):
             message, count = FILE_NAME.subn(self._url_of, str(error))
-            if not count and "Parquet error" in message and self._last_read:
+            if not count and "parquet" in message.lower() and self._last_read:
                 message += f", in {' or '.join(reversed(self._last_read))}"
             raise Exception(message) from None
 

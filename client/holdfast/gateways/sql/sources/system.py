@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import uuid
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import fields
 from typing import Any
@@ -141,6 +142,11 @@ def vector_search(scope: Scope, *arguments: Any) -> Source:
             yield {"key": found.key, "distance": found.distance, "metadata": metadata}
 
     return row_source(scope, _NEIGHBORS, rows)
+
+
+def uuid_text(values: pa.Array) -> pa.Array:
+    """Returns UUIDs in their usual form."""
+    return pa.array([it and str(uuid.UUID(bytes=it)) for it in values.to_pylist()], pa.string())
 
 
 def json_get(documents: pa.Array, paths: pa.Array) -> pa.Array:

@@ -2,7 +2,8 @@
 
 DataFusion can only make all of them one or the other. As a double, 1.1 is wrong in a DECIMAL. As a
 decimal, it would cut `n / 3.0` to four places, and turn the doubles that it meets into decimals.
-So a number takes after the rest of the smallest expression around it that has either type.
+So a number takes after the rest of the smallest expression around it that has either type. A
+division counts as a double, and so does a factor with so many places that a product would overflow.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from decimal import Decimal
 from holdfast.gateways.sql.syntax.tokens import NUMBER, Tokens
 
 DECIMAL, FLOAT = "Decimal", "Float"
-_DIVISION = "/"
+_FACTOR_PLACES_MAX = 12
 _DIGITS_MAX = 38
 _TYPE_NAMES = {
     **dict.fromkeys(("DECIMAL", "NUMERIC"), DECIMAL),
@@ -32,7 +33,7 @@ class _Expression:
 
     parent: _Expression | None
     passes_on: bool = True
-    """False for the condition of a WHEN, whose type is not that of its CASE."""
+    """False for the condition of a WHEN and the argument of count, which give no type."""
     found: set[str] = field(default_factory=set)
     awaits_and: bool = False
 
@@ -56,7 +57,8 @@ def is_read_as_double(tokens: Tokens, at: int) -> bool:
     text = tokens.texts[at]
     if tokens.words[at] != NUMBER or "e" in text.lower() or len(text) > 2 * _DIGITS_MAX:
         return False
-    return "." in text or int(text) >= 2**64
+    is_frame = tokens.word(at + 1) in ("PRECEDING", "FOLLOWING")  # That must be a literal.
+    return not is_frame and ("." in text or int(text) >= 2**64)
 
 
 def exact_numbers(tokens: Tokens, kinds: Mapping[str, str], stores_decimals: bool) -> list[int]:
@@ -68,15 +70,16 @@ def exact_numbers(tokens: Tokens, kinds: Mapping[str, str], stores_decimals: boo
         stores_decimals: Whether the statement inserts into a DECIMAL column.
     """
     exact = []
+    types = {DECIMAL, FLOAT}
     for at, innermost in _expressions_of_numbers(tokens, kinds).items():
-        expression, types = innermost, {DECIMAL, FLOAT}
+        expression = innermost
         while not expression.found & types and expression.passes_on and expression.parent:
             expression = expression.parent
         if expression.found & types:
             is_exact = FLOAT not in expression.found
         else:
             is_long = Decimal(repr(float(tokens.texts[at]))) != Decimal(tokens.texts[at])
-            is_exact = (stores_decimals or is_long) and _DIVISION not in innermost.found
+            is_exact = stores_decimals or is_long
         if is_exact:
             exact.append(at)
     return exact
@@ -86,7 +89,7 @@ def _expressions_of_numbers(tokens: Tokens, kinds: Mapping[str, str]) -> dict[in
     numbers, current = {}, _Expression(None)
     for at, word in enumerate(tokens.words):
         if word in ("(", "[", "CASE"):
-            current = _Expression(_Expression(current))
+            current = _Expression(_Expression(current, tokens.word(at - 1) != "COUNT"))
         elif word in (")", "]", "END") and current.parent and current.parent.parent:
             current = current.parent.parent
         elif word == "BETWEEN" or (word == "AND" and current.awaits_and):
@@ -96,6 +99,9 @@ def _expressions_of_numbers(tokens: Tokens, kinds: Mapping[str, str]) -> dict[in
             current = _Expression(current.parent, not is_condition)
         elif is_read_as_double(tokens, at):
             numbers[at] = current
+            is_factor = "*" in (tokens.word(at - 1), tokens.word(at + 1))
+            if is_factor and len(tokens.texts[at].partition(".")[2]) > _FACTOR_PLACES_MAX:
+                current.add(FLOAT)
         elif kind := _kind_of(tokens, at, kinds):
             current.add(kind)
     return numbers
@@ -105,8 +111,8 @@ def _kind_of(tokens: Tokens, at: int, kinds: Mapping[str, str]) -> str | None:
     word = tokens.words[at]
     if tokens.word(at - 1) in ("AS", "::"):
         return _TYPE_NAMES.get(word)
-    if word == "VECTOR_SEARCH" or (word == NUMBER and "e" in tokens.texts[at].lower()):
+    if word in ("/", "VECTOR_SEARCH") or (word == NUMBER and "e" in tokens.texts[at].lower()):
         return FLOAT
     if tokens.word(at + 1) in ("(", "."):
         return None
-    return _DIVISION if word == _DIVISION else kinds.get(tokens.name(at))
+    return kinds.get(tokens.name(at))

@@ -9,7 +9,7 @@ import pyarrow as pa
 from pyiceberg import exceptions as iceberg
 from pyiceberg.table import Transaction
 from pyiceberg.table.update import SetPropertiesUpdate
-from pyiceberg.types import UUIDType
+from pyiceberg.types import FixedType, UUIDType
 
 from holdfast.errors import ConditionFailed, InvalidArgument
 from holdfast.gateways._server.tables import Warehouse
@@ -105,13 +105,22 @@ def _create(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
     else:
         query = Query(scope, statement).bind(values)
         batches = query.batches(result := query.schema())
-        fields = (field for table in scope.tables.values() for field in table.schema().fields)
-        schema = storable_schema(result, [it.name for it in fields if it.field_type == UUIDType()])
+        schema = storable_schema(result, _uuid_columns(scope, statement, result))
     replaces = "replace" in statement.clauses
     existing = "replace" if replaces else "fail"
     transaction = _open(scope, name, schema, True, existing, statement.options)
     redefine(transaction, schema, statement.partitioning)
     return _store(scope, transaction, batches, replaces, must_be_new=not replaces)
+
+
+def _uuid_columns(scope: Scope, statement: Statement, result: pa.Schema) -> set[str]:
+    """Where a query meets UUIDs, 16 bytes are one, unless a table has such a column as bytes."""
+    fields = [field for table in scope.tables.values() for field in table.schema().fields]
+    if "'FixedSizeBinary(16)')" in statement.sql or any(
+        it.field_type == UUIDType() for it in fields
+    ):
+        return set(result.names) - {it.name for it in fields if it.field_type == FixedType(16)}
+    return set()
 
 
 def _open(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 from typing import IO
 
@@ -28,6 +29,12 @@ def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
     schema, count = query.schema(), 0
     if len(set(schema.names)) < len(schema):
         raise InvalidArgument("two columns have the same name: rename one with AS")
+    for field in schema if write is not _write_parquet else ():
+        if re.search(r"(^|[<,:] ?)(fixed_size_)?binary\b", str(field.type)):
+            raise InvalidArgument(
+                f"column {field.name!r} holds bytes, which only Parquet keeps: CAST a UUID to "
+                "TEXT, and use encode(COLUMN, 'hex') for others"
+            )
 
     def groups() -> Iterator[pa.Table]:
         nonlocal count

@@ -12,6 +12,7 @@ from pyiceberg import transforms
 from pyiceberg.schema import Schema, assign_fresh_schema_ids
 from pyiceberg.table import Transaction
 from pyiceberg.table.update import AddSchemaUpdate, SetCurrentSchemaUpdate
+from pyiceberg.types import UUIDType
 
 from holdfast.errors import InvalidArgument
 from holdfast.gateways._server.tables import Warehouse
@@ -21,35 +22,43 @@ from holdfast.gateways.sql.sources.source import plain_type
 from holdfast.gateways.sql.syntax.tokens import Tokens
 
 _UNENFORCED = re.compile(
-    "AS|CHECK|CONSTRAINT|DEFAULT|FOREIGN|PRIMARY|REFERENCES|UNIQUE|COLLATE|COMMENT|GENERATED|ON|"
+    "AS|CHECK|CONSTRAINT|DEFAULT|FOREIGN|PRIMARY|REFERENCES|UNIQUE|COLLATE|GENERATED|ON|"
     "AUTO_?INCREMENT|IDENTITY|SET|OPTIONS|MATERIALIZED|EPHEMERAL|ALIAS|INVISIBLE|SRID|ASC|DESC|WITH"
 )
+_ALLOWED = "CREATE TABLE takes names, types, NOT NULL and COMMENT"
 _TRANSFORMS = {"YEAR": "year", "MONTH": "month", "DAY": "day", "DATE": "day", "HOUR": "hour"}
 
 
 def declared_schema(scope: Scope, columns: str) -> pa.Schema:
     """Returns the schema of a list of column definitions, by way of a table in memory."""
-    tokens, uuids = Tokens(columns), {}
-    for item in tokens.items(0, len(tokens)):
-        for at in tokens.outermost(item.start + 1, item.stop):
-            if _UNENFORCED.fullmatch(tokens.words[at]) and tokens.word(at + 1) != "TIME":
-                raise InvalidArgument(
-                    f"CREATE TABLE takes names, types and NOT NULL, but not {tokens.words[at]}"
-                )
-        if tokens.word(item.start + 1) == "UUID":
-            uuids[item.start + 1] = tokens.name(item.start)
+    tokens = Tokens(columns)
+    definitions: list[list[int]] = [[]]
+    depth = 0
+    for at in tokens.outermost(0, len(tokens)):
+        depth += (tokens.words[at] == "<") - (tokens.words[at] == ">")
+        if depth == 0 and tokens.words[at] == ",":
+            definitions.append([])
+        elif depth == 0:
+            definitions[-1].append(at)
+    uuids, comments = {}, {}
+    for name, *rest in filter(None, definitions):
+        for at in rest:
+            word = tokens.words[at]
+            if word == "UUID":
+                uuids[at] = tokens.name(name)
+            elif word == "COMMENT":
+                comments[tokens.name(name)] = {"doc": tokens.string(at + 1) or ""}
+            elif _UNENFORCED.fullmatch(word) and tokens.word(at + 1) != "TIME":
+                raise InvalidArgument(f"{_ALLOWED}, but not {word}")
     options = SQLOptions().with_allow_dml(False).with_allow_statements(False)
     declared = tokens.edited(dict.fromkeys(uuids, "BYTEA"))
     scope.context.sql(f"CREATE TABLE declared ({declared})", options)
     schema = scope.context.table("declared").schema()
-    if len(schema) != len(tokens.items(0, len(tokens))):
-        raise InvalidArgument("CREATE TABLE takes names, types and NOT NULL, but no constraint")
-    return storable_schema(
-        pa.schema(
-            it.with_type(pa.binary(16)) if it.name in uuids.values() else it for it in schema
-        ),
-        uuids.values(),
-    )
+    if len(schema) != len(definitions):
+        raise InvalidArgument(f"{_ALLOWED}, but no constraint")
+    fields = (it.with_type(pa.binary(16)) if it.name in uuids.values() else it for it in schema)
+    schema = pa.schema(it.with_metadata(comments.get(it.name, {})) for it in fields)
+    return storable_schema(schema, uuids.values())
 
 
 def storable_schema(schema: pa.Schema, uuid_columns: Collection[str]) -> pa.Schema:
@@ -90,6 +99,8 @@ def redefine(
         for it in transaction.table_metadata.spec().fields
         if partitioning or (before != after and old.find_column_name(it.source_id) not in kept)
     ]
+    if gone and before != after and transaction.table_metadata.format_version == 1:
+        raise InvalidArgument("in format version 1, a partition's column must stay: DROP the table")
     if gone:
         with transaction.update_spec() as spec:
             for name in gone:
@@ -102,6 +113,9 @@ def redefine(
                 column, transform = _partition_field(Tokens(item))
                 if column not in transaction.table_metadata.schema().column_names:
                     raise InvalidArgument(f"PARTITIONED BY names {column!r}, which is no column")
+                kind = transaction.table_metadata.schema().find_type(column)
+                if kind == UUIDType() and transform == transforms.IdentityTransform():
+                    raise InvalidArgument(f"partition by the UUID {column} as bucket(N, {column})")
                 spec.add_field(column, transform)
 
 

@@ -95,6 +95,7 @@ class Query:
         context.register_udtf(udtf(self._vector_search, "vector_search"))
         text = pa.string()
         context.register_udf(udf(system.json_get, [text, text], text, "immutable"))
+        context.register_udf(udf(system.uuid_text, [pa.binary(16)], text, "immutable"))
         return context
 
     def bind(self, values: Sequence[pa.Scalar]) -> Query:
@@ -201,7 +202,7 @@ class Query:
         """Runs the query."""
         frame, stand_ins = self._first, dict(self._frames)
         written = frame.logical_plan().display_indent()
-        if _CAN_SPILL.search(written):
+        if self._sources or _CAN_SPILL.search(written):  # Smaller batches help a scan too.
             self._scope.may_spill()
         if scanned := [name for name in self._stand_ins if f"TableScan: {name}" in written]:
             bounds = plans.bounds_of_scans(frame.optimized_logical_plan())

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import re
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from datetime import date
 from decimal import Decimal
 
 import pyarrow as pa
 from datafusion import DataFrame
 
-from holdfast.gateways.sql.syntax import numbers
-from holdfast.gateways.sql.syntax.casts import TO_UUID, is_distant, with_working_casts
+from holdfast.gateways.sql.syntax import corrections, numbers
+from holdfast.gateways.sql.syntax.casts import TO_UUID, casts_of, is_distant, is_time
+from holdfast.gateways.sql.syntax.corrections import Correction
 from holdfast.gateways.sql.syntax.tokens import NUMBER, PARAMETER, STRING, Edits, Tokens, tokens_of
 from holdfast.gateways.sql.worker import plans
 
@@ -28,6 +32,9 @@ _NULL_AWARE = re.compile(r"Anti Join: (?:(?! Filter:|, ).)+ = (?:(?! Filter:|, )
 _IN_AS_VALUE = re.compile(r"NOT \S+\.mark|IN \(<subquery>\)(?: (?:IS|=|!=) |, )")
 _FIRST_PROBE = 20_000
 """The number of a parameter that no statement has."""
+_ATTEMPTS_MAX = 200
+_HAS_UUID = re.compile(re.escape(_UUID))
+_HAS_FRACTIONS = re.compile("Decimal|Timestamp")
 
 
 class Rewriter:
@@ -41,6 +48,8 @@ class Rewriter:
 
     def __init__(self, plan: Plan, values: Values, is_insert: bool) -> None:
         self._plan, self._values, self._is_insert = plan, values, is_insert
+        self._sql = ""
+        self._frame: DataFrame
 
     def rewritten(self, sql: str) -> tuple[str, DataFrame, list[str]]:
         """Returns the new text, its plan, and the names that its columns had before."""
@@ -52,15 +61,62 @@ class Rewriter:
                 raise
             sql = self._typed_parameters(tokens_of(sql))
             frame = self._plan(sql, self._values)
-        names = frame.schema().names
-        # Exact numbers change the types of expressions, on which other numbers then depend.
-        steps = (self._exact_numbers, self._exact_numbers, _uuids_as_text, _checked_sums, _null_in)
-        for step in steps:
-            if (changed := step(tokens_of(sql), frame)) != sql:
-                # Durations, for example, cannot be added as decimals.
-                with suppress(*[Exception] if step is _checked_sums else []):
-                    sql, frame = changed, self._plan(changed, self._values)
-        return sql, frame, names
+        self._sql, self._frame, names = sql, frame, frame.schema().names
+        kinds = {f"${number}": _kind(it.type) for number, it in self._values.items()}
+        # Exact numbers change the types of columns, on which other numbers then depend.
+        for _ in range(2):
+            self._adopt(self._exact_numbers(tokens_of(sql), kinds))
+        self._correct(corrections.uuids_as_text, _HAS_UUID)
+        self._correct(corrections.kept_casts, _HAS_FRACTIONS)
+        self._correct(corrections.separate_lists)
+        self._correct(corrections.checked_sums, _INTEGER_SUM)
+        if (sql := _null_in(tokens_of(self._sql), self._frame)) != self._sql:
+            self._sql, self._frame = sql, self._plan(sql, self._values)
+        return self._sql, self._frame, names
+
+    def _adopt(self, sql: str) -> bool:
+        """Goes on with another text, unless that cannot be planned."""
+        if sql != self._sql:
+            try:
+                frame = self._plan(sql, self._values)
+                if self._values or not any(tokens_of(sql).find(re.escape(PARAMETER))):
+                    frame.optimized_logical_plan()  # Only this checks all types.
+            except Exception:
+                return False
+            self._sql, self._frame = sql, frame
+        return True
+
+    def _correct(
+        self,
+        find: Callable[[Tokens], Iterable[Correction]],
+        needed: re.Pattern[str] | None = None,
+    ) -> None:
+        """Makes all corrections, or else those that can be planned, if the plan shows a need."""
+        tokens = tokens_of(self._sql)
+        found = list(find(tokens))
+        if not found or (needed and not needed.search(self._described())):
+            return
+
+        def attempt(chosen: list[Correction]) -> bool:
+            edits: Edits = {}
+            wraps = sorted((wrap for it in chosen for wrap in it), key=lambda it: len(it[0]))
+            for span, template in wraps:
+                tokens.wrap(edits, span[0], span[-1], template)
+            return self._adopt(tokens.edited(edits))
+
+        if attempt(found):
+            return
+        # An expression that is also in GROUP BY must change in both places at once.
+        alike: dict[str, list[Correction]] = defaultdict(list)
+        for it in found:
+            alike[tokens.text(it[0][0].start, it[0][0].stop)].append(it)
+        made: list[Correction] = []
+        for group in [*alike.values(), *([it] for it in found)][:_ATTEMPTS_MAX]:
+            if group[0] not in made and attempt(made + group):
+                made += group
+
+    def _described(self) -> str:
+        return str(self._frame.logical_plan().display_indent_schema())
 
     def _value(self, tokens: Tokens, at: int) -> pa.Scalar:
         return self._values.get(tokens.texts[at][1:].lstrip("0"), pa.scalar(None))
@@ -80,22 +136,36 @@ class Rewriter:
 
     def _typed_constants(self, tokens: Tokens) -> str:
         """Converts texts that stand for UUIDs or distant times, and doubles bound to decimals."""
+        places = list(tokens.find(f"[{STRING}{PARAMETER}]"))
+        values = {at: tokens.string(at) or self._python_value(tokens, at) for at in places}
+        texts = {at: str(it) for at, it in values.items() if isinstance(it, str | date)}
+        # One time in nanoseconds would draw all that it meets into that unit.
+        has_distant = any(map(is_distant, texts.values()))
         choices: dict[int, tuple[str, str]] = {}
-        for at in tokens.find(f"[{STRING}{PARAMETER}]"):
-            token, scalar = tokens.texts[at], self._value(tokens, at)
-            text = tokens.string(at)
-            if tokens.words[at] == PARAMETER and _kind(scalar.type) == numbers.FLOAT:
-                number = Decimal(repr(scalar.as_py())) if scalar.is_valid else Decimal("NaN")
-                if number.is_finite() and (constant := numbers.decimal_constant(f"{number:f}")):
+        for at, value in values.items():
+            token, text = tokens.texts[at], texts.get(at, "")
+            is_typed = tokens.word(at - 1).startswith((")", "DATE", "TIME", "ZONE"))
+            if isinstance(value, float) and math.isfinite(value):
+                if constant := numbers.decimal_constant(f"{Decimal(repr(value)):f}"):
                     choices[at] = numbers.DECIMAL, constant
-            elif tokens.words[at] == PARAMETER and "string" in str(scalar.type):
-                text = str(scalar.as_py())
-            if _UUID_TEXT.fullmatch(text or ""):
+            elif _UUID_TEXT.fullmatch(text):
                 choices[at] = _UUID, TO_UUID.replace("{}", token)
-            elif is_distant(text) and not tokens.word(at - 1).startswith((")", "DATE", "TIME")):
+            elif tokens.words[at] == PARAMETER and self._values and value is None:
+                choices[at] = _UUID, "NULL"
+            elif has_distant and isinstance(value, str) and is_time(text) and not is_typed:
                 choices[at] = _TIME, f"CAST({token} AS TIMESTAMP(6))"
         kinds = self._expected_kinds(tokens, choices)
-        return tokens.edited({at: sql for at, (kind, sql) in choices.items() if kinds[at] == kind})
+        edits = {at: sql for at, (kind, sql) in choices.items() if kinds[at] == kind}
+        for cast in casts_of(tokens) if has_distant else ():
+            if cast.type_name.startswith("TIMESTAMP") and "(" not in cast.type_name:
+                edits[cast.kind[0]] = f"{tokens.texts[cast.kind[0]]}(6)"
+        return tokens.edited(edits)
+
+    def _python_value(self, tokens: Tokens, at: int) -> object:
+        if tokens.words[at] == PARAMETER:
+            with suppress(OverflowError, ValueError):
+                return self._value(tokens, at).as_py()
+        return ""
 
     def _typed_parameters(self, tokens: Tokens) -> str:
         """DataFusion plans before it binds, but some functions must know their arguments' types."""
@@ -104,24 +174,27 @@ class Rewriter:
             value = self._value(tokens, at)
             if pa.types.is_integer(value.type) and value.is_valid:
                 edits[at] = f"({value})"
+            elif value.type == pa.null():
+                edits[at] = "NULL"
             else:
                 kind = self._plan("SELECT arrow_typeof($1)", {"1": value}).collect()[0][0][0]
-                text = str(kind.as_py()).replace("'", "''") if value.is_valid else "Int64"
+                text = str(kind.as_py()).replace("'", "''")
                 edits[at] = f"arrow_cast({tokens.texts[at]}, '{text}')"
         return tokens.edited(edits)
 
-    def _exact_numbers(self, tokens: Tokens, frame: DataFrame) -> str:
+    def _exact_numbers(self, tokens: Tokens, parameter_kinds: Mapping[str, str]) -> str:
         every = [at for at in tokens.find(NUMBER) if numbers.is_read_as_double(tokens, at)]
         if not every:
             return tokens.sql
-        kinds = {f"${number}": _kind(it.type) for number, it in self._values.items()}
-        kinds |= _column_kinds(frame)
-        stores_decimals = self._is_insert and "decimal" in str(frame.schema().types)
-        exact = numbers.exact_numbers(tokens, kinds, stores_decimals)
-        # In a row of VALUES, the column decides and not the neighbors.
-        expected = self._expected_kinds(tokens, every if stores_decimals else exact)
+        columns = _COLUMN.findall(self._described())
+        kinds = dict(sorted(columns, key=lambda pair: pair[1] == numbers.DECIMAL))
+        stores_decimals = self._is_insert and "decimal" in str(self._frame.schema().types)
+        exact = numbers.exact_numbers(tokens, {**kinds, **parameter_kinds}, stores_decimals)
+        # For a whole item of VALUES, the column decides and not the neighbors.
+        whole = {it + 1 for it in tokens.find("[-(,] 0 [,)]") if stores_decimals} & {*every}
+        expected = self._expected_kinds(tokens, whole.union(exact))
         chosen = {at for at in exact if expected[at] != numbers.FLOAT}
-        chosen |= {at for at, kind in expected.items() if kind == numbers.DECIMAL}
+        chosen |= {at for at in whole if expected[at] == numbers.DECIMAL}
         constants = {at: numbers.decimal_constant(tokens.texts[at]) for at in chosen}
         return tokens.edited({at: sql for at, sql in constants.items() if sql})
 
@@ -132,36 +205,6 @@ def _kind(kind: pa.DataType) -> str:
     if pa.types.is_floating(kind):
         return numbers.FLOAT
     return _TIME if pa.types.is_timestamp(kind) else _UUID if kind == pa.binary(16) else ""
-
-
-def _column_kinds(frame: DataFrame) -> dict[str, str]:
-    """Returns the kinds of the columns of all nodes of a plan, also of those in subqueries."""
-    found = _COLUMN.findall(frame.logical_plan().display_indent_schema())
-    return dict(sorted(found, key=lambda pair: pair[1] == numbers.DECIMAL))
-
-
-def _uuids_as_text(tokens: Tokens, frame: DataFrame) -> str:
-    if not any(tokens.find("(?:AS|::) (?:TEXT|STRING|VARCHAR|CHAR)")):
-        return tokens.sql
-    return with_working_casts(tokens, [n for n, it in _column_kinds(frame).items() if it == _UUID])
-
-
-def _checked_sums(tokens: Tokens, frame: DataFrame) -> str:
-    """A sum of integers would wrap around. As decimals they cannot, and the cast back fails."""
-    calls = list(tokens.find(r"SUM \("))
-    if not calls or not _INTEGER_SUM.search(frame.logical_plan().display_indent_schema()):
-        return tokens.sql
-    edits: Edits = {}
-    for at in reversed(calls):
-        close = end = tokens.partner[at + 1]
-        for clause in ("FILTER", "OVER"):
-            if tokens.word(end + 1) == clause:
-                end = tokens.partner.get(end + 2, end + 2)
-        if "ORDER" not in tokens.words[at:close]:
-            first = at + 2 + (tokens.words[at + 2] in ("ALL", "DISTINCT"))
-            tokens.wrap(edits, first, close - 1, " ({}) + CAST(0 AS DECIMAL(1, 0))")
-            tokens.wrap(edits, at, end, f"cast_to_type({{}}, {tokens.text(at, end + 1)})")
-    return tokens.edited(edits)
 
 
 def _null_in(tokens: Tokens, frame: DataFrame) -> str:
