@@ -137,6 +137,7 @@ class Dispatcher:
         delegation = request.exchange.headers.get("x-iceberg-access-delegation")
         wants_key = delegation is None or "vended-credentials" in delegation
         is_access_key = split_token(request.key) is not None
+        caller = (wants_key, is_access_key, request.exchange.headers.get("user-agent", ""))
         with (
             self._clients.lease("", request.key) as client,
             reporting_commits(partial(self._maintainer.note, request.tenant, request.key)),
@@ -144,7 +145,7 @@ class Dispatcher:
 
             def run(volume: Volume) -> Json | None:
                 where = (client.cluster, Warehouse(volume), namespace, table)
-                return operation(Call(*where, query, body, self._s3_url, wants_key, is_access_key))
+                return operation(Call(*where, query, body, self._s3_url, *caller))
 
             result = client.volumes.run(name, run)
         return Response(204) if result is None else _json(200, result)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar
@@ -20,6 +21,8 @@ from holdfast.gateways.iceberg.vending import storage_settings, vended_key
 LEVEL_SEPARATOR = "\x1f"
 Json = dict[str, Any]
 _Message = TypeVar("_Message", bound=messages.Message)
+_WITHOUT_RETRIES = re.compile(r"PyIceberg/0\.([0-9]|1[01])\.")
+"""Clients that give up an append at its first conflict."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +39,7 @@ class Call:
     s3_url: str
     wants_key: bool
     is_access_key: bool
+    user_agent: str
 
     def parsed(self, kind: type[_Message]) -> _Message:
         """Returns the body. Raises InvalidArgument."""
@@ -129,7 +133,10 @@ def _table_exists(call: Call) -> None:
 
 def _update_table(call: Call) -> Json:
     request = call.parsed(messages.CommitTable)
-    return _described(call.warehouse.commit(call.table, request.requirements, request.updates))
+    retries = not _WITHOUT_RETRIES.match(call.user_agent)
+    return _described(
+        call.warehouse.commit(call.table, request.requirements, request.updates, retries)
+    )
 
 
 def _drop_table(call: Call) -> None:

@@ -10,9 +10,9 @@ import pytest
 from pyiceberg import manifest as m
 from pyiceberg.table.snapshots import Operation
 from pyiceberg.table.update.snapshot import _FastAppendFiles
-from pyiceberg.transforms import BucketTransform, DayTransform
+from pyiceberg.transforms import BucketTransform, DayTransform, TruncateTransform
 from pyiceberg.typedef import Record
-from pyiceberg.types import LongType, StringType
+from pyiceberg.types import ListType, LongType, NestedField, StringType, StructType, UUIDType
 
 from holdfast.errors import FailedPrecondition, QuotaExceeded
 from holdfast.gateways._server.tables import Warehouse, maintain_table
@@ -139,6 +139,27 @@ def test_files_keep_their_partitions_through_changes_of_schema_and_spec(warehous
     assert ids(table.refresh()) == [1] * 6 + [2] * 6 + [3] * 6
     assert ids(table, row_filter="at >= '2026-01-02T00:00:00'") == [2] * 6
     assert table.scan().to_arrow()["old"].null_count == 18
+
+
+@pytest.mark.parametrize("transform", [TruncateTransform(2), BucketTransform(1)], ids=str)
+def test_partitions_of_a_binary_column_are_merged(warehouse, transform):
+    rows = pa.table({"id": [1, 2], "key": [b"\xff\0a", b"\xff\0b"]})
+    table = warehouse.create_table(NAME, rows.schema)
+    table.update_spec().add_field("key", transform, "part").commit()
+    table.append(rows)
+    table.append(rows)
+    assert maintain_table(warehouse, NAME).files_written == 1
+    assert table.refresh().scan().to_arrow().to_pylist() == rows.to_pylist() * 2
+
+
+def test_files_that_lack_a_struct_with_required_fields_are_merged(warehouse):
+    table = filled(warehouse, 2)
+    inner = StructType(NestedField(5, "text", StringType(), required=True))
+    kinds = [LongType(), UUIDType(), ListType(6, LongType()), inner]
+    fields = [NestedField(at, f"f{at}", it, required=True) for at, it in enumerate(kinds, 1)]
+    table.update_schema().add_column("new", StructType(*fields)).commit()
+    assert maintain_table(warehouse, NAME).files_written == 1
+    assert table.refresh().scan().to_arrow()["new"].to_pylist() == [None] * 4
 
 
 def test_files_that_fill_the_memory_are_not_merged_again(warehouse):

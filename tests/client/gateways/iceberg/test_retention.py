@@ -12,7 +12,7 @@ from pyiceberg.table.statistics import StatisticsFile
 
 from holdfast.errors import FailedPrecondition, NotFound, PermissionDenied
 from holdfast.gateways._server.tables import Warehouse, expiry, maintain_table, orphans
-from tests.client.gateways.iceberg.clients import ROWS, data_files, ids, put_rows
+from tests.client.gateways.iceberg.clients import ROWS, connect, data_files, ids, put_rows
 from tests.client.gateways.iceberg.test_compaction import NAME, before_the_commit, filled, paths
 
 pytestmark = pytest.mark.process
@@ -216,6 +216,34 @@ def test_a_clone_and_a_snapshot_of_the_volume_are_maintained_apart(warehouse):
     frozen, clone = Warehouse(volume.snapshot("s")), Warehouse(volume.clone(f"{volume.name}-c"))
     before = paths(volume)
     assert clean(clone).files_deleted > 0 and paths(volume) == before
-    assert clean(warehouse).files_deleted > 0
+    clean(warehouse)
     for each in (frozen.load_table(NAME), clone.load_table(NAME), table.refresh()):
         assert ids(each) == [0, 1, 2, 3]
+    volume.delete_snapshot("s")
+    assert clean(warehouse).files_deleted > 0
+    assert ids(clone.load_table(NAME)) == ids(table.refresh()) == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_engines_read_a_volume_snapshot_after_maintenance(
+    served, url, catalog, volume, limited, is_renamed
+):
+    volume.snapshot("empty")
+    table, narrow = filled(catalog, 2, **AT_ONCE), limited(prefixes=["db/"])
+    table = catalog.rename_table(NAME, "db.old") if is_renamed else table
+    volume.snapshot("s")
+    table.append(ROWS)
+    if is_renamed:
+        catalog.rename_table("db.old", NAME)
+    report = clean(narrow)
+    assert report.files_deleted > 0 and report.due_in_s < float("inf")
+    with connect(url, f"{volume.name}@s", token=served.key) as frozen:
+        assert ids(frozen.load_table(table.name())) == [0, 1, 2, 3]
+
+
+def test_files_are_deleted_from_a_volume_that_is_full(warehouse, volume):
+    orphan = put_orphan(filled(warehouse, 1, **AT_ONCE))
+    maintain_table(warehouse, NAME)
+    volume.update(quota_files=volume.info().files)
+    maintain_table(warehouse, NAME)
+    assert not volume.exists(orphan)

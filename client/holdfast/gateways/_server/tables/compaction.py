@@ -29,6 +29,7 @@ from holdfast.gateways._server.tables.data_files import write_data_files
 from holdfast.gateways._server.tables.namespaces import ATTEMPTS_MAX
 from holdfast.gateways._server.tables.own_files import OwnFiles, entries_of, manifests_of
 from holdfast.gateways._server.tables.warehouse import TableState, Warehouse, _without_code
+from holdfast.gateways._server.tables.yielding import IN_BACKGROUND
 
 _FILES_MIN = 8
 """Of one partition's small files, or of small manifests, before the background merges them."""
@@ -56,7 +57,7 @@ class Compaction:
     Args:
         state: The version to start from.
         memory_bytes: What the process may use.
-        fully: Merge whatever can be merged, and not only what is worth it.
+        fully: Merge whatever can be merged, and not only what the background would.
     """
 
     def __init__(self, state: TableState, memory_bytes: int, fully: bool) -> None:
@@ -351,13 +352,14 @@ class Compaction:
         summary = snapshots.Summary(snapshots.Operation.OVERWRITE, **counts.to_dict())
         if parent.summary:
             summary = snapshots.update_snapshot_summaries(summary, parent.summary)
+        origin = {} if self._fully else {IN_BACKGROUND: "true"}
         snapshot = {
             "snapshot-id": self._snapshot_id,
             "parent-snapshot-id": parent.snapshot_id,
             "sequence-number": number,
             "timestamp-ms": max(time.time_ns() // 10**6, parent.timestamp_ms),
             "manifest-list": location,
-            "summary": {**summary.additional_properties, "operation": "replace"},
+            "summary": {**summary.additional_properties, **origin, "operation": "replace"},
             "schema-id": base.current_schema_id,
         }
         ref = {"ref-name": "main", "type": "branch", "snapshot-id": self._snapshot_id}

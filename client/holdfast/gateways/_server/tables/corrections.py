@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -11,11 +12,13 @@ import pyiceberg.manifest
 from pydantic import BaseModel
 from pyiceberg.io.pyarrow import ArrowProjectionVisitor
 from pyiceberg.table.metadata import TableMetadataCommonFields
-from pyiceberg.types import ListType, MapType
+from pyiceberg.transforms import TruncateTransform
+from pyiceberg.types import IcebergType, ListType, MapType, StructType
 
 from holdfast.gateways._server.tables.avro import CheckedDecoder
 
 _LIST, _MAP = ArrowProjectionVisitor.list, ArrowProjectionVisitor.map
+_STRUCT, _TRUNCATE = ArrowProjectionVisitor.struct, TruncateTransform.pyarrow_transform
 
 
 def correct_pyiceberg() -> None:
@@ -27,6 +30,8 @@ def correct_pyiceberg() -> None:
     for owner, name, method in [
         (ArrowProjectionVisitor, "list", _list),
         (ArrowProjectionVisitor, "map", _map),
+        (ArrowProjectionVisitor, "struct", _struct),
+        (TruncateTransform, "pyarrow_transform", _truncate),
         (TableMetadataCommonFields, "__deepcopy__", _copy),
     ]:
         setattr(owner, name, method)
@@ -60,6 +65,38 @@ def _map(self: ArrowProjectionVisitor, kind: MapType, array: Any, keys: Any, val
         self._construct_field(kind.value_field, values.type),
     )
     return _with_nulls(pa.MapArray.from_arrays(array.offsets, keys, values, projected), array)
+
+
+def _struct(self: ArrowProjectionVisitor, kind: StructType, array: Any, fields: Any) -> Any:
+    """In a struct that a file lacks, pyiceberg makes required fields null, which Arrow refuses."""
+    result = _STRUCT(self, kind, array, fields)
+    missing = [
+        at
+        for at, it in enumerate(kind.fields)
+        if fields[at] is None and it.field_type.is_struct and not it.initial_default
+    ]
+    if result is None or not missing:
+        return result
+    children = [result.field(at) for at in range(len(fields))]
+    for at in missing:
+        children[at] = _zeros(children[at].type, len(result), children[at].is_null())
+    return pa.StructArray.from_arrays(children, fields=[*result.type], mask=result.is_null())
+
+
+def _zeros(kind: pa.DataType, length: int, is_null: pa.Array | None = None) -> pa.Array:
+    if pa.types.is_struct(kind):
+        children = [_zeros(it.type, length) for it in kind]
+        return pa.StructArray.from_arrays(children, fields=[*kind], mask=is_null)
+    nulls = pa.nulls(length, kind)
+    buffers = [None, *nulls.buffers()[1 : kind.num_buffers]]
+    children = [nulls.values] if pa.types.is_nested(kind) else []
+    return pa.Array.from_buffers(kind, length, buffers, children=children)
+
+
+def _truncate(self: TruncateTransform[Any], source: IcebergType) -> Callable[[Any], Any]:
+    """pyiceberg reads binary columns as large ones, and cannot truncate those."""
+    truncate = _TRUNCATE(self, source)
+    return lambda it: truncate(it.cast(pa.binary()) if it.type == pa.large_binary() else it)
 
 
 def _with_nulls(array: pa.Array, original: pa.Array) -> pa.Array:

@@ -14,7 +14,7 @@ from pyiceberg.table.refs import MAIN_BRANCH, SnapshotRefType
 from pyiceberg.typedef import Identifier
 
 from holdfast import Entry
-from holdfast.errors import ConditionFailed, InvalidArgument, PermissionDenied
+from holdfast.errors import ConditionFailed, InvalidArgument, PermissionDenied, QuotaExceeded
 from holdfast.gateways._server.tables import properties
 from holdfast.gateways._server.tables.entries import was_found
 from holdfast.gateways._server.tables.namespaces import ATTEMPTS_MAX
@@ -24,7 +24,10 @@ from holdfast.gateways._server.tables.warehouse import TableState, Warehouse
 def now_ms(state: TableState) -> float:
     """Returns the earlier of this host's time and the cluster's, which a new file reveals."""
     volume, path = state.io.volume, f"{state.directory}metadata/holdfast-clock"
-    cluster_ns = volume.put(path, b"").ctime_ns
+    try:
+        cluster_ns = volume.put(path, b"").ctime_ns
+    except QuotaExceeded:  # A full volume needs the removal of files most.
+        cluster_ns = volume.set_attributes(state.io.path_of(state.metadata_location)).ctime_ns
     with suppress(PermissionDenied):
         volume.delete(path, missing_ok=True)
     return min(cluster_ns, time.time_ns()) / 1e6

@@ -19,6 +19,7 @@ from holdfast.gateways._server.tables.compaction import Compaction
 from holdfast.gateways._server.tables.expiry import expire_snapshots
 from holdfast.gateways._server.tables.orphans import SharedFilesError, remove_orphans
 from holdfast.gateways._server.tables.warehouse import Warehouse
+from holdfast.gateways._server.tables.yielding import pause_s
 
 
 @dataclass(slots=True)
@@ -74,7 +75,7 @@ def maintain_table(
         except Exception as error:
             errors.append(error)
 
-    with step("compaction"):
+    def compact() -> None:
         end_s = time.monotonic() + rewrite_s
         compaction = Compaction(warehouse.state_of(name), memory_bytes, fully=not in_background)
         if not compaction.can_rewrite:
@@ -92,6 +93,12 @@ def maintain_table(
             len(compaction.added),
         )
         report.manifests_rewritten = compaction.manifests_replaced
+
+    if in_background and (paused_s := pause_s(metadata)):
+        report.due_in_s = paused_s
+    else:
+        with step("compaction"):
+            compact()
     with step("expiry"):
         report.snapshots_expired, due_in_s = expire_snapshots(warehouse, name)
         report.due_in_s = min(report.due_in_s, due_in_s)

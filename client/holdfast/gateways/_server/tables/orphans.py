@@ -18,7 +18,7 @@ from pyiceberg.exceptions import NoSuchNamespaceError, NoSuchTableError
 from pyiceberg.manifest import ManifestFile
 from pyiceberg.typedef import Identifier
 
-from holdfast import Entry
+from holdfast import Entry, Volume
 from holdfast.errors import ConditionFailed, NotFound, PermissionDenied
 from holdfast.gateways._server.tables import properties
 from holdfast.gateways._server.tables.entries import was_found
@@ -61,10 +61,13 @@ def remove_orphans(warehouse: Warehouse, name: Identifier) -> tuple[list[Entry],
     references = _References()
     references.add(state)
     unreferenced = [it for it in owned if name_of(it.path) not in references.names]
+    unreferenced_count = len(unreferenced)
     if any(it.ctime_ns / 1e6 <= cutoff_ms for it in unreferenced):
         try:
             _check_unshared(state, files)
             for other in _sharing_tables(warehouse, name, state):
+                references.add(other)
+            for other in _in_volume_snapshots(volume, name, state):
                 references.add(other)
         except SharedFilesError:
             volume.put(marks_path, b"")  # The next look is due after a whole period.
@@ -79,7 +82,7 @@ def remove_orphans(warehouse: Warehouse, name: Identifier) -> tuple[list[Entry],
     }
     volume.put(marks_path, "\n".join(kept).encode())
     deleted = [it for it, outcome in zip(due, outcomes, strict=True) if was_found(outcome)]
-    return deleted, grace_ms / 1000 if len(unreferenced) > len(due) else math.inf
+    return deleted, grace_ms / 1000 if unreferenced_count > len(due) else math.inf
 
 
 def _read_marks(state: TableState) -> tuple[set[str], float]:
@@ -132,6 +135,20 @@ def _check_unshared(state: TableState, files: list[Entry]) -> None:
                 found = _TABLE_UUID.search(head)
                 if not found or found[1].decode("latin-1") != str(state.metadata.table_uuid):
                     raise SharedFilesError(f"{file.path} is the metadata of another table")
+
+
+def _in_volume_snapshots(
+    volume: Volume, name: Identifier, state: TableState
+) -> Iterator[TableState]:
+    """Yields the table's versions in the volume's snapshots. Engines read their files here."""
+    for record in volume._namespace.volume_records(volume.name):
+        frozen = Warehouse(Volume(volume._namespace, record))
+        with suppress(NoSuchTableError):
+            if (old := frozen.state_of(name)).metadata.table_uuid == state.metadata.table_uuid:
+                yield old
+                continue
+        if frozen.volume.exists(state.directory):  # The table had another name.
+            yield from _sharing_tables(frozen, name, state)
 
 
 def _sharing_tables(

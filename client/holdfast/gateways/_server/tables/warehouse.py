@@ -43,6 +43,7 @@ from holdfast.gateways._server.tables.entries import (
 from holdfast.gateways._server.tables.file_io import VolumeFileIO
 from holdfast.gateways._server.tables.namespaces import ATTEMPTS_MAX, Namespaces
 from holdfast.gateways._server.tables.updates import check_requirements, updated
+from holdfast.gateways._server.tables.yielding import past_compactions
 
 METADATA_BYTES_MAX = 16 << 20
 METADATA_SUFFIXES = (".metadata.json", ".metadata.json.gz")
@@ -130,9 +131,16 @@ class Warehouse(Namespaces):
             raise _table_exists(name) from None
 
     def commit(
-        self, name: Identifier, required: Sequence[TableRequirement], updates: Sequence[TableUpdate]
+        self,
+        name: Identifier,
+        required: Sequence[TableRequirement],
+        updates: Sequence[TableUpdate],
+        retries_appends: bool = True,
     ) -> TableState:
-        """Applies all updates or none. Raises CommitFailedException if a requirement fails."""
+        """Applies all updates or none. Raises CommitFailedException if a requirement fails.
+
+        Background compactions yield to the commit, unless it is an append that its client retries.
+        """
         if any(isinstance(one, AssertCreate) for one in required):
             check_requirements(None, required)
             with suppress(iceberg.TableAlreadyExistsError):
@@ -140,8 +148,9 @@ class Warehouse(Namespaces):
             raise iceberg.CommitFailedException("Requirement failed: table already exists")
         for _ in range(ATTEMPTS_MAX):
             base = self.state_of(name)
-            check_requirements(base.metadata, required)
-            if state := self.commit_on(name, base, updates):
+            checked, applied = past_compactions(base.metadata, required, updates, retries_appends)
+            check_requirements(base.metadata, checked)
+            if state := self.commit_on(name, base, applied):
                 return state
         raise iceberg.CommitFailedException("Too many concurrent commits to the table")
 
