@@ -158,10 +158,7 @@ def _scope(call: pb.SiteCall) -> bytes:
         for a in (Action.READ, Action.LIST)
         if not call.HasField("key") or a in call.key.scope.actions
     ]
-    scope = call.key.scope
-    return ns.AccessScope(
-        prefixes=scope.prefixes, read_prefixes=scope.read_prefixes, actions=actions
-    ).SerializeToString()
+    return ns.AccessScope(prefixes=call.key.scope.prefixes, actions=actions).SerializeToString()
 
 
 def _without_client(operation: ns.ReadOperation) -> bytes:

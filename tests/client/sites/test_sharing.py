@@ -190,6 +190,22 @@ def test_the_scope_of_a_key_holds_at_the_other_site(sites, shared, clients):
         limited.volume(shared.name)
 
 
+def test_an_inherited_read_is_not_cached_for_keys_with_the_same_prefix(sites, shared, clients):
+    shared.home.batch.put({"table/a": b"a", "raw/b": b"b"})
+    wide, narrow = (
+        clients["us"].keys.derive(shared.name, "table/", inherit_reads=it) for it in (True, False)
+    )
+    with connect_as(sites.clusters["us"], wide.token) as cluster:
+        volume = cluster.volume(shared.name)
+        wait_for_lease(sites, lambda: volume.get("table/a"))
+        assert volume.get("raw/b") == b"b"
+    with (
+        connect_as(sites.clusters["us"], narrow.token) as cluster,
+        pytest.raises(holdfast.PermissionDenied),
+    ):
+        cluster.volume(shared.name).get("raw/b")
+
+
 def test_the_home_audits_every_read_of_another_site(shared, clients):
     shared.home.put("a", b"1")
     shared.away.update(audit="all")

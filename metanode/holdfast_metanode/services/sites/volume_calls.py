@@ -78,8 +78,11 @@ class VolumeCalls:
             raise InvalidArgument("the call is not known: upgrade the home")
         SITE_CALLER.set((tenant, caller))
         calls.translate_call(call, lambda each: records.stored_id(local, each))
+        # A site's cache gives a result to all keys with the same prefixes.
+        paths = (it.path for it in call.read.operations)
+        is_inherited = any(caller.inherits_read(it) and not caller.covers_path(it) for it in paths)
         reply = pb.SiteReply(
-            may_cache=volume.audit != "all" and site not in shared.sharing.uncached
+            may_cache=not (volume.audit == "all" or site in shared.sharing.uncached or is_inherited)
         )
         if kind in ("read", "describe") and call.holder and reply.may_cache:
             # Before the read, so that no change lies between the two.
