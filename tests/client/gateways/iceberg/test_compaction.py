@@ -162,6 +162,13 @@ def test_files_that_lack_a_struct_with_required_fields_are_merged(warehouse):
     assert table.refresh().scan().to_arrow()["new"].to_pylist() == [None] * 4
 
 
+def test_a_file_that_is_listed_twice_does_not_stop_compaction(warehouse):
+    table = filled(warehouse, 3)
+    table.add_files(data_files(table)[:1], check_duplicate_files=False)
+    assert maintain_table(warehouse, NAME).files_rewritten == 2
+    assert ids(table.refresh()) == [0, 1, 2, 3, 4, 4, 5, 5]
+
+
 def test_files_that_fill_the_memory_are_not_merged_again(warehouse):
     rows = pa.table({"id": [7] * 20_000})
     table = warehouse.create_table(NAME, rows.schema)

@@ -91,6 +91,8 @@ class Compaction:
         self._index_deletes()
         partitions: dict[str, list[m.DataFile]] = defaultdict(list)
         entries = self._live(filter(self._is_rewritable, self._manifests), m.ManifestContent.DATA)
+        listed = Counter(it.data_file.file_path for it in entries)
+        entries = [it for it in entries if listed[it.data_file.file_path] == 1]
         for entry in sorted(entries, key=lambda it: it.sequence_number or 0):
             file = entry.data_file
             if file.file_format == m.FileFormat.PARQUET and self._io.owns(file.file_path):
