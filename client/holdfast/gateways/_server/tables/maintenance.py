@@ -88,10 +88,8 @@ def maintain_table(
             with step("compaction"):
                 compaction.rewrite(group)
         compaction.commit(warehouse, name)
-        report.files_rewritten, report.files_written = (
-            len(compaction.removed),
-            len(compaction.added),
-        )
+        report.files_rewritten = len(compaction.removed)
+        report.files_written = len(compaction.added)
         report.manifests_rewritten = compaction.manifests_replaced
 
     if in_background and (paused_s := pause_s(metadata)):
