@@ -125,6 +125,12 @@ def test_wildcards_skip_what_is_not_data(sql, volume):
         assert [n for (n,) in sql(f"SELECT n FROM 'holdfast://./{pattern}' ORDER BY n")] == expected
 
 
+def test_unusual_names_are_neither_markers_nor_partitions(sql, volume):
+    volume.put("dGVzdA==/_a.txt", b"n\n1\n")
+    volume.put("dGVzdDE=/b.txt", b"n\n2\n")
+    assert sql("SELECT * FROM 'holdfast://./*/*.txt?format=csv' ORDER BY n") == [(1,), (2,)]
+
+
 @pytest.mark.parametrize("ending", ["parquet", "csv", "jsonl"])
 def test_directories_are_columns(sql, volume, ending):
     directories = [

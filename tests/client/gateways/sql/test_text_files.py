@@ -87,6 +87,10 @@ def test_what_is_ambiguous_or_broken_is_named(read):
         ("a.json", '[{"a": 1},\n{"a": 2}', "line 2: .* end of the array is missing"),
         ("a.json", '[{"a": 1},]', "not an object"),
         ("a.json", '{"a": "\\ud800"}', r"a\.json has .* surrogate"),
+        ("a.json", '{"\\ud800": 1}', r"a\.json has a key .* surrogate"),
+        ("a.json", '{"a":' * 100 + "1" + "}" * 100, r"a\.json has .* nested too deeply"),
+        ("a.csv", 'a, b\nx, "It was\ny, good"\n', "line 2: a quote joins"),
+        ("a.csv", 'a,b\nx,"It was\ny,good"\n', "line 2: a quote joins"),
         ("a.csv.zst", pa.compress(CSV.encode(), "zstd", asbytes=True)[:-3], "zst, line 1: cannot"),
         ("a.csv", 'a,b\nx,"1,2"\ny,7\nz,"1,20"\n', r"a\.csv: in column 'b', 1,2 could .* list"),
         ("a.tsv", "a\tb\nx\t1,2\n", "1,2 could be a number or a list"),
@@ -120,6 +124,11 @@ def test_empty_rows_are_rows(read):
     assert read("a.csv?header=false", "\n1\n") == [(None,), (1,)]
 
 
+def test_blank_lines_of_another_width_are_skipped(read):
+    for text in ("a,b,c\n,\n1,2,3\n,,,,\n", "a\tb\tc\n1\t2\t3\n\t\n", "\t\na,b,c\n1,2,3\n"):
+        assert read("a.csv", text) == [(1, 2, 3)], text
+
+
 def test_commas_are_decimal_marks_only_if_that_is_clear(read):
     lists = 'a,b\nx,"1,2"\ny,7\nz,"1,20"\n'
     assert read("a.csv?decimal=.", lists, "b") == [("1,2",), ("7",), ("1,20",)]
@@ -134,6 +143,10 @@ def test_numbers_keep_their_digits(read):
         (["0.1234567890123456789012345", "1E-7"], Decimal),
         (["0.30000000000000004", "1e-300"], float),
         (["1.000000000000000056e-01", "2.5"], float),
+        (["0.10000000000000001", "1234.5599999999999"], float),
+        (["0.10000000000000000555", "2.5"], float),
+        (["0.10000000000000001", "0.10000000000000002001"], Decimal),
+        (["99999999999999.91", "1"], Decimal),
         (["0." + "1" * 40, "1.10"], str),
         (["1e999", "1.5"], str),
         (["99999999999999.99", "NaN"], str),
@@ -167,6 +180,14 @@ def test_quotes_and_escapes(read):
     assert read("a.csv?escape=all", "a,b\nx\\,y,\\\\host\n") == [("x,y", "\\host")]
     dump = 'a\tb\n"x\\ty\\n\\\\n\t\\N\n'
     assert read("a.tsv?quote=none&escape=\\", dump) == [('"x\ty\n\\n', None)]
+    assert read("a.tsv?quote=none&escape=\\", "a\nx\\0y\n") == [("x\0y",)]
+    assert read("a.csv?escape=all", 'a,b\n1,"x\\\ny"\n') == [(1, "x\ny")]
+
+
+def test_prose_of_several_lines_needs_no_option(read):
+    address = "1 Main St\nSpringfield, IL"
+    assert read("a.csv", f'name,address\nAl,"{address}"\n') == [("Al", address)]
+    assert read("a.csv", 'text\n"one\ntwo"\nthree\n') == [("one\ntwo",), ("three",)]
 
 
 def test_json_arrays_and_indented_objects(read):

@@ -9,7 +9,7 @@ import csv
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain, islice, repeat
+from itertools import chain, dropwhile, filterfalse, islice, repeat
 from typing import Any
 
 import pyarrow as pa
@@ -154,7 +154,7 @@ class _Parser:
         """Returns the delimiter that splits the first row, and best fits the following ones."""
         fits, splits_body = {}, False
         for delimiter in _DELIMITERS:
-            filled = (line for line in sample if line.strip(" \r\n"))
+            filled = (line for line in dropwhile(str.isspace, sample) if line.strip(" \r\n"))
             rows = csv.reader(filled, delimiter=delimiter, skipinitialspace=True, **self._dialect)
             first, *others = [len(row) for row in rows] or [1]
             if first > 1:
@@ -212,13 +212,13 @@ class _Parser:
 
     def columns(self) -> Iterator[list[tuple[str, ...]]]:
         """Yields the cells of some rows at a time, by column."""
-        filled = (row for row in self._rows if len(self.header) == 1 or not _is_blank_line(row))
+        filled = filterfalse(self._is_blank_line, self._rows)
         while rows := list(islice(map(self._checked, filled), BATCH_ROWS)):
             yield list(zip(*rows, strict=True))
 
-
-def _is_blank_line(row: list[str]) -> bool:
-    return len(row) < 2 and not "".join(row).strip()
+    def _is_blank_line(self, row: list[str]) -> bool:
+        """Empty cells are a row of nulls only if there is one for each column."""
+        return max(len(row), 1) != len(self.header) and not "".join(row).strip()
 
 
 def _infer(file: OpenFile, options: Mapping[str, str]) -> _Inferred:

@@ -11,7 +11,7 @@ from holdfast.gateways.sql.sources.text import malformed
 
 _NUMERIC = re.compile(r"-?\d[\d.:/ -]*")
 _TOKEN = re.compile(r'\\(.?)|"', re.DOTALL)
-_CONTROLS = {"t": "\\\t", "n": "\\\n", "r": "\\\r", "b": "\b", "f": "\f", "v": "\v", "N": ""}
+_CONTROLS = dict(zip("tnrbfv0N", ("\\\t", "\\\n", "\\\r", *"\b\f\v\0", ""), strict=True))
 """What the escapes in the dumps of PostgreSQL and MySQL stand for."""
 
 
@@ -31,7 +31,7 @@ class QuoteCheck:
         if self._is_quoted and len(lines) == 1:
             return
         split = [each.rstrip("\r\n").split(self._delimiter) for each in lines]
-        if any(len(cells) != len(row) for cells in split):
+        if any(len(cells) != len(row) for cells in split) or self._is_prose(split):
             self._is_quoted = True
         elif len(lines) > 1:
             if any(all(map(_NUMERIC.fullmatch, column)) for column in zip(*split, strict=True)):
@@ -44,6 +44,11 @@ class QuoteCheck:
                     self._is_quoted |= line == 1 or '"' in cell
                 elif '"' in written:
                     self._bare_line = line
+
+    def _is_prose(self, split: Sequence[Sequence[str]]) -> bool:
+        """Returns whether a cell's further lines have the delimiter only as punctuation."""
+        first, *others = ([it.startswith(" ") for it in cells[1:]] for cells in split)
+        return self._delimiter != "\t" and bool(others) and not any(first) and all(map(all, others))
 
     def finish(self) -> None:
         """Raises InvalidArgument if two readings remain at the end of the file."""
@@ -77,9 +82,10 @@ def unescaped(file: OpenFile, lines: Iterator[str], options: Mapping[str, str]) 
             return _CONTROLS.get(escaped, token[0])
         if escaped == '"' or (is_inside and escaped == "\\"):
             return token[0]
-        if not is_inside and where != "quoted" and escaped and escaped in "\\,;|\t\r\n":
-            if where == "all":
-                return token[0]
+        is_special = escaped and escaped in "\\,;|\t\r\n"
+        if is_special and where == "all":
+            return token[0]
+        if is_special and not is_inside and where != "quoted":
             raise malformed(
                 file,
                 number,

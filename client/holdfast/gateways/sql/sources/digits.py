@@ -13,6 +13,7 @@ _DECIMAL_DIGITS = 38
 _DOUBLE_DIGITS = 15
 """A double holds every number with this many digits, and some with 16 or 17."""
 _EXPONENT_DIGITS_MAX = 9
+_AMOUNT_SCALE_MAX = 9
 
 
 class Digits(NamedTuple):
@@ -26,7 +27,8 @@ class Digits(NamedTuple):
     """Whether each number is the same after a conversion to a double and back."""
     is_printed: bool = True
     """Whether each is a double, though perhaps printed with needless digits, as by `%.18e`."""
-    has_exponent: bool = False
+    is_floating: bool = False
+    """Whether one shows that the writer had doubles, as 1e-1 and 0.10000000000000001 do."""
 
     @classmethod
     def of(cls, numbers: Iterable[str]) -> Digits:
@@ -56,7 +58,9 @@ class Digits(NamedTuple):
             math.isfinite(double) and Decimal(f"{double:.{len(digits) - 1}e}") == number
         )
         whole, scale = max(len(digits) + exponent, 0), max(-exponent, 0)
-        return cls(whole, scale, is_double, is_printed, bool(written_exponent))
+        is_short = float(f"{double:.{_DOUBLE_DIGITS}g}") == double
+        has_noise = is_short and not is_double and scale > _AMOUNT_SCALE_MAX
+        return cls(whole, scale, is_double, is_printed, bool(written_exponent) or has_noise)
 
     def merged(self, other: Digits) -> Digits:
         """Returns what the numbers of both need."""
@@ -65,13 +69,13 @@ class Digits(NamedTuple):
             max(self.scale, other.scale),
             self.is_double and other.is_double,
             self.is_printed and other.is_printed,
-            self.has_exponent or other.has_exponent,
+            self.is_floating or other.is_floating,
         )
 
     @property
     def type(self) -> pa.DataType:
         """A double, else a decimal, else text."""
         fits_decimal = self.whole + self.scale <= _DECIMAL_DIGITS
-        if self.is_double or (self.is_printed and (self.has_exponent or not fits_decimal)):
+        if self.is_double or (self.is_printed and (self.is_floating or not fits_decimal)):
             return pa.float64()
         return pa.decimal128(_DECIMAL_DIGITS, self.scale) if fits_decimal else pa.string()

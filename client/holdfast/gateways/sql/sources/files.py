@@ -77,7 +77,7 @@ def _compiled(pattern: str) -> re.Pattern[str]:
 def _hidden_names(path: str) -> list[str]:
     """Returns the parts of a path that hold no data: unfinished output, markers and checksums."""
     *directories, name = parts = path.split("/")
-    is_marker = name.endswith("_$folder$") or (name[0] == "_" and _ending(name) not in _FORMATS)
+    is_marker = name.endswith("_$folder$") or (name[0] == "_" and "." not in name)
     hidden = [it for it in parts if it.startswith(".")]
     return hidden + list(filter(_WORK_DIRECTORY.fullmatch, directories)) + [name] * is_marker
 

@@ -78,7 +78,9 @@ class Partitions:
     @classmethod
     def inferred(cls, files: Sequence[OpenFile], texts: Texts, stored: pa.Schema) -> Partitions:
         """Returns the columns that the directories add to those that the files store."""
-        names = dict.fromkeys(name for each in texts for name in each)
+        # A name in Base64, such as `dGVzdA==`, has an equals sign but no value.
+        pairs = (pair for each in texts for pair in each.items())
+        names = dict.fromkeys(name for name, text in pairs if text not in ("", "="))
         added = [(it, _type_of(_column(texts, it))) for it in names if it not in stored.names]
         return cls(files, texts, pa.schema(added))
 

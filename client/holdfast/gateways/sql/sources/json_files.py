@@ -151,8 +151,11 @@ def _infer(file: OpenFile, options: Mapping[str, str]) -> Shape:
     try:
         while some := list(islice(rows, _INFERRED_ROWS)):
             shape = _merged(shape, _shape_of(some))
-    except RecursionError:
+        pa.schema(_type_of(shape or {"": None}))  # Arrow limits the depth and the names.
+    except (RecursionError, pa.ArrowInvalid):
         raise InvalidArgument(f"{file.url} has an object that is nested too deeply") from None
+    except UnicodeError:
+        raise InvalidArgument(f"{file.url} has a key with half a surrogate pair") from None
     return shape
 
 
