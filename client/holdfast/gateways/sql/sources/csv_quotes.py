@@ -11,7 +11,8 @@ from holdfast.gateways.sql.sources.text import malformed
 
 _NUMERIC = re.compile(r"-?\d[\d.:/ -]*")
 _TOKEN = re.compile(r'\\(.?)|"', re.DOTALL)
-_CONTROLS = dict(zip("tnrbfv0N", ("\\\t", "\\\n", "\\\r", *"\b\f\v\0", ""), strict=True))
+_CONTROLS = {"t": "\\\t", "n": "\\\n", "r": "\\\r", "N": ""}
+_CONTROLS |= {"b": "\b", "f": "\f", "v": "\v", "0": "\0"}
 """What the escapes in the dumps of PostgreSQL and MySQL stand for."""
 
 
