@@ -170,7 +170,10 @@ class VectorIndex:
         )
 
     def optimize(self) -> None:
-        """Does the background work now: compacts, indexes and removes expired versions."""
+        """Does the background work now: compacts, indexes and removes expired versions.
+
+        It also quantizes an index of an earlier release, so upgrade its other clients first.
+        """
         self._store.optimize(fully=True)
         self._store.clean()
 

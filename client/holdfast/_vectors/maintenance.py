@@ -34,22 +34,19 @@ _QUANTIZED_DIMENSION_MIN = 32
 """The code of a shorter vector, with its correction factors, would save little."""
 
 
-def _index_options(version: Version) -> dict[str, Any]:
+def _index_type(version: Version, *, fully: bool) -> str:
+    """Background work keeps the type, because earlier releases do not re-rank a quantized index."""
+    if version.indexes and not fully:
+        return "IVF_RQ" if version.indexes[0].index_type == "IVF_RQ" else "IVF_FLAT"
     dimension = version.mount.info.dimension
-    if dimension < _QUANTIZED_DIMENSION_MIN or dimension % 8:  # Lance's RaBitQ needs whole bytes.
-        return {"index_type": "IVF_FLAT"}
-    return {"index_type": "IVF_RQ", "num_bits": _QUANTIZED_BITS}
-
-
-def _is_outdated(version: Version) -> bool:
-    return any(it.index_type != _index_options(version)["index_type"] for it in version.indexes)
+    # Lance's RaBitQ needs whole bytes.
+    return "IVF_FLAT" if dimension < _QUANTIZED_DIMENSION_MIN or dimension % 8 else "IVF_RQ"
 
 
 def is_neglected(version: Version) -> bool:
     """Returns whether a version's writer has evidently ended without maintaining it."""
     rows = version.unindexed.values()
-    is_small = len(rows) <= _SEGMENTS_MAX and sum(rows) < _UNINDEXED_ROWS_MAX
-    if is_small and not _is_outdated(version):
+    if len(rows) <= _SEGMENTS_MAX and sum(rows) < _UNINDEXED_ROWS_MAX:
         return False
     return time.time() - version.mount.committed_s > _NEGLECTED_AFTER_S
 
@@ -83,32 +80,35 @@ def index(dataset: Dataset, version: Version, *, fully: bool) -> None:
     rows, segments = sum(version.unindexed.values()), len(version.segments)
     is_due = rows >= _UNINDEXED_ROWS_MAX or (fully and segments and (rows or segments > 1))
     has_grown = is_due and math.isqrt(version.count) > 1.5 * version.partitions
-    if has_grown or (version.count and _is_outdated(version)):
-        _rebuild(dataset, version)
+    kind = _index_type(version, fully=fully)
+    if has_grown or (version.count and any(it.index_type != kind for it in version.indexes)):
+        _rebuild(dataset, version, kind)
     elif is_due:
         with dataset.change(version.number, may_rebase=True):
             merged = segments if fully or segments >= _SEGMENTS_MAX else 0
             dataset.open(version.number).optimize.optimize_indices(num_indices_to_merge=merged)
 
 
-def _rebuild(dataset: Dataset, version: Version) -> None:
+def _rebuild(dataset: Dataset, version: Version, kind: str) -> None:
     """Trains a new index, and commits it on whichever version is the newest by then.
 
     Rows never change in place, so the index stays right for those of its fragments that remain.
     """
     mount = dataset.mount
+    options: dict[str, Any] = {"num_bits": _QUANTIZED_BITS} if kind == "IVF_RQ" else {}
     with dataset.change(version.number, may_rebase=True):
         source = dataset.open(version.number)
         centroids = _train(source, version)
         built = source.create_index_uncommitted(
             "vector",
+            kind,
             name=INDEX_NAME,
             metric=METRICS[mount.info.metric],
             replace=True,
             fragment_ids=list(version.fragments),
             num_partitions=len(centroids),
             ivf_centroids=centroids,
-            **_index_options(version),
+            **options,
         )
         dataset.pause_writes(True)
         newest = dataset.open(mount.newest())

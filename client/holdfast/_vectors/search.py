@@ -31,6 +31,8 @@ _SPARSE = 2000
 _RANKED_ROWS_MAX = 4096
 """Lance scans larger numbers of rows, which would displace everything else from the cache."""
 _ROWS_PER_STEP = 512
+_ESTIMATED_NUMBER_MAX = 1e10
+"""Lance's estimates overflow for rows of lengths from about 1e13, which it then leaves out."""
 
 
 class Search:
@@ -74,6 +76,8 @@ class Search:
         candidates, partitions = _CANDIDATES_PER_RESULT * wanted, version.partitions
         if kept <= candidates or kept * _SPARSE <= version.count:
             return None
+        if self._metric == "euclidean" and np.abs(self._vector).max() > _ESTIMATED_NUMBER_MAX:
+            return None
         # A filter thins out every partition, so the search starts with as many vectors as it
         # would see without one.
         probes = _PROBES_PER_ROOT * math.sqrt(partitions) * version.count / kept
@@ -83,7 +87,7 @@ class Search:
             # The default mode rounds the query, which fails for data far from the origin.
             options = {"k": candidates, "minimum_nprobes": least, "approx_mode": "accurate"}
             found = self._ask_lance(options, fast_search=True)
-            if len(found) < wanted:  # The estimated distances have overflowed.
+            if len(found) < min(candidates, kept):  # Some estimated distances have overflowed.
                 break
             best = np.argsort(self._distances(found), kind="stable")[:wanted]
             if 2 * best.max() >= candidates:
@@ -131,7 +135,7 @@ class Search:
             row_addr_allowlist=self._allowed,
             **options,
         ).to_table()
-        return np.asarray(found["_rowid"], np.int64)
+        return np.asarray(found["_rowid"], np.int64).compress(np.isfinite(found["_distance"]))
 
     def _distances(self, addresses: Addresses) -> NDArray[np.float64]:
         distances, query = np.empty(len(addresses)), self._vector.astype(np.float64)

@@ -100,24 +100,33 @@ def test_recall_with_filters_after_upserts_and_deletes(library, volume, metric, 
     check_filters(live)
 
 
-def test_a_reader_upgrades_an_index_of_an_earlier_release(library, volume, monkeypatch, tmp_path):
-    matrix, queries = points("overlapping", 2000)
+@pytest.mark.parametrize(("longest", "scale"), [(16, 1e9), (14, 1e14)])
+def test_estimates_that_overflow_hide_no_vectors(library, volume, longest, scale):
+    numbers = np.random.default_rng(3)
+    lengths = 10.0 ** numbers.uniform(-17, longest, (3000, 1))
+    matrix = (numbers.normal(size=(3000, 64)) * lengths).astype(np.float32)
+    index = library.vector_index(
+        volume.name, "books", create=True, dimension=64, metric="euclidean"
+    )
+    index.put(map(str, range(len(matrix))), matrix)
+    index.optimize()
+    check(index, matrix, (numbers.normal(size=(4, 64)) * scale).astype(np.float32))
+
+
+def test_only_optimize_quantizes_an_earlier_index(library, volume, monkeypatch, tmp_path):
+    matrix, queries = points("overlapping", 3000)
     index = library.vector_index(volume.name, "books", create=True, dimension=DIMENSION)
     with monkeypatch.context() as patched:
         patched.setattr(maintenance, "_QUANTIZED_DIMENSION_MIN", 5000)
-        index.put(map(str, range(len(matrix))), matrix)
+        index.put(map(str, range(1100)), matrix[:1100])
         index.optimize()
-        volume.snapshot("old")
-        clone = volume.clone(f"{volume.name}-clone")
-    assert index_types(clone, tmp_path / "old") == ["IVF_FLAT"]
-    monkeypatch.setattr(maintenance, "_NEGLECTED_AFTER_S", 0)
-    check(library.vector_index(f"{volume.name}@old", "books"), matrix, queries)
-    reader = library.vector_index(clone.name, "books")
-    upgraded = lambda version: version.indexes[0].index_type == "IVF_RQ"  # noqa: E731
-    wait_for("the upgrade", lambda: reader._store.read(upgraded), WAIT_S)
-    assert index_types(clone, tmp_path / "new") == ["IVF_RQ"]
-    check(reader, matrix, queries)
-    library.delete_volume(clone.name, force=True)
+    index.put(map(str, range(1100, len(matrix))), matrix[1100:])
+    wait_for("the retraining", lambda: index._store.read(lambda it: it.partitions > 50), WAIT_S)
+    assert index_types(volume, tmp_path / "old") == ["IVF_FLAT"]
+    check(index, matrix, queries)
+    index.optimize()
+    assert index_types(volume, tmp_path / "new") == ["IVF_RQ"]
+    check(index, matrix, queries)
 
 
 def test_writes_go_on_while_an_index_is_built(library, volume, monkeypatch):
