@@ -71,6 +71,17 @@ def test_long_documents_are_joined_into_a_table_once(small, library, volume):
     assert rows(found) == [(count, count)]
 
 
+def test_a_table_larger_than_the_memory_is_sorted_and_changed(small, library, volume):
+    count, options = ROW_COUNT // 4, {"volume": volume.name, "gateway": small.url}
+    for statement, changed in {
+        f"CREATE TABLE t AS SELECT * FROM {WIDE} WHERE n < {count} ORDER BY s": count,
+        "UPDATE t SET n = n + 1": count,
+        "DELETE FROM t WHERE n % 2 = 0": count // 2,
+        "SELECT sum(n) FROM t": (count // 2) ** 2,
+    }.items():
+        assert rows(library.sql(statement, **options)) == [(changed,)]
+
+
 def test_spilled_rows_are_encrypted_and_go_with_a_killed_worker(served, library, tmp_path):
     query = f"SELECT md5(CAST(value AS TEXT)) || '{SECRET}' FROM range(1000000000) ORDER BY 1"
     limits = {"memory_bytes": MEMORY_BYTES, "spill_directory": str(tmp_path)}

@@ -24,6 +24,7 @@ _SPILLING_SETTINGS = {
     "execution.target_partitions": "2",
     "execution.spill_compression": "lz4_frame",
     "execution.sort_spill_reservation_bytes": str(4 << 20),
+    "execution.sort_in_place_threshold_bytes": str(1 << 30),
     "sql_parser.map_string_types_to_utf8view": "false",
 }
 """A hash join cannot spill, and a merge join is planned only for several partitions."""

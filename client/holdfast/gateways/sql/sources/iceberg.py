@@ -29,6 +29,7 @@ from holdfast.gateways.sql.sources.open_file import OpenFile
 from holdfast.gateways.sql.sources.scope import Scope
 from holdfast.gateways.sql.sources.snapshots import SUFFIX, snapshot_of, snapshots_source
 from holdfast.gateways.sql.sources.source import (
+    BATCH_ROWS,
     Bound,
     Divisible,
     Share,
@@ -179,7 +180,8 @@ class TableReader:
             self._scope.count(sum(it.file_size_in_bytes for it in (task.file, *task.delete_files)))
             # The public method would hold all rows of a file in memory.
             deletes = _read_all_delete_files(io, [task])
-            yield from scan._record_batches_from_scan_tasks_and_deletes([task], deletes)
+            for batch in scan._record_batches_from_scan_tasks_and_deletes([task], deletes):
+                yield from (batch.slice(at, BATCH_ROWS) for at in range(0, len(batch), BATCH_ROWS))
 
 
 class _Planner(ManifestGroupPlanner):

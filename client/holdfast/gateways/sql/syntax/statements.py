@@ -16,8 +16,8 @@ from holdfast.gateways.sql.syntax.clauses import refuse_ignored_clauses
 from holdfast.gateways.sql.syntax.time_travel import Version, without_versions
 from holdfast.gateways.sql.syntax.tokens import NAME, PARAMETER, Tokens, quoted, tokens_of
 
-TARGET = "#target"
-"""In the query of a DELETE or UPDATE, the table with the position of each row."""
+TARGET, FILE, ROW = "#target", "#file", "#row"
+"""In the query of a DELETE or UPDATE: the table, and its columns for the position of a row."""
 _TEXT_BYTES_MAX = 1 << 20
 _PARAMETERS_MAX = 10_000
 _FORBIDDEN = "SET|RESET|CREATE (UNBOUNDED )?EXTERNAL"
@@ -127,7 +127,8 @@ class _Parser:
 
     def _delete(self) -> Statement:
         target, source = self._aliased("WHERE")
-        return Statement("delete", f"SELECT * FROM {source}{self._condition()}", target)
+        sql = f"SELECT {quoted(FILE)}, {quoted(ROW)} FROM {source}{self._condition()}"
+        return Statement("delete", sql, target)
 
     def _update(self) -> Statement:
         tokens, (target, source) = self._tokens, self._aliased("SET")

@@ -21,13 +21,12 @@ from holdfast.gateways.sql.sources.catalog import Name
 from holdfast.gateways.sql.sources.iceberg import TableReader
 from holdfast.gateways.sql.sources.scope import Scope
 from holdfast.gateways.sql.sources.source import Bound, Source, streamed
-from holdfast.gateways.sql.syntax.statements import Statement
+from holdfast.gateways.sql.syntax.statements import FILE, ROW, Statement
 from holdfast.gateways.sql.worker.commits import commit
 from holdfast.gateways.sql.worker.query import Query
 from holdfast.gateways.sql.worker.writing import FileWriter
 from holdfast_kvstore.randomness import RANDOM
 
-_FILE, _ROW = "#file", "#row"
 _ATTEMPTS_MAX = 10
 
 
@@ -41,9 +40,9 @@ def change_rows(scope: Scope, name: Name, statement: Statement, values: Sequence
         with FileWriter(scope, transaction) as writer:
             for batch in query.batches(query.schema()):
                 count += batch.num_rows
-                target.mark(batch[_FILE].to_numpy(), batch[_ROW].to_numpy())
+                target.mark(batch[FILE].to_numpy(), batch[ROW].to_numpy())
                 if statement.kind == "update":
-                    writer.write([batch.drop_columns([_FILE, _ROW])])
+                    writer.write([batch.drop_columns([FILE, ROW])])
             writer.write(target.unmarked_rows())
             files = writer.flush()
         scope.begin_commit()
@@ -61,7 +60,7 @@ class Target:
         self._scope, self._reader = scope, TableReader(scope, table.scan(), table.schema(), None)
         self._tasks: list[FileScanTask] = []
         self._marked: dict[int, NDArray[np.bool_]] = {}
-        schema = pa.schema([*self._reader.arrow, (_FILE, pa.int64()), (_ROW, pa.int64())])
+        schema = pa.schema([*self._reader.arrow, (FILE, pa.int64()), (ROW, pa.int64())])
         self.source = Source(schema, self._frame)
 
     def _frame(self, bounds: Sequence[Bound]) -> DataFrame:
@@ -74,7 +73,7 @@ class Target:
             for batch in self._reader.batches([task], names):
                 rows = np.arange(start, start := start + batch.num_rows)
                 files = pa.repeat(number, len(rows))
-                yield batch.append_column(_FILE, files).append_column(_ROW, pa.array(rows))
+                yield batch.append_column(FILE, files).append_column(ROW, pa.array(rows))
 
     def mark(self, files: NDArray[np.int64], rows: NDArray[np.int64]) -> None:
         """Notes rows that are to go."""

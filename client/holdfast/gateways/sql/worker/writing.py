@@ -55,6 +55,7 @@ class FileWriter:
             rows = pa.Table.from_batches(self._held)
             self._held, self._held_bytes = [], 0
             self._files += write_data_files(self._metadata, self._io, rows)
+            pa.default_memory_pool().release_unused()
         return self._files
 
     def discard(self) -> None:
