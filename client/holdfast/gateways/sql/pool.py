@@ -27,7 +27,7 @@ from holdfast.gateways._server.maintainer import Maintainer
 from holdfast.gateways._server.process import private_memory_bytes
 from holdfast.gateways.sql import worker_directories
 from holdfast.gateways.sql.protocol import (
-    ATTEMPTS_MAX,
+    ATTEMPTS,
     DONE,
     MESSAGE,
     NO_RETRY,
@@ -157,7 +157,7 @@ class WorkerPool:
                 return (yield from self._attempt(job, call))
             except QuotaExceeded as error:
                 job = replace(job, attempt=job.attempt + 1)
-                if error.details != _MEMORY or job.attempt == ATTEMPTS_MAX or not call.rewind():
+                if error.details != _MEMORY or job.attempt == len(ATTEMPTS) or not call.rewind():
                     raise
 
     def _attempt(self, job: Job, call: _Call) -> Generator[bytes, None, int]:

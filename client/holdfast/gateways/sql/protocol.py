@@ -14,7 +14,28 @@ from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 
 MESSAGE, PULL, DONE, RETRY, NO_RETRY = b"m", b"p", b"d", b"r", b"n"
-ATTEMPTS_MAX = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """How a worker uses its memory."""
+
+    pool_part: float
+    """What operators may reserve. They do not count all that they use."""
+    cache_part: float
+    """What caches chunks of files."""
+    batch_rows: int
+    sorts_in_place: bool = False
+    """It needs no room to merge long keys, but more for string views."""
+
+
+ATTEMPTS = (
+    Attempt(0.5, 0.2, 8192),
+    Attempt(0.35, 0.02, 2048),
+    Attempt(0.35, 0.02, 512, sorts_in_place=True),
+    Attempt(0.35, 0.02, 64),
+)
+"""The first one does not spill. The last one is slow, but copes with rows of many KiB."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
 
 import holdfast_native
 from holdfast.gateways.sql import worker_directories
-from holdfast.gateways.sql.protocol import QueryLimits
+from holdfast.gateways.sql.protocol import ATTEMPTS, QueryLimits
 from holdfast.gateways.sql.sources.cache import LruCache
 from holdfast.gateways.sql.sources.input_files import BUCKET, InputFiles
 
@@ -24,18 +24,11 @@ _SPILLING_SETTINGS = {
     "execution.target_partitions": "2",
     "execution.spill_compression": "lz4_frame",
     "execution.sort_spill_reservation_bytes": str(4 << 20),
-    "execution.sort_in_place_threshold_bytes": str(1 << 30),
     "sql_parser.map_string_types_to_utf8view": "false",
 }
 """A hash join cannot spill, and a merge join is planned only for several partitions."""
 _MERGED_FILES_MAX = 8
 """Without a limit, the merge of one sort takes the memory that another one still needs."""
-_POOL_PARTS = (0.5, 0.35, 0.35)
-"""For each attempt, what operators may reserve of the memory. They do not count all they use."""
-_CACHE_PARTS = (0.2, 0.02, 0.02)
-"""For each attempt, the part of the memory that caches chunks of files."""
-_BATCH_ROWS = (8192, 2048, 64)
-"""For each attempt. The last one is slow, but copes with rows of many KiB."""
 _LOG = structlog.get_logger("gateway")
 
 
@@ -62,15 +55,17 @@ class Engine:
 
     def begin(self, attempt: int) -> None:
         """Prepares for a call. One that has run out of memory before gets only a small cache."""
-        self.chunks.bytes_max = int(self.limits.memory_bytes * _CACHE_PARTS[attempt])
+        self.chunks.bytes_max = int(self.limits.memory_bytes * ATTEMPTS[attempt].cache_part)
 
     def session(self, config: SessionConfig | None = None, attempt: int = 0) -> SessionContext:
         """Returns a session that is fast, or for a later attempt one that spills."""
-        config = (config or SessionConfig()).with_batch_size(_BATCH_ROWS[attempt])
+        config = (config or SessionConfig()).with_batch_size(ATTEMPTS[attempt].batch_rows)
         spills = attempt > 0 and self.can_spill
         for name, value in (_SETTINGS | _SPILLING_SETTINGS if spills else _SETTINGS).items():
             config = config.set(f"datafusion.{name}", value)
-        pool_bytes = int(self.limits.memory_bytes * _POOL_PARTS[attempt])
+        if ATTEMPTS[attempt].sorts_in_place:
+            config = config.set("datafusion.execution.sort_in_place_threshold_bytes", str(1 << 30))
+        pool_bytes = int(self.limits.memory_bytes * ATTEMPTS[attempt].pool_part)
         runtime = RuntimeEnvBuilder()
         if spills:
             context = SessionContext(config, runtime.with_fair_spill_pool(pool_bytes))
