@@ -31,8 +31,8 @@ _SPARSE = 2000
 _RANKED_ROWS_MAX = 4096
 """Lance scans larger numbers of rows, which would displace everything else from the cache."""
 _ROWS_PER_STEP = 512
-_ESTIMATED_NUMBER_MAX = 1e10
-"""Lance's estimates overflow for rows of lengths from about 1e13, which it then leaves out."""
+_ESTIMATED_NUMBERS = (1e-3, 1e10)
+"""Lance's Euclidean estimates miss neighbors among smaller numbers, and overflow among larger."""
 
 
 class Search:
@@ -76,7 +76,8 @@ class Search:
         candidates, partitions = _CANDIDATES_PER_RESULT * wanted, version.partitions
         if kept <= candidates or kept * _SPARSE <= version.count:
             return None
-        if self._metric == "euclidean" and np.abs(self._vector).max() > _ESTIMATED_NUMBER_MAX:
+        smallest, largest = _ESTIMATED_NUMBERS
+        if self._metric == "euclidean" and not smallest <= np.abs(self._vector).max() <= largest:
             return None
         # A filter thins out every partition, so the search starts with as many vectors as it
         # would see without one.
