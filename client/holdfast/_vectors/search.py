@@ -76,8 +76,7 @@ class Search:
         candidates, partitions = _CANDIDATES_PER_RESULT * wanted, version.partitions
         if kept <= candidates or kept * _SPARSE <= version.count:
             return None
-        smallest, largest = _ESTIMATED_NUMBERS
-        if self._metric == "euclidean" and not smallest <= np.abs(self._vector).max() <= largest:
+        if self._metric == "euclidean" and not self._can_estimate():
             return None
         # A filter thins out every partition, so the search starts with as many vectors as it
         # would see without one.
@@ -101,6 +100,13 @@ class Search:
                 return found[best]
             probes = max(2 * probes, 1.5 * needed)
         return None
+
+    def _can_estimate(self) -> bool:
+        """A centroid with large numbers shows rows that spoil the estimates for every query."""
+        smallest, largest = _ESTIMATED_NUMBERS
+        centroids = self._version.centroids
+        is_tame = -largest <= centroids.min(initial=0) and centroids.max(initial=0) <= largest
+        return bool(is_tame and smallest <= np.abs(self._vector).max() <= largest)
 
     def _probes_for(self, addresses: Addresses) -> int:
         """Returns how many partitions, nearest to the query first, contain all these rows."""

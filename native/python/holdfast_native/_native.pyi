@@ -1041,7 +1041,6 @@ def crc32c(data: Buffer) -> int: ...
 
 # --------------------------------------------------------------------------- data node
 
-@final
 def sound_parquet_footer(footer: bytes, columns: Sequence[str]) -> bytes:
     """Returns a Parquet footer with statistics only for those `columns` where they are sound.
 
@@ -1061,6 +1060,7 @@ def intercept_engine_files(
     Raises OSError if the library's calls cannot be redirected.
     """
 
+@final
 class EncryptionKey:
     """A master key or a data key for encryption at rest: 32 uniformly random bytes."""
 
