@@ -225,6 +225,18 @@ def test_not_in_heeds_nulls(sql, volume):
         assert found == [*zip(expected)], condition
 
 
+def test_what_would_silently_miss_rows_is_refused(sql):
+    sql("CREATE TABLE t (n BIGINT) PARTITIONED BY (truncate(10, n))")
+    sql("INSERT INTO t VALUES (1), (-2)")
+    with pytest.raises(InvalidArgument, match="too low"):
+        sql("INSERT INTO t VALUES (?)", -(2**63) + 1)
+    same = "FROM t u WHERE u.n = t.n"
+    for subquery in (f"SELECT count(*) {same} + 7", f"SELECT 1 {same} LIMIT 1 OFFSET 1"):
+        with pytest.raises(Unsupported, match="correlated EXISTS"):
+            sql(f"DELETE FROM t WHERE NOT EXISTS ({subquery})")
+    assert sql(f"SELECT count(*) FROM t WHERE EXISTS (SELECT 1 {same})") == [(2,)]
+
+
 def test_equal_constants_on_either_side_do_not_contradict(sql):
     assert sql("SELECT value FROM range(3) WHERE value = 1 AND 1 + 0 = value") == [(1,)]
     assert sql("SELECT value FROM range(3) WHERE value = 1 AND 1 + 1 = value") == []

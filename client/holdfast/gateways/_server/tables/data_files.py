@@ -12,7 +12,7 @@ from pyiceberg.manifest import DataFile
 from pyiceberg.schema import sanitize_column_names
 from pyiceberg.table import TableProperties
 from pyiceberg.table.metadata import TableMetadata
-from pyiceberg.transforms import IdentityTransform
+from pyiceberg.transforms import IdentityTransform, TruncateTransform
 from pyiceberg.types import DoubleType, FloatType, StructType
 
 from holdfast.errors import InvalidArgument
@@ -33,12 +33,24 @@ def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> lis
         is_float = schema.find_type(field.source_id) in (FloatType(), DoubleType())
         if is_float and field.source_id in unbounded and field.transform == IdentityTransform():
             raise InvalidArgument(f"the partition column {field.name!r} cannot hold NaN")
+        if isinstance(field.transform, TruncateTransform):
+            _check_truncation(rows, schema.find_column_name(field.source_id), field.transform.width)
     counted = {
         f"{TableProperties.METRICS_MODE_COLUMN_CONF_PREFIX}.{stored.find_column_name(it)}": "counts"
         for it in unbounded
     }
     metadata = metadata.model_copy(update={"properties": metadata.properties | counted})
     return list(iceberg_io._dataframe_to_data_files(metadata, rows, io))
+
+
+def _check_truncation(rows: pa.Table, column: str | None, width: int) -> None:
+    """A partition's value below the lowest integer would wrap around, and filters would miss it."""
+    if column in rows.column_names and pa.types.is_signed_integer(kind := rows[column].type):
+        least = pc.min(rows[column]).as_py() or 0
+        if least - least % width < -(2 ** (kind.bit_width - 1)):
+            raise InvalidArgument(
+                f"{least} is too low for the partition truncate({width}, {column})"
+            )
 
 
 def _without_sound_bounds(struct: StructType, columns: list[pa.ChunkedArray]) -> Iterator[int]:

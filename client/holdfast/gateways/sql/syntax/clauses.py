@@ -93,3 +93,17 @@ def _check_call(tokens: Tokens, at: int) -> None:
         if f" {clause} " in outline:
             what = clause.strip("()0 ") or "a second list of arguments"
             raise Unsupported(f"{name.lower()}() does not take {what}")
+
+
+def refuse_miscounted_exists(tokens: Tokens) -> None:
+    """For a query with outer references. Its EXISTS becomes a join, which loses both clauses."""
+    for at in tokens.find(r"EXISTS \("):
+        inner = list(tokens.outermost(at + 2, tokens.partner[at + 1]))
+        words = {tokens.words[it] for it in inner}
+        calls = {tokens.words[it] for it in inner if tokens.word(it + 1) == "("}
+        has_one_row = calls & _aggregate_functions() and not words & {"GROUP", "HAVING", "OVER"}
+        if has_one_row or "OFFSET" in words:
+            raise Unsupported(
+                "a correlated EXISTS with OFFSET or an ungrouped aggregate is not supported: "
+                "compare (SELECT count(*) ...) with a number"
+            )

@@ -13,7 +13,7 @@ from decimal import Decimal
 import pyarrow as pa
 from datafusion import DataFrame
 
-from holdfast.gateways.sql.syntax import corrections, numbers
+from holdfast.gateways.sql.syntax import clauses, corrections, numbers
 from holdfast.gateways.sql.syntax.casts import TO_UUID, casts_of, is_distant, is_time
 from holdfast.gateways.sql.syntax.corrections import Correction
 from holdfast.gateways.sql.syntax.tokens import NUMBER, PARAMETER, STRING, Edits, Tokens, tokens_of
@@ -62,6 +62,8 @@ class Rewriter:
             sql = self._typed_parameters(tokens_of(sql))
             frame = self._plan(sql, self._values)
         self._sql, self._frame, names = sql, frame, frame.schema().names
+        if "EXISTS" in tokens_of(sql).words and "outer_ref(" in self._described():
+            clauses.refuse_miscounted_exists(tokens_of(sql))
         kinds = {f"${number}": _kind(it.type) for number, it in self._values.items()}
         # Exact numbers change the types of columns, on which other numbers then depend.
         for _ in range(2):
