@@ -6,22 +6,22 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from holdfast.gateways.sql.sources.cache import LruCache
 from holdfast.gateways.sql.sources.open_file import OpenFile
 
 T = TypeVar("T")
 _REMEMBERED_MAX = 4096
-_inferred: dict[bytes, Any] = {}
+_inferred: LruCache[tuple[Any]] = LruCache(_REMEMBERED_MAX)
+"""Each entry counts as one."""
 
 
 def once_for(files: Sequence[OpenFile], how: object, infer: Callable[[], T]) -> T:
     """Returns `infer()`, which runs once for these versions of the files and each `how`."""
     versions = [file.version for file in files]
     key = hashlib.sha256(repr((how, versions)).encode()).digest()
-    if key not in _inferred:
-        if len(_inferred) >= _REMEMBERED_MAX:
-            del _inferred[next(iter(_inferred))]
-        _inferred[key] = infer()
-    result: T = _inferred[key]
+    if (found := _inferred.get(key)) is None:
+        _inferred.put(key, found := (infer(),), 1)
+    result: T = found[0]
     return result
 
 
