@@ -26,6 +26,8 @@ class Action(StrEnum):
     """Delete files and blocks. A rename needs it for its source."""
     MANAGE = "manage"
     """Create, change and delete volumes, snapshots and spaces."""
+    AUDIT = "audit"
+    """Read the tenant's audit log."""
 
 
 DEFAULT_ACTIONS = (Action.READ, Action.LIST, Action.WRITE, Action.DELETE)

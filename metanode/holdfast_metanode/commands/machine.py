@@ -18,7 +18,14 @@ from holdfast_metanode.store.applied import APPLIED, read_applied
 from holdfast_metanode.store.interface import Checkpoint, Store, Writer
 from holdfast_proto import command_pb2 as records
 
-_LOCAL = ("write_files", "append_audit", "merge_segments", "publish_events")
+_LOCAL = (
+    "write_files",
+    "append_audit",
+    "change_audit",
+    "merge_segments",
+    "note_key_uses",
+    "publish_events",
+)
 """Operations that change nothing which clients or data nodes watch."""
 _FINGERPRINTS_KEPT = 16_384
 

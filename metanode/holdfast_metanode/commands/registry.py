@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from holdfast_kvstore.errors import FailedPrecondition
-from holdfast_metanode.commands.audit import append_audit, set_audit_retention
+from holdfast_metanode.commands.audit import append_audit, change_audit, set_audit_retention
 from holdfast_metanode.commands.cluster import (
     bootstrap_cluster,
     forget_member,
@@ -34,6 +34,7 @@ from holdfast_metanode.commands.tenants import (
     create_access_key,
     create_tenant,
     delete_tenant,
+    note_key_uses,
     revoke_access_key,
     revoke_old_keys,
     rotate_key,
@@ -59,6 +60,7 @@ _DECLARED: tuple[Operation[Any], ...] = (
     append_audit.apply,
     batch.apply,
     bootstrap_cluster.apply,
+    change_audit.apply,
     change_sites.apply,
     clone_volume.apply,
     collect_garbage.apply,
@@ -77,6 +79,7 @@ _DECLARED: tuple[Operation[Any], ...] = (
     manage_triggers.delete,
     manage_triggers.put,
     moves_done.apply,
+    note_key_uses.apply,
     publish_events.apply,
     raise_level.apply,
     recovery.apply,

@@ -50,7 +50,7 @@ class TenantAuditService(_Queries, stubs.TenantAuditServicer):
 
     def _tenant_number(self, view: StateView) -> int:
         tenant, caller = authenticate(self._member, view)
-        caller.require_tenant_key("reading the audit log")
+        caller.require_audit_reader()
         return tenant.number
 
 

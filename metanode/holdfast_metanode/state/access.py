@@ -126,6 +126,11 @@ class Caller:
         if self.key is not None:
             raise PermissionDenied(f"{what} needs the tenant's own API key, not an access key")
 
+    def require_audit_reader(self) -> None:
+        """Raises PermissionDenied unless the key may read the tenant's audit log."""
+        if self.site or not self.may(Action.AUDIT):
+            raise self._denied("read the audit log")
+
     # ------------------------------------------------------------------------ spaces
 
     def covers_space(self, name: str) -> bool:

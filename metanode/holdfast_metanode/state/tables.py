@@ -35,6 +35,8 @@ SESSION_ORDER = b"x"
 NAMESPACE_ID_LAST = b"mnamespace"
 ACCESS_KEYS = b"a"
 TENANT_ACCESS_KEYS = b"A"
+KEY_USES = b"K"
+REVOKED_KEYS = b"X"
 VOLUMES = b"v"
 VOLUME_NAMES = b"V"
 SNAPSHOT_NAMES = b"W"
@@ -78,6 +80,7 @@ AUDIT_STATE = b"maudit"
 AUDIT_RECORDS = b"e"
 AUDIT_ORDER = b"E"
 AUDIT_HEADS = b"f"
+AUDIT_SEGMENTS = b"G"
 
 _U32 = struct.Struct(">I")
 _U64 = struct.Struct(">Q")

@@ -69,12 +69,13 @@ def draft_volume(
         raise AlreadyExists(f"volume {name!r} already exists")
     if catalog.usage_of(change.reader, caller.tenant_number).volumes >= VOLUMES_MAX:
         raise QuotaExceeded(f"the tenant has {VOLUMES_MAX} volumes, which is the limit")
+    default = change.tenant_of_number(caller.tenant_number).default_audit
     volume = ns.VolumeRecord(
         tenant_number=caller.tenant_number,
         name=name,
         created_at_ms=change.now_ms,
         changes_kept=CHANGES_KEPT_DEFAULT,
-        audit=audit,
+        audit=max(audit, default, key=lambda level: AUDIT_LEVELS.index(level or "off")),
     )
     apply_settings(volume, request)
     set_audit_level(change, caller, volume, request)
