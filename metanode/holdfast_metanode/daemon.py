@@ -31,7 +31,7 @@ from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.cluster.append_notifier import AppendNotifier
 from holdfast_metanode.cluster.clock_watch import ClockWatch
 from holdfast_metanode.cluster.comparison import Comparison, report_damage
-from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.context import MemberContext, tenant_share_bytes
 from holdfast_metanode.cluster.demand_exchange import DemandExchange
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.join import JoinClient, Registrar
@@ -127,7 +127,13 @@ class Metanode:
         self._appends = AppendNotifier()
         self._host = self._make_host()
         deadline_ms = config.raft.command_deadline_ms
-        self._proposer = Proposer(self._host, self._machine, self._clock, deadline_ms)
+        self._proposer = Proposer(
+            self._host,
+            self._machine,
+            self._clock,
+            deadline_ms,
+            lambda: tenant_share_bytes(self._store, config),
+        )
         self._requests = RequestMetrics()
         self._thread = HostThread(self._host, self._fatal)
         self._refusals = Aggregator(self._clock)

@@ -173,5 +173,5 @@ class MemberCollector(Collector):
         settings = member.config.metrics
         if settings.listen is not None and is_private(settings.listen, settings.token):
             usages = [each.usage for each in heard.values() if each.usage is not None]
-            values |= usage_metrics.usage_values(view, usages)
+            values |= usage_metrics.usage_values(view, usages, member.share_bytes())
         return values

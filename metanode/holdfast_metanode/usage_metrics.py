@@ -10,10 +10,12 @@ from typing import Any, NamedTuple
 
 from holdfast_kvstore.metrics import Metric
 from holdfast_kvstore.spaces import SpaceSpec
+from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.command_pb2 import TenantRecord
 
 SERIES_MAX = 1000
 """Tenants, spaces, volumes and topics that are reported, of each kind."""
@@ -39,6 +41,11 @@ METRICS = (
         topic_bytes="Sizes of the record batches in them",
         quota_bytes="Quota for the sizes of files and record batches together; 0 for none",
         quota_files="Quota for those files; 0 for none",
+        stored_bytes="Flash for its files, versions, snapshots and topics, with redundancy",
+        storage_limit_bytes="Limit on that flash; 0 for none",
+        metadata_bytes="What its rows take of the metadata store",
+        metadata_limit_bytes="Its present share of the metadata store; 0 for no limit",
+        suspended="1 while its keys are refused, because it is suspended or being deleted",
     ),
     *_gauges(
         "space",
@@ -75,13 +82,15 @@ class _Row(NamedTuple):
     values: dict[str, int]
 
 
-def usage_values(view: StateView, loads: Sequence[meta.NodeLoad]) -> dict[str, Any]:
+def usage_values(
+    view: StateView, loads: Sequence[meta.NodeLoad], share_bytes: int = 0
+) -> dict[str, Any]:
     """Returns the values of `METRICS`. `loads` are the last heartbeats of the serving nodes."""
     records = list(islice(view.tenants(), _SCANNED_MAX))
     names = {tenant.number: tenant.name for tenant in records}
     usages = {number: catalog.usage_of(view.reader, number) for number in names}
     kinds = {
-        "tenant": (_tenants(names, usages, loads), view.counters().tenants),
+        "tenant": (_tenants(view, records, usages, loads, share_bytes), view.counters().tenants),
         "space": (_spaces(view, names, loads), sum(tenant.spaces for tenant in records)),
         "volume": (_volumes(view, names), sum(usage.volumes for usage in usages.values())),
         "topic": (_topics(view, names), sum(usage.topics for usage in usages.values())),
@@ -97,10 +106,22 @@ def usage_values(view: StateView, loads: Sequence[meta.NodeLoad]) -> dict[str, A
 
 
 def _tenants(
-    names: dict[int, str], usages: dict[int, meta.VolumeUsage], loads: Iterable[meta.NodeLoad]
+    view: StateView,
+    tenants: Iterable[TenantRecord],
+    usages: dict[int, meta.VolumeUsage],
+    loads: Iterable[meta.NodeLoad],
+    share_bytes: int,
 ) -> Iterator[_Row]:
     memory, flash = _sums((it.tenant_number, it) for load in loads for it in load.tenants)
-    for number, usage in usages.items():
+    for tenant in tenants:
+        number, usage = tenant.number, usages[tenant.number]
+        account = Allowance(view, tenant, share_bytes).describe()
+        limited = {
+            "stored_bytes": account.stored_bytes,
+            "storage_limit_bytes": account.storage_limit_bytes,
+            "metadata_bytes": account.metadata_bytes,
+            "metadata_limit_bytes": account.metadata_limit_bytes,
+        }
         values = {
             "memory_bytes": memory[number],
             "flash_bytes": flash[number],
@@ -111,9 +132,12 @@ def _tenants(
             "files": usage.files,
             "quota_bytes": usage.quota_bytes,
             "quota_files": usage.quota_files,
+            "suspended": int(tenant.state != meta.TENANT_STATE_ACTIVE),
+            **limited,
         }
         near = _is_near(usage.used_bytes, usage.quota_bytes, usage.files, usage.quota_files)
-        yield _Row((near, memory[number] + flash[number]), (names[number],), values)
+        near = near or _is_near(*limited.values())
+        yield _Row((near, memory[number] + flash[number]), (tenant.name,), values)
 
 
 def _spaces(

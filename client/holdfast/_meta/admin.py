@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -135,9 +136,51 @@ class AdminClient:
         request = pb.CreateTenantRequest(name=name, limit_bytes=limit_bytes)
         return self._call(methods.CREATE_TENANT, request)
 
-    def delete_tenant(self, name: str) -> pb.TenantReply:
-        """Deletes a tenant. Raises FailedPrecondition while it has spaces."""
-        return self._call(methods.DELETE_TENANT, self._tenant(name))
+    def delete_tenant(self, name: str, *, with_data: bool = False) -> pb.TenantReply:
+        """Deletes a tenant. Raises FailedPrecondition while it has spaces, volumes or topics.
+
+        Args:
+            name: The tenant's name.
+            with_data: Delete those as well. If the reply's `state` is TENANT_STATE_DELETING, the
+                cluster deletes the rest in the background.
+        """
+        request = self._tenant(name)
+        request.with_data = bool(with_data)
+        return self._call(methods.DELETE_TENANT, request)
+
+    def suspend_tenant(self, name: str) -> pb.TenantReply:
+        """Makes the cluster refuse all keys of a tenant until `resume_tenant`. Its data stays."""
+        return self._update_tenant(name, suspended=True)
+
+    def resume_tenant(self, name: str) -> pb.TenantReply:
+        """Ends the suspension of a tenant."""
+        return self._update_tenant(name, suspended=False)
+
+    def set_tenant_limits(
+        self, name: str, *, storage_bytes: int | None = None, metadata_bytes: int | None = None
+    ) -> pb.TenantReply:
+        """Limits what a tenant really uses in the whole cluster. None leaves a limit unchanged.
+
+            admin.set_tenant_limits("team-a", storage_bytes=20 << 40)
+
+        `list_tenants` returns the limits and the usage, as `account`.
+
+        Args:
+            name: The tenant's name.
+            storage_bytes: Flash for its files, versions, snapshots and topics, with their
+                redundancy; 0 means no limit.
+            metadata_bytes: Its rows in the metadata store; 0 means the default share.
+        """
+        for what, value in (("storage_bytes", storage_bytes), ("metadata_bytes", metadata_bytes)):
+            if value is not None:
+                check_integer(what, value, 0, _UINT64_MAX)
+        return self._update_tenant(
+            name, storage_limit_bytes=storage_bytes, metadata_limit_bytes=metadata_bytes
+        )
+
+    def _update_tenant(self, name: str, **settings: Any) -> pb.TenantReply:
+        check_lookup_name("name of a tenant", name)
+        return self._call(methods.UPDATE_TENANT, pb.UpdateTenantRequest(name=name, **settings))
 
     def list_tenants(self) -> list[pb.TenantInfo]:
         """Returns every tenant. Only the leader knows `usage`; without one it is unset."""

@@ -25,10 +25,17 @@ from holdfast_metanode.qos.scheduler import OperationScheduler
 from holdfast_metanode.raft.host import RaftHost
 from holdfast_metanode.raft.peer_addresses import PeerAddresses
 from holdfast_metanode.raft.proposer import Proposer
+from holdfast_metanode.state.accounting.limits import default_share
 from holdfast_metanode.store.interface import Store
 
 _STORE_FULL_SHARE = 0.8
 """Beyond this share of `raft.state_bytes_max`, the rest is kept for deletes and for operators."""
+
+
+def tenant_share_bytes(store: Store, config: MetanodeConfig) -> int:
+    """Returns what a tenant without a limit of its own may now use of the metadata store."""
+    bytes_max = config.raft.state_bytes_max
+    return default_share(bytes_max, int(_STORE_FULL_SHARE * bytes_max) - store.used_bytes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +73,10 @@ class MemberContext:
     def is_store_full(self) -> bool:
         """Whether tenants must not make the metadata store grow any more."""
         return self.store.used_bytes > _STORE_FULL_SHARE * self.config.raft.state_bytes_max
+
+    def share_bytes(self) -> int:
+        """See `tenant_share_bytes`."""
+        return tenant_share_bytes(self.store, self.config)
 
     def leader_address(self) -> str | None:
         """`host:port` of the leader, if one is known."""

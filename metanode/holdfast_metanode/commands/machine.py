@@ -4,15 +4,25 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 
-from holdfast_kvstore.errors import HoldfastError, VersionSkew, to_wire
+from holdfast_kvstore.errors import (
+    FailedPrecondition,
+    HoldfastError,
+    NotFound,
+    VersionSkew,
+    to_wire,
+)
+from holdfast_metanode.commands.limited import is_held_to_limits, keeps_accounts, within_limits
 from holdfast_metanode.commands.registry import OPERATIONS, check_level
 from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.accounting import census
+from holdfast_metanode.state.accounting.ledger import Ledger
+from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.audit.logs import AuditLogs
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.sessions import Sessions
+from holdfast_metanode.state.sessions import Sessions, charge_of
 from holdfast_metanode.state.view import MapCache, StateView
 from holdfast_metanode.store.applied import APPLIED, read_applied
 from holdfast_metanode.store.interface import Checkpoint, Store, Writer
@@ -27,6 +37,8 @@ _LOCAL = (
     "publish_events",
 )
 """Operations that change nothing which clients or data nodes watch."""
+_CENSUS_STEPS = ("raise_level", "collect_garbage")
+_LARGE_RESULT_BYTES = 256 << 10
 _FINGERPRINTS_KEPT = 16_384
 
 
@@ -128,7 +140,9 @@ class StateMachine:
         now_ms = max(command.stamped_at_ms, counters.now_ms)
         if command.HasField("rewind_time"):
             now_ms = command.stamped_at_ms
-        sessions = Sessions(writer, now_ms)
+        ledger = Ledger(writer)
+        change = Change(ledger, self._writing, now_ms, command.share_bytes)
+        sessions = Sessions(ledger, now_ms)
         try:
             if command.client_id:
                 recalled = sessions.recall(command.client_id, command.sequence)
@@ -136,34 +150,67 @@ class StateMachine:
                     return recalled
         except HoldfastError as error:
             return _failure(error).SerializeToString()
-        result = self._run(writer, command, now_ms)
-        created = 0
-        if command.client_id:
-            created = sessions.remember(command.client_id, command.sequence, result)
-        counters = records.CountersRecord.FromString(writer.get(tables.COUNTERS) or b"")
+        allowance = _allowance_of_caller(change, command) if ledger.is_active else None
+        result = self._run(change, ledger, command)
+        data, created = result.SerializeToString(deterministic=True), 0
+        if command.client_id and allowance is None:
+            created = sessions.remember(command.client_id, command.sequence, data)
+        elif command.client_id and allowance is not None:
+            created = _remember_for_tenant(sessions, command, allowance, result, data)
+        counters = change.counters()
         gone = sessions.expire(counters.sessions + created)
         counters.sessions += created - gone
         counters.now_ms = now_ms
         counters.commands += 1
-        writer.put(tables.COUNTERS, counters.SerializeToString())
-        return result
+        change.put_counters(counters)
+        ledger.settle()
+        if command.WhichOneof("operation") in _CENSUS_STEPS and keeps_accounts(change):
+            census.advance(writer)
+        return data
 
-    def _run(self, writer: Writer, command: records.Command, now_ms: int) -> bytes:
+    def _run(self, change: Change, ledger: Ledger, command: records.Command) -> records.Result:
         name = command.WhichOneof("operation")
         # A member too old for a command must stop, not skip it; levels keep that from happening.
         assert name is not None, "this build does not know a command that the cluster logged"
-        change = Change(writer, self._writing, now_ms)
         try:
             if name != "bootstrap_cluster":
                 check_level(command, change.cluster().level)
             _find_audited_tenant(change, command)
-            result = OPERATIONS[name].handler(change, getattr(command, name))
+            is_limited = ledger.is_active and is_held_to_limits(command)
+            with within_limits(change, ledger) if is_limited else nullcontext():
+                result = OPERATIONS[name].handler(change, getattr(command, name))
             self.appended_to |= change.appended_to
             if command.HasField("audit") and change.is_audited:
                 _record(change, command)
         except HoldfastError as error:
             result = _failure(error)
-        return result.SerializeToString(deterministic=True)
+        return result
+
+
+def _allowance_of_caller(change: Change, command: records.Command) -> Allowance | None:
+    with suppress(NotFound):
+        return change.allowance(command.tenant_number) if command.tenant_number else None
+    return None
+
+
+def _remember_for_tenant(
+    sessions: Sessions,
+    command: records.Command,
+    allowance: Allowance,
+    result: records.Result,
+    data: bytes,
+) -> int:
+    """Results are charged too. An overdrawn tenant can only delete and renew, which is safe to
+    repeat, so its results are not kept."""
+    if allowance.is_overdrawn():
+        return 0
+    nbytes = charge_of(result)
+    if nbytes > _LARGE_RESULT_BYTES and allowance.is_overdrawn(nbytes):
+        result = _failure(FailedPrecondition("the command was applied, but its result is not kept"))
+        data, nbytes = result.SerializeToString(), charge_of(result)
+    return sessions.remember(
+        command.client_id, command.sequence, data, command.tenant_number, nbytes
+    )
 
 
 def _find_audited_tenant(change: Change, command: records.Command) -> None:

@@ -41,6 +41,7 @@ from holdfast_metanode.commands.tenants import (
     set_tenant_limit,
     set_tenant_qos,
     set_volume_quota,
+    update_tenant,
 )
 from holdfast_metanode.commands.topics import manage as topics
 from holdfast_metanode.commands.topics import merge_segments
@@ -106,6 +107,7 @@ _DECLARED: tuple[Operation[Any], ...] = (
     topics.delete_records,
     topics.update,
     undrain_node.apply,
+    update_tenant.apply,
     update_volume.apply,
 )
 OPERATIONS = {operation.name: operation for operation in _DECLARED}

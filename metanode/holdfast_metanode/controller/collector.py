@@ -12,10 +12,12 @@ import structlog
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_kvstore.sites import ROUTE, WAIT
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.volumes.collect_garbage import has_work
 from holdfast_metanode.controller.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.controller.merger import Merger
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.accounting import census
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.hidden_rows import HiddenRowScan
 from holdfast_metanode.state.namespace.lifecycle import LifecycleScan
@@ -89,6 +91,7 @@ class Collector:
     async def _sweep_rows(self) -> bool:
         with self._member.machine.view() as view:
             is_due = has_work(view.reader, self._member.clock.unix_ms())
+            is_due = is_due or (keeps_accounts(view) and not census.is_complete(view.reader))
         if is_due:
             await self._propose(records.CollectGarbage())
         return is_due

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from holdfast_kvstore.errors import HoldfastError, Unavailable, from_wire
-from holdfast_metanode.audit.call import attach_act
+from holdfast_metanode.audit.call import CALL, attach_act
 from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.commands.registry import check_level, level_of
@@ -46,8 +46,14 @@ class Proposer:
     """
 
     def __init__(
-        self, host: RaftHost, machine: StateMachine, clock: ClusterClock, deadline_ms: int
+        self,
+        host: RaftHost,
+        machine: StateMachine,
+        clock: ClusterClock,
+        deadline_ms: int,
+        share_bytes: Callable[[], int],
     ) -> None:
+        self._share_bytes = share_bytes
         self._host = host
         self._machine = machine
         self._clock = clock
@@ -77,6 +83,9 @@ class Proposer:
         if command.WhichOneof("operation") not in _TIMELESS:
             self._clock.require_certain()
         attach_act(command)
+        if (call := CALL.get(None)) is not None and call.tenant is not None:
+            command.tenant_number = call.tenant.number
+        command.share_bytes = self._share_bytes()
         command.client_id = client_id
         command.sequence = sequence
         command.stamped_at_ms = 0 if self._clock.is_in_doubt else self._clock.unix_ms()

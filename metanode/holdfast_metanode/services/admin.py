@@ -21,11 +21,10 @@ from holdfast_metanode.services.capacity_checks import check_rest_fits, reported
 from holdfast_metanode.services.node_checks import check_drain, check_durable_rest
 from holdfast_metanode.services.node_info import member_statuses, node_info, node_infos
 from holdfast_metanode.services.survivals import Survivals
-from holdfast_metanode.services.usage import add_space_usage, add_usage
+from holdfast_metanode.services.usage import add_space_usage, add_usage, described
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.durable_demand import DurableDemand, DurableDemandCache
 from holdfast_metanode.state.levels import LEVEL_MAX
-from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import space_info, tenant_info
 from holdfast_proto import activity_pb2 as activity
@@ -152,10 +151,16 @@ class AdminService(AdminServicer):
         self, request: meta.VolumeQuotaRequest, context: Any
     ) -> meta.TenantReply:
         result = await self._propose(records.Command(set_volume_quota=request), request)
-        info = tenant_info(result.tenant)
         with self._member.machine.view() as view:
-            info.volumes.CopyFrom(catalog.usage_of(view.reader, info.number))
-        return meta.TenantReply(tenant=info)
+            return meta.TenantReply(tenant=described(self._member, view, result.tenant))
+
+    @audited("name")
+    async def UpdateTenant(
+        self, request: meta.UpdateTenantRequest, context: Any
+    ) -> meta.TenantReply:
+        result = await self._propose(records.Command(update_tenant=request), request)
+        with self._member.machine.view() as view:
+            return meta.TenantReply(tenant=described(self._member, view, result.tenant))
 
     @audited("name")
     async def SetTenantQos(self, request: meta.TenantQosRequest, context: Any) -> meta.TenantReply:
@@ -164,8 +169,8 @@ class AdminService(AdminServicer):
 
     @audited("name")
     async def DeleteTenant(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:
-        command = records.Command(delete_tenant=records.DeleteTenant(name=request.name))
-        result = await self._propose(command, request)
+        operation = records.DeleteTenant(name=request.name, with_data=request.with_data)
+        result = await self._propose(records.Command(delete_tenant=operation), request)
         return meta.TenantReply(tenant=tenant_info(result.tenant))
 
     @not_audited
@@ -174,9 +179,7 @@ class AdminService(AdminServicer):
     ) -> meta.ListTenantsReply:
         await self._member.proposer.read_point()
         with self._member.machine.view() as view:
-            infos = [tenant_info(found) for found in view.tenants()]
-            for info in infos:
-                info.volumes.CopyFrom(catalog.usage_of(view.reader, info.number))
+            infos = [described(self._member, view, found) for found in view.tenants()]
             if infos:
                 add_usage(self._member, view.map(), infos)
         return meta.ListTenantsReply(tenants=infos)

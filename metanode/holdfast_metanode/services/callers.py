@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from itertools import islice
 
-from holdfast_kvstore.errors import NotFound, Unauthenticated
+from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
 from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.sites import LINK_TOKEN
 from holdfast_metanode.audit.call import CALL
@@ -15,6 +15,7 @@ from holdfast_metanode.services.interceptor import TENANT_CALLER
 from holdfast_metanode.state.access import Caller, api_key_id, find_access_key
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
+from holdfast_proto import meta_pb2 as meta
 
 SITE_GATEWAY = "site-gateway"
 """The actor of the site gateway's own calls, with which it moves a tenant's chunks."""
@@ -28,9 +29,20 @@ SITE_CALLER: ContextVar[tuple[records.TenantRecord, Caller] | None] = ContextVar
 
 def authenticate(member: MemberContext, view: StateView) -> tuple[records.TenantRecord, Caller]:
     """Returns who makes the present call. Raises Unauthenticated, with the same message for a
-    wrong name and a wrong key."""
-    if (admitted := SITE_CALLER.get()) is not None:
-        return admitted
+    wrong name and a wrong key, and PermissionDenied for a tenant that is suspended."""
+    tenant, caller = SITE_CALLER.get() or _by_key(member, view)
+    # The site gateway goes on replicating the data of a suspended tenant.
+    if tenant.state != meta.TENANT_STATE_ACTIVE and CALL.get().actor != SITE_GATEWAY:
+        is_suspended = tenant.state == meta.TENANT_STATE_SUSPENDED
+        raise PermissionDenied(
+            f"tenant {tenant.name!r} is {'suspended' if is_suspended else 'being deleted'}: ask "
+            "an operator",
+            reason="suspended",
+        )
+    return tenant, caller
+
+
+def _by_key(member: MemberContext, view: StateView) -> tuple[records.TenantRecord, Caller]:
     name, key = TENANT_CALLER.get()
     view.cluster()
     if (token := split_token(key)) is not None:

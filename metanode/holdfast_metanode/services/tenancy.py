@@ -25,11 +25,10 @@ from holdfast_metanode.services.capacity_checks import check_block_fits, reporte
 from holdfast_metanode.services.new_space import check_new_space
 from holdfast_metanode.services.placement_wait import wait_placed
 from holdfast_metanode.services.survivals import survival_info
-from holdfast_metanode.services.usage import add_space_usage, add_usage
+from holdfast_metanode.services.usage import add_space_usage, add_usage, described
 from holdfast_metanode.state.access import Caller
-from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.recovery import check_resumed
-from holdfast_metanode.state.view import space_info, tenant_info
+from holdfast_metanode.state.view import space_info
 from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import gateway_pb2 as gateway
@@ -72,9 +71,8 @@ class TenancyService(TenancyServicer):
     ) -> meta.TenantInfo:
         tenant, caller = await authenticate_writer(self._member)
         caller.require_tenant_key("describing the tenant")
-        info = tenant_info(tenant)
         with self._member.machine.view() as view:
-            info.volumes.CopyFrom(catalog.usage_of(view.reader, info.number))
+            info = described(self._member, view, tenant)
             add_usage(self._member, view.map(), [info])
         return info
 

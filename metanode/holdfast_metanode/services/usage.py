@@ -1,4 +1,4 @@
-"""Sums up the usage of tenants and spaces from heartbeats, which only the leader receives."""
+"""The usage of tenants and spaces. That of blocks is in heartbeats, which only the leader gets."""
 
 from __future__ import annotations
 
@@ -6,7 +6,22 @@ from collections.abc import Iterable, Iterator
 
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state.accounting.limits import describe_account
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.view import StateView, tenant_info
+from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
+
+
+def described(
+    member: MemberContext, view: StateView, tenant: records.TenantRecord
+) -> meta.TenantInfo:
+    """Returns a tenant with the usage that the store knows of."""
+    info = tenant_info(tenant)
+    info.volumes.CopyFrom(catalog.usage_of(view.reader, tenant.number))
+    if (account := describe_account(view, tenant, member.share_bytes())) is not None:
+        info.account.CopyFrom(account)
+    return info
 
 
 def add_usage(member: MemberContext, cluster_map: ClusterMap, infos: list[meta.TenantInfo]) -> None:

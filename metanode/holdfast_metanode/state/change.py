@@ -8,6 +8,8 @@ from contextlib import contextmanager
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_kvstore.map_codec import encode_map
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.accounting.ledger import Account, Ledger
+from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.view import MapCache, StateView
 from holdfast_metanode.store.interface import Writer
 from holdfast_proto import command_pb2 as records
@@ -16,9 +18,10 @@ from holdfast_proto import command_pb2 as records
 class Change(StateView):
     """What an operation may read and write. No clock, no randomness: only `now_ms`."""
 
-    def __init__(self, writer: Writer, cache: MapCache, now_ms: int) -> None:
+    def __init__(self, writer: Writer, cache: MapCache, now_ms: int, share_bytes: int = 0) -> None:
         super().__init__(writer, cache)
         self._writer = writer
+        self._share_bytes = share_bytes
         self.now_ms = now_ms
         """The command's stamp, never less than that of a command before it; Unix ms."""
         self.is_audited = True
@@ -42,6 +45,15 @@ class Change(StateView):
         except BaseException:
             self._cache.clear()
             raise
+
+    def allowance(self, tenant_number: int) -> Allowance:
+        """Returns a tenant's account and limits. Raises NotFound."""
+        return Allowance(self, self.tenant_of_number(tenant_number), self._share_bytes)
+
+    @property
+    def growth(self) -> Account:
+        """What this command has added to the accounts so far."""
+        return self._writer.pending if isinstance(self._writer, Ledger) else Account()
 
     def put_cluster(self, record: records.ClusterRecord) -> None:
         """Replaces the cluster's record."""

@@ -11,6 +11,7 @@ from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_metanode.state import tables
 from holdfast_metanode.store.interface import Writer
 from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
 
 RESULTS_KEPT = 16
 """Results of one client; equal on all members."""
@@ -22,6 +23,26 @@ CLIENT_ID_BYTES_MAX = 64
 """Bytes of a client id."""
 _SEEN_STEP_MS = 60_000
 _EXPIRED_PER_COMMAND_MAX = 4
+_RESULT_ROW_BYTES = 128
+_ERROR_BYTES = 512
+
+
+def charge_of(result: records.Result) -> int:
+    """Returns what a kept result is charged.
+
+    It must be equal on all members, so errors count a fixed size: releases word them differently.
+    """
+    if result.HasField("failure"):
+        return _RESULT_ROW_BYTES + _ERROR_BYTES
+    if not result.HasField("batch"):
+        return _RESULT_ROW_BYTES + result.ByteSize()
+    return _RESULT_ROW_BYTES + sum(map(_operation_bytes, result.batch.results))
+
+
+def _operation_bytes(result: ns.OperationResult) -> int:
+    if result.appended:
+        return sum(_ERROR_BYTES if each.HasField("error") else 24 for each in result.appended)
+    return _ERROR_BYTES if result.HasField("error") else result.ByteSize()
 
 
 class Sessions:
@@ -50,10 +71,19 @@ class Sessions:
             )
         return found
 
-    def remember(self, client_id: bytes, sequence: int, result: bytes) -> int:
-        """Keeps a result. Returns by how much the number of sessions changed."""
+    def remember(
+        self, client_id: bytes, sequence: int, result: bytes, payer: int = 0, charge: int = 0
+    ) -> int:
+        """Keeps a result, and returns by how much the number of sessions changed.
+
+        `payer` is the number of the tenant whose account is charged `charge` bytes for it.
+        """
         session = self._session(client_id)
         created = session.seen_at_ms == 0
+        if payer:
+            session.tenant_number = payer
+            session.result_bytes.append(charge)
+            del session.result_bytes[:-RESULTS_KEPT]
         self._writer.put(_result_key(client_id, sequence), result)
         session.results += 1
         if session.results > RESULTS_KEPT:

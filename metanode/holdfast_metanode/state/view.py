@@ -218,6 +218,7 @@ def tenant_info(record: records.TenantRecord) -> meta.TenantInfo:
         created_at_ms=record.created_at_ms,
         keys=len(record.keys),
         qos=tenant_qos(record),
+        state=record.state,
     )
 
 

@@ -39,11 +39,11 @@ class Writer(Reader, Protocol):
     def fingerprint(self) -> int:
         """A 64-bit digest of all rows, equal on members that have applied the same entries."""
 
-    def put(self, key: bytes, value: bytes) -> None:
-        """Sets `key`."""
+    def put(self, key: bytes, value: bytes) -> bytes | None:
+        """Sets `key`, and returns its previous value or None."""
 
-    def delete(self, key: bytes) -> None:
-        """Removes `key`; absent is fine."""
+    def delete(self, key: bytes) -> bytes | None:
+        """Removes `key`, and returns its value, or None if it was absent."""
 
     def savepoint(self) -> AbstractContextManager[None]:
         """An exception in this context undoes the changes made in it, and no others."""

@@ -75,11 +75,16 @@ class _View:
     def fingerprint(self) -> int:
         return self._table.fingerprint % MODULUS
 
-    def put(self, key: bytes, value: bytes) -> None:
-        self._undo.append((key, self._table.replace(key, bytes(value))))
+    def put(self, key: bytes, value: bytes) -> bytes | None:
+        return self._replace(key, bytes(value))
 
-    def delete(self, key: bytes) -> None:
-        self._undo.append((key, self._table.replace(key, None)))
+    def delete(self, key: bytes) -> bytes | None:
+        return self._replace(key, None)
+
+    def _replace(self, key: bytes, value: bytes | None) -> bytes | None:
+        previous = self._table.replace(key, value)
+        self._undo.append((key, previous))
+        return previous
 
     @contextmanager
     def savepoint(self) -> Iterator[None]:

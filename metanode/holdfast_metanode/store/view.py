@@ -94,24 +94,26 @@ class View:
         """See `Writer.fingerprint`."""
         return self._totals[1] % rows.MODULUS
 
-    def put(self, key: bytes, value: bytes) -> None:
+    def put(self, key: bytes, value: bytes) -> bytes | None:
         """See `Writer.put`."""
         stored = rows.encrypted(self._data_key, key, value)
         trailer = rows.checksums(key, stored)
         try:
-            self._subtract(key)
+            previous = self._subtract(key)
             self._transaction.put(key, stored + trailer)
         except _DAMAGE as error:
             raise self._damaged(error) from None
         self._add(int.from_bytes(trailer), rows.fingerprint(key, value))
+        return previous
 
-    def delete(self, key: bytes) -> None:
+    def delete(self, key: bytes) -> bytes | None:
         """See `Writer.delete`."""
         try:
-            self._subtract(key)
+            previous = self._subtract(key)
             self._transaction.delete(key)
         except _DAMAGE as error:
             raise self._damaged(error) from None
+        return previous
 
     @contextmanager
     def savepoint(self) -> Iterator[None]:
@@ -143,13 +145,15 @@ class View:
             raise self._error
         self._transaction.put(TOTALS, rows.totals_row(*self._totals))
 
-    def _subtract(self, key: bytes) -> None:
+    def _subtract(self, key: bytes) -> bytes | None:
+        """Takes a row off the totals, and returns its value."""
         row = self._transaction.get(key)
         if row is None:
             _seek(self._transaction.cursor(), key, is_absent=True)
-        else:
-            value = decrypted(self._data_key, key, checked(key, row))
-            self._add(-int.from_bytes(row[-8:]), -rows.fingerprint(key, value))
+            return None
+        value = decrypted(self._data_key, key, checked(key, row))
+        self._add(-int.from_bytes(row[-8:]), -rows.fingerprint(key, value))
+        return value
 
     def _add(self, checksum: int, fingerprint: int) -> None:
         self._totals = (self._totals[0] + checksum, self._totals[1] + fingerprint)

@@ -24,6 +24,7 @@ from holdfast_metanode.state.namespace.slices import due_slices, find_slice
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
+from tests.metanode.accounts import check_accounts
 from tests.metanode.rig import MachineRig
 
 GRACE_MS = 3_600_000
@@ -123,6 +124,8 @@ class InProcess(Namespace):
         assert counted == Counter({key: record.references for key, record in slices.items()})
         queued = sorted(key[9:] for key in self.rows(tables.SLICE_QUEUE))
         assert queued == sorted(key for key, record in slices.items() if not record.references)
+        with self.rig.store.read() as reader:
+            check_accounts(reader)
 
 
 class DictTransfer:

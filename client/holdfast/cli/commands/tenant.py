@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from holdfast import AdminClient
 from holdfast.cli.connection import connection_of
 from holdfast.cli.key_file import IssuedKey, KeyFile, issue_key
 from holdfast.cli.options import AsJson, Overwrite, QuotaBytes, QuotaFiles, Yes, byte_rate, size
@@ -29,7 +30,8 @@ _COLUMNS = (
     "memory used",
     "flash used",
 )
-_VOLUME_COLUMNS = ("volumes", "volume size", "files")
+_VOLUME_COLUMNS = ("volumes", "volume size", "files", "stored", "metadata")
+_STATES = {pb.TENANT_STATE_SUSPENDED: "suspended", pb.TENANT_STATE_DELETING: "deleting"}
 
 
 @app.command("create")
@@ -125,6 +127,72 @@ def volume_quota(
     say(f"volumes of tenant {name}: {_volume_bytes(usage)}, {_volume_files(usage)} files")
 
 
+@app.command("limits")
+def limits(
+    context: typer.Context,
+    name: Name,
+    storage: Annotated[
+        int | None,
+        typer.Option(
+            help="Flash for files, versions, snapshots and topics, with redundancy, such as 20TiB; "
+            "a plain number is MiB; 0 means unlimited.",
+            parser=size("MiB"),
+            metavar="SIZE",
+        ),
+    ] = None,
+    metadata: Annotated[
+        int | None,
+        typer.Option(
+            help="Its rows in the metadata store, such as 2GiB; a plain number is MiB; 0 means the "
+            "default share.",
+            parser=size("MiB"),
+            metavar="SIZE",
+        ),
+    ] = None,
+) -> None:
+    """Show or set the limits on what a tenant really uses in the whole cluster.
+
+    Data above a lowered limit stays. A limit that is left out is not changed.
+
+    Example: [bold]holdfast tenant limits team-a --storage 20TiB[/]
+    """
+    check_lookup_name("name of a tenant", name)
+    with connection_of(context).admin() as admin:
+        if storage is None and metadata is None:
+            tenant = _find(admin, name)
+        else:
+            tenant = admin.set_tenant_limits(
+                name,
+                storage_bytes=None if storage is None else storage << 20,
+                metadata_bytes=None if metadata is None else metadata << 20,
+            ).tenant
+    stored, rows = _account_cells(tenant)
+    note = " (the default share)" if tenant.account.has_default_share and " of " in rows else ""
+    say(f"tenant {name}: stored {stored}, metadata {rows}{note}")
+
+
+@app.command("suspend")
+def suspend(context: typer.Context, name: Name) -> None:
+    """Refuse all keys of a tenant until it is resumed. Its data stays.
+
+    Example: [bold]holdfast tenant suspend team-a[/]
+    """
+    with connection_of(context).admin() as admin:
+        admin.suspend_tenant(name)
+    say(f"suspended tenant {name}")
+
+
+@app.command("resume")
+def resume(context: typer.Context, name: Name) -> None:
+    """End the suspension of a tenant.
+
+    Example: [bold]holdfast tenant resume team-a[/]
+    """
+    with connection_of(context).admin() as admin:
+        admin.resume_tenant(name)
+    say(f"resumed tenant {name}")
+
+
 @app.command("qos")
 def qos(
     context: typer.Context,
@@ -155,9 +223,7 @@ def qos(
     check_lookup_name("name of a tenant", name)
     with connection_of(context).admin() as admin:
         if (weight, max_bandwidth, max_ops) == (None, None, None):
-            tenant = next((found for found in admin.list_tenants() if found.name == name), None)
-            if tenant is None:
-                raise NotFound(f"there is no tenant {name!r}: `holdfast tenant list` shows them")
+            tenant = _find(admin, name)
         else:
             tenant = admin.set_tenant_qos(
                 name, weight=weight, max_bandwidth=max_bandwidth, max_ops=max_ops
@@ -173,7 +239,8 @@ def list_tenants(context: typer.Context, as_json: AsJson = False) -> None:
     """List tenants with their quota and usage.
 
     Usage is the memory and flash that a tenant's blocks occupy on all data nodes, including
-    replicas and parity. The volume size is that of the files, without redundancy.
+    replicas and parity. The volume size is that of the files, without redundancy. Stored and
+    metadata are what `tenant limits` restricts.
 
     Example: [bold]holdfast tenant list[/]
     """
@@ -186,23 +253,54 @@ def list_tenants(context: typer.Context, as_json: AsJson = False) -> None:
 
 
 @app.command("delete")
-def delete(context: typer.Context, name: Name, yes: Yes = False) -> None:
-    """Delete a tenant and its keys. Delete its spaces and volumes first.
+def delete(
+    context: typer.Context,
+    name: Name,
+    yes: Yes = False,
+    with_data: Annotated[
+        bool, typer.Option("--with-data", help="Also delete its spaces, volumes and topics.")
+    ] = False,
+) -> None:
+    """Delete a tenant and its keys. Without --with-data, it must have no data left.
 
-    Example: [bold]holdfast space delete NAME --tenant team-a[/] for each space, then
-    [bold]holdfast tenant delete team-a[/]
+    Example: [bold]holdfast tenant delete team-a --with-data[/]
     """
     check_lookup_name("name of a tenant", name)
     if not yes:
-        typer.confirm(f"Delete tenant {printable(name)}?", abort=True)
+        data = " with all its spaces, volumes and topics" if with_data else ""
+        typer.confirm(f"Delete tenant {printable(name)}{data}?", abort=True)
     with connection_of(context).admin() as admin:
-        admin.delete_tenant(name)
-    say(f"deleted tenant {name}")
+        tenant = admin.delete_tenant(name, with_data=with_data).tenant
+    if with_data and tenant.state == pb.TENANT_STATE_DELETING:
+        say(f"deleting tenant {name}: it is listed until its data is gone and no backup needs it")
+    else:
+        say(f"deleted tenant {name}")
+
+
+def _find(admin: AdminClient, name: str) -> pb.TenantInfo:
+    tenant = next((found for found in admin.list_tenants() if found.name == name), None)
+    if tenant is None:
+        raise NotFound(f"there is no tenant {name!r}: `holdfast tenant list` shows them")
+    return tenant
+
+
+def _account_cells(tenant: pb.TenantInfo) -> tuple[str, str]:
+    if not tenant.HasField("account"):
+        return "-", "-"
+    account = tenant.account
+    return (
+        _bytes_of(account.stored_bytes, account.storage_limit_bytes),
+        _bytes_of(account.metadata_bytes, account.metadata_limit_bytes),
+    )
+
+
+def _bytes_of(used_bytes: int, limit_bytes: int) -> str:
+    return human_bytes(used_bytes) + (f" of {human_bytes(limit_bytes)}" if limit_bytes else "")
 
 
 def _cells(tenant: pb.TenantInfo) -> tuple[object, ...]:
     return (
-        tenant.name,
+        f"{tenant.name} ({_STATES[tenant.state]})" if tenant.state in _STATES else tenant.name,
         tenant.number,
         tenant.spaces,
         human_bytes(tenant.limit_bytes) if tenant.limit_bytes else "-",
@@ -213,6 +311,7 @@ def _cells(tenant: pb.TenantInfo) -> tuple[object, ...]:
         tenant.volumes.volumes,
         _volume_bytes(tenant.volumes),
         _volume_files(tenant.volumes),
+        *_account_cells(tenant),
     )
 
 
@@ -223,6 +322,7 @@ def _values(tenant: pb.TenantInfo) -> dict[str, object]:
         "flash_bytes": tenant.usage.flash_bytes,
         "node_flash_bytes_max": tenant.usage.node_flash_bytes_max,
     }
+    account = {it.name: getattr(tenant.account, it.name) for it in tenant.account.DESCRIPTOR.fields}
     return {
         "name": tenant.name,
         "number": tenant.number,
@@ -233,6 +333,8 @@ def _values(tenant: pb.TenantInfo) -> dict[str, object]:
         "usage": usage if tenant.HasField("usage") else None,
         "volumes": _volume_values(tenant.volumes),
         "qos": _qos_values(tenant.qos),
+        "account": account if tenant.HasField("account") else None,
+        "state": _STATES.get(tenant.state, "active"),
     }
 
 
@@ -264,8 +366,7 @@ def _volume_values(usage: pb.VolumeUsage) -> dict[str, int]:
 
 
 def _volume_bytes(usage: pb.VolumeUsage) -> str:
-    quota = f" of {human_bytes(usage.quota_bytes)}" if usage.quota_bytes else ""
-    return human_bytes(usage.used_bytes) + quota
+    return _bytes_of(usage.used_bytes, usage.quota_bytes)
 
 
 def _volume_files(usage: pb.VolumeUsage) -> str:

@@ -125,6 +125,8 @@ def _apply_one(
         raise InvalidArgument(f"file operation {operation.kind} is not known")
     if declared.grows:
         batch.check_room()
+    else:
+        batch.check_margin(operation)
     caller = batch.caller
     if caller.key is not None and declared.needs:
         exact = operation.as_object

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from holdfast_kvstore.errors import FailedPrecondition, StorageFull
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
@@ -16,7 +17,7 @@ from holdfast_metanode.state.namespace.editor import Editor
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.locks import Locks
 from holdfast_metanode.state.namespace.rows import Rows
-from holdfast_metanode.state.namespace.slices import Slices
+from holdfast_metanode.state.namespace.slices import SliceOwner, Slices
 from holdfast_metanode.state.namespace.tree import Tree
 from holdfast_metanode.state.namespace.uploads import WritableUploads
 from holdfast_proto import command_pb2 as records
@@ -25,6 +26,9 @@ from holdfast_proto import namespace_pb2 as ns
 STORE_FULL = (
     "the metadata store is full: delete files, or raise raft.state_bytes_max on every metadata node"
 )
+_Kind = ns.WriteOperation
+_ALWAYS_ALLOWED = (_Kind.DELETE, _Kind.ABORT_UPLOAD, _Kind.RENEW, _Kind.RENEW_SESSION)
+_SLICE_ROWS_BYTES = 160
 
 
 class Batch:
@@ -46,6 +50,7 @@ class Batch:
         self._seed = command.seed
         self._ids = 0
         self._is_store_full = command.store_full
+        self._allowance = change.allowance(self.caller.tenant_number)
         self._locks: dict[int, Locks] = {}
         self.usage = catalog.usage_of(writer, self.caller.tenant_number)
         self._editors: dict[int, Editor] = {}
@@ -62,9 +67,27 @@ class Batch:
         return work
 
     def check_room(self) -> None:
-        """Raises StorageFull if the metadata store must not grow."""
+        """Raises StorageFull or QuotaExceeded if the tenant's metadata must not grow."""
         if self._is_store_full:
             raise StorageFull(STORE_FULL)
+        if self._allowance.is_full(self.change.growth.metadata_bytes):
+            raise self._allowance.refusal()
+
+    def check_margin(self, operation: ns.WriteOperation) -> None:
+        """Raises QuotaExceeded if the tenant is overdrawn, unless `operation` deletes or renews."""
+        is_unlock = operation.kind == operation.LOCK and operation.lock.mode == ns.FileLock.UNLOCK
+        if operation.kind in _ALWAYS_ALLOWED or is_unlock:
+            return
+        if self._allowance.is_overdrawn(self.change.growth.metadata_bytes):
+            raise self._allowance.refusal()
+
+    def check_storage(self, owner: SliceOwner, shapes: Sequence[ns.SliceShape]) -> None:
+        """Raises QuotaExceeded unless the tenant has room for slices of these shapes."""
+        growth = self.change.growth
+        sizes = (it.chunks * stored_chunk_bytes(owner.redundancy, it.size_class) for it in shapes)
+        self._allowance.check_storage(growth, sum(sizes))
+        if self._allowance.is_overdrawn(growth.metadata_bytes + _SLICE_ROWS_BYTES * len(shapes)):
+            raise self._allowance.refusal()
 
     def new_id(self) -> bytes:
         """Returns 16 unguessable bytes, the same on every member."""

@@ -48,6 +48,7 @@ def lease_slices(
     batch: Batch, owner: SliceOwner, shapes: Sequence[ns.SliceShape], result: ns.OperationResult
 ) -> None:
     """Leases a slice of each shape, and adds their write secrets to `result`."""
+    batch.check_storage(owner, shapes)
     for shape in shapes:
         secret = batch.new_id()[:WRITE_SECRET_BYTES]
         result.slices.append(secret)

@@ -24,6 +24,8 @@ def apply(change: Change, command: records.PublishEvents) -> records.Result:
     try:
         with writer.savepoint():
             if command.batches:
+                if (allowance := change.allowance(topic.tenant_number)).is_full():
+                    raise allowance.refusal()
                 log = TopicLog.of(change, topic, command.grace_ms)
                 for batch in command.batches:
                     log.append_inline(batch.partition, batch.data)

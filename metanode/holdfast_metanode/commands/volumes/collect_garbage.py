@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.tenants.delete_tenant import due_tenant, sweep_tenants
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
 from holdfast_metanode.state import backups, levels, tables
 from holdfast_metanode.state.change import Change
@@ -26,6 +27,7 @@ def has_work(reader: Reader, now_ms: int) -> bool:
     is_queued = any(_first(reader, queue) for queue in queues)
     is_queued = is_queued or has_stream_garbage(reader, now_ms)
     is_queued = is_queued or backups.first_ended(backups.backup_table(reader), now_ms) is not None
+    is_queued = is_queued or due_tenant(reader, now_ms) is not None
     return is_queued or first_expired_upload(reader, now_ms) is not None
 
 
@@ -52,6 +54,7 @@ def apply(change: Change, command: records.CollectGarbage) -> records.Result:
         touched_max -= 4
     sweep_streams(change, slices)
     slices.sweep_backup(_BUDGET)
+    sweep_tenants(change)
     return records.Result()
 
 

@@ -5,19 +5,17 @@ from __future__ import annotations
 from holdfast_kvstore.cluster_map import ClusterMap, NodeState
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
-from holdfast_kvstore.policies import LIMITS
 from holdfast_kvstore.redundancy import Redundancy
 from holdfast_kvstore.spaces import DURABLE
 from holdfast_metanode.commands.spaces.create_space import add_space, check_places
 from holdfast_metanode.commands.spaces.delete_space import remove_space
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.slices import chunk_redundancy
 from holdfast_metanode.state.topology.durable_requirements import check_owners_have_flash
 from holdfast_metanode.state.topology.shard_requirements import able_nodes, hosts_of
 from holdfast_proto import command_pb2 as records
 
-_REPLICATED_BYTES_MAX = 16 << 10
-"""Chunks up to this size are replicated: flash would round each of their shards up to a page."""
 _DEFAULTS = ((6, "ec:4+2"), (4, "ec:2+2"), (3, "mirror:3"), (2, "mirror:2"), (0, "single"))
 """The default redundancy from each number of hosts on."""
 
@@ -42,7 +40,7 @@ def open_pool(
     pool, tenant = records.PoolRecord(), change.tenant_of_number(tenant_number)
     is_small = 0 < chunk_bytes_max < redundancy.chunk_bytes(CHUNK_BYTES[-1])
     for chunk_bytes in CHUNK_BYTES[:-1] if is_small else CHUNK_BYTES:
-        scheme = _replicated(redundancy) if chunk_bytes <= _REPLICATED_BYTES_MAX else redundancy
+        scheme = chunk_redundancy(redundancy, chunk_bytes)
         space = records.CreateSpace(
             tenant_number=tenant_number,
             name=f"volumes/{chunk_bytes}",
@@ -72,11 +70,6 @@ def remove_unused_pools(change: Change, tenant_number: int, *, with_garbage: boo
 def _write_quorum(redundancy: Redundancy) -> int:
     """One owner may be down."""
     return max(1, redundancy.owners - 1)
-
-
-def _replicated(redundancy: Redundancy) -> Redundancy:
-    copies = redundancy.failures + 1
-    return Redundancy(copies) if copies <= LIMITS.copies_max else Redundancy(1, 1, copies - 1)
 
 
 def _durable_hosts(cluster_map: ClusterMap) -> int:

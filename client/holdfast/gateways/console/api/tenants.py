@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from holdfast import Cluster
-from holdfast.errors import NotFound
+from holdfast.errors import InvalidArgument, NotFound
 from holdfast.gateways.console.api.call import Call, plain
 
 
@@ -41,6 +41,34 @@ def set_quotas(call: Call) -> None:
     quota_files = arguments.number("quota_files")
     call.admin.set_volume_quota(name, quota_bytes=quota_bytes, quota_files=quota_files)
     call.admin.set_tenant_limit(name, limit_bytes)
+
+
+def set_limits(call: Call) -> None:
+    """Sets the limits on what a tenant stores, and on its metadata."""
+    arguments = call.arguments
+    call.admin.set_tenant_limits(
+        arguments.text("name"),
+        storage_bytes=arguments.size("storage_bytes"),
+        metadata_bytes=arguments.size("metadata_bytes"),
+    )
+
+
+def suspend(call: Call) -> None:
+    """Makes the cluster refuse a tenant's keys."""
+    call.admin.suspend_tenant(call.arguments.text("name"))
+
+
+def resume(call: Call) -> None:
+    """Ends a tenant's suspension."""
+    call.admin.resume_tenant(call.arguments.text("name"))
+
+
+def delete(call: Call) -> None:
+    """Deletes a tenant with all its data, if the operator has typed its name."""
+    name = call.arguments.text("name")
+    if call.arguments.text("confirmation").strip() != name:
+        raise InvalidArgument("the name that you typed is not that of the tenant")
+    call.admin.delete_tenant(name, with_data=True)
 
 
 def set_qos(call: Call) -> None:

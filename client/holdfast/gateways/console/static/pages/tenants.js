@@ -15,6 +15,7 @@ import {
   rate,
 } from "../format.js";
 import {
+  badge,
   button,
   empty,
   facts,
@@ -25,9 +26,14 @@ import {
   section,
   table,
   tile,
+  url,
   usage,
 } from "../widgets.js";
 import { traffic, trafficColumns } from "./traffic.js";
+
+const [ACTIVE, SUSPENDED, DELETING] = [0, 1, 2];
+const stateBadge = (state) =>
+  state !== ACTIVE && badge(state === SUSPENDED ? "Suspended" : "Being deleted", "warn");
 
 export const tenants = {
   title: "Tenants",
@@ -52,7 +58,7 @@ const COLUMNS = [
     name: "Tenant",
     style: "name",
     sort: (it) => it.name,
-    cell: ({ name }) => link(name, "tenant", { name }),
+    cell: ({ name, state }) => [link(name, "tenant", { name }), " ", stateBadge(state)],
   },
   ...trafficColumns((it) => it.now),
   {
@@ -66,6 +72,18 @@ const COLUMNS = [
     style: "number",
     sort: (it) => it.volumes.used_bytes,
     cell: ({ volumes }) => usage(volumes.used_bytes, volumes.quota_bytes, bytes),
+  },
+  {
+    name: "Stored",
+    style: "number.optional",
+    sort: (it) => it.account.stored_bytes,
+    cell: ({ account }) => usage(account.stored_bytes, account.storage_limit_bytes, bytes),
+  },
+  {
+    name: "Metadata",
+    style: "number.optional",
+    sort: (it) => it.account.metadata_bytes,
+    cell: ({ account }) => usage(account.metadata_bytes, account.metadata_limit_bytes, bytes),
   },
   {
     name: "QoS",
@@ -107,8 +125,11 @@ export const tenant = {
     return [
       heading(
         info.name,
-        `Tenant since ${dateTime(info.created_at_ms).slice(0, 10)}`,
+        [`Tenant since ${dateTime(info.created_at_ms).slice(0, 10)} `, stateBadge(info.state)],
         isOperator && link("Audit log", "audit", { tenant: info.name }),
+        isOperator && info.state === ACTIVE && button("Suspend", () => suspend(info)),
+        isOperator && info.state === SUSPENDED && button("Resume", () => resume(info)),
+        isOperator && info.state !== DELETING && button("Delete", () => remove(info)),
       ),
       tiles(info),
       traffic(activity),
@@ -121,6 +142,7 @@ export const tenant = {
           h("div.card", qualityOfService(info)),
         ),
       ),
+      section(["Limits", edit("Edit limits", editLimits)], h("div.card", limits(info))),
       section(
         "KV spaces",
         spaces.length
@@ -169,6 +191,13 @@ function quotas({ volumes, limit_bytes: limit }) {
   );
 }
 
+function limits({ account }) {
+  return facts(
+    ["Stored", usage(account.stored_bytes, account.storage_limit_bytes, bytes)],
+    ["Metadata", usage(account.metadata_bytes, account.metadata_limit_bytes, bytes)],
+  );
+}
+
 function qualityOfService({ qos }) {
   return facts(
     ["Weight", String(qos.weight)],
@@ -197,6 +226,65 @@ function editQuotas({ name, volumes, limit_bytes: limit }) {
     ],
     submit: (values) => post("tenants/quotas", { ...values, name }),
     done: () => toast("The quotas were saved."),
+  });
+}
+
+function editLimits({ name, account }) {
+  ask({
+    title: `Limits of ${name}`,
+    action: "Save",
+    content: [
+      field("Stored", "storage_bytes", {
+        value: exactBytes(account.storage_limit_bytes),
+        placeholder: "No limit",
+        hint: "Flash for files, versions, snapshots and topics, with redundancy.",
+      }),
+      field("Metadata", "metadata_bytes", {
+        value: account.has_default_share ? "" : exactBytes(account.metadata_limit_bytes),
+        placeholder: "The default share",
+        hint: "Its rows in the metadata store, such as 2 GiB.",
+      }),
+    ],
+    submit: (values) => post("tenants/limits", { ...values, name }),
+    done: () => toast("The limits were saved."),
+  });
+}
+
+function suspend({ name }) {
+  ask({
+    title: `Suspend ${name}?`,
+    action: "Suspend",
+    isDangerous: true,
+    content: h("p", "All its keys are refused until you resume it. Its data stays."),
+    submit: () => post("tenants/suspend", { name }),
+    done: () => toast(`${name} was suspended.`),
+  });
+}
+
+function resume({ name }) {
+  ask({
+    title: `Resume ${name}?`,
+    action: "Resume",
+    content: h("p", "Its keys work again."),
+    submit: () => post("tenants/resume", { name }),
+    done: () => toast(`${name} was resumed.`),
+  });
+}
+
+function remove({ name }) {
+  ask({
+    title: `Delete ${name}?`,
+    action: "Delete",
+    isDangerous: true,
+    content: [
+      h("p", "Its spaces, volumes, topics and keys are deleted with it. This cannot be undone."),
+      field("Type the tenant's name to confirm", "confirmation", { required: true }),
+    ],
+    submit: (values) => post("tenants/delete", { ...values, name }),
+    done() {
+      toast(`${name} is being deleted.`);
+      location.hash = url("tenants");
+    },
   });
 }
 

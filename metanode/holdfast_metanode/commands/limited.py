@@ -1,0 +1,72 @@
+"""Undoes a command that takes a tenant beyond its limits, whatever the command is."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from holdfast_kvstore.errors import NotFound
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.accounting.ledger import Account, Ledger
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.view import StateView
+from holdfast_proto import command_pb2 as records
+
+_EXEMPT = frozenset(
+    (
+        # These check the limits themselves, so that one refusal does not undo all their work.
+        "publish_events",
+        "write_files",
+        # These make room, at the latest once garbage is collected.
+        "collect_garbage",
+        "delete_offsets",
+        "delete_records",
+        "delete_space",
+        "delete_tenant",
+        "delete_topic",
+        "delete_trigger",
+        "delete_volume",
+        "merge_segments",
+        "revoke_access_key",
+        "rollback_volume",
+        # Evidence and recovery must not depend on a tenant's room.
+        "append_audit",
+        "change_audit",
+        "note_key_uses",
+        "recovery",
+        "rewind_time",
+    )
+)
+_LIMITED_AT_SITES = ("begin_import", "import_rows", "lease_slices")
+"""The others pair sites, move homes and keep leases, which a full tenant needs as well."""
+
+
+def keeps_accounts(view: StateView) -> bool:
+    """Returns whether every member can keep accounts."""
+    return view.bootstrapped() and view.cluster().level >= levels.RECOVERY
+
+
+def is_held_to_limits(command: records.Command) -> bool:
+    """Returns whether `command` runs in `within_limits`. A new kind of command does."""
+    name = command.WhichOneof("operation")
+    if name == "change_sites":
+        return command.change_sites.WhichOneof("command") in _LIMITED_AT_SITES
+    return name not in _EXEMPT
+
+
+@contextmanager
+def within_limits(change: Change, ledger: Ledger) -> Iterator[None]:
+    """Raises QuotaExceeded, and undoes the changes made in it, if a tenant had no room for them."""
+    with change.savepoint():
+        yield
+        for tenant_number, growth in ledger.settle().items():
+            try:
+                allowance = change.allowance(tenant_number)
+            except NotFound:
+                continue
+            if (growth.metadata_bytes > 0 and allowance.is_full()) or (
+                growth.metadata_bytes == 0 and allowance.is_overdrawn()
+            ):
+                raise allowance.refusal()
+            if growth.stored_bytes > 0:
+                allowance.check_storage(Account(0, -growth.stored_bytes), growth.stored_bytes)

@@ -1,0 +1,76 @@
+"""The limits on what a tenant really uses: its share of the metadata store, and its storage."""
+
+from __future__ import annotations
+
+from holdfast_kvstore.errors import QuotaExceeded
+from holdfast_metanode.state.accounting.ledger import Account, account_of, census_of
+from holdfast_metanode.state.view import StateView
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import meta_pb2 as meta
+
+
+def default_share(state_bytes_max: int, free_bytes: int) -> int:
+    """Returns what one tenant may use of the metadata store: a quarter, or twice what is free.
+
+    The second bound is the dynamic threshold of Choudhury and Hahne. It leaves room for small
+    tenants however many large ones there are.
+    """
+    return max(state_bytes_max // 256, min(state_bytes_max // 4, 2 * free_bytes))
+
+
+class Allowance:
+    """One tenant's account and limits at the start of a command. Methods take the growth since."""
+
+    def __init__(self, view: StateView, tenant: records.TenantRecord, share_bytes: int) -> None:
+        self._tenant = tenant
+        self._used = account_of(view.reader, tenant.number)
+        has_neighbors = view.counters().tenants > 1
+        self._limit_bytes = tenant.metadata_limit_bytes or (share_bytes if has_neighbors else 0)
+
+    def is_full(self, added_bytes: int = 0) -> bool:
+        """Returns whether the tenant's metadata must not grow."""
+        return 0 < self._limit_bytes <= self._used.metadata_bytes + added_bytes
+
+    def is_overdrawn(self, added_bytes: int = 0) -> bool:
+        """Returns whether it has also used up the margin that is kept for deletes and locks."""
+        return 0 < self._limit_bytes * 5 // 4 <= self._used.metadata_bytes + added_bytes
+
+    def refusal(self) -> QuotaExceeded:
+        """Returns the error for a tenant that is full."""
+        return QuotaExceeded(
+            f"tenant {self._tenant.name!r} has filled its share of the metadata store, "
+            f"{self._limit_bytes} bytes: delete files, versions, snapshots, unfinished uploads, "
+            "topics, groups or keys, or ask an operator to raise it (`holdfast tenant limits`)",
+            reason="metadata_limit",
+        )
+
+    def check_storage(self, growth: Account, needed_bytes: int) -> None:
+        """Raises QuotaExceeded unless the tenant may occupy `needed_bytes` more of flash."""
+        limit_bytes = self._tenant.storage_limit_bytes
+        used_bytes = self._used.stored_bytes + growth.stored_bytes
+        if needed_bytes and 0 < limit_bytes < used_bytes + needed_bytes:
+            raise QuotaExceeded(
+                f"tenant {self._tenant.name!r} has a storage limit of {limit_bytes} bytes; "
+                f"{used_bytes} are used, and this needs {needed_bytes} more, with redundancy: "
+                "delete files, versions, snapshots or records and wait for garbage collection, or "
+                "ask an operator to raise it (`holdfast tenant limits`)",
+                reason="storage_limit",
+            )
+
+    def describe(self) -> meta.TenantAccount:
+        """Returns the account as services send it."""
+        return meta.TenantAccount(
+            stored_bytes=self._used.stored_bytes,
+            storage_limit_bytes=self._tenant.storage_limit_bytes,
+            metadata_bytes=self._used.metadata_bytes,
+            metadata_limit_bytes=self._limit_bytes,
+            has_default_share=not self._tenant.metadata_limit_bytes,
+        )
+
+
+def describe_account(
+    view: StateView, tenant: records.TenantRecord, share_bytes: int
+) -> meta.TenantAccount | None:
+    """Returns a tenant's account, or None if the cluster keeps none yet."""
+    has_accounts = census_of(view.reader) is not None
+    return Allowance(view, tenant, share_bytes).describe() if has_accounts else None

@@ -1,0 +1,189 @@
+"""Says for each table of the store whose its rows are. A table without a rule cannot be written."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import lru_cache
+from typing import NamedTuple
+
+from holdfast_kvstore.objects.slices import CHUNK_BYTES
+from holdfast_kvstore.redundancy import Redundancy
+from holdfast_kvstore.spaces import SpaceSpec
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.namespace.slices import chunk_redundancy
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto import sites_pb2, streams_pb2
+
+_ROW_OVERHEAD_BYTES = 24
+_PAGE_BYTES = 4096
+_COMPANION_BYTES = 64
+
+
+class Rule(NamedTuple):
+    """Whose the rows of one table are."""
+
+    owner: Callable[[bytes, bytes], int]
+    """Returns, for a key and its value, the number of the tenant or else an id."""
+    is_by_id: bool = False
+    """The owner is the id of a volume, a topic or a layer's rows. `tables.OWNERS` has its tenant."""
+    keeps_id: bool = True
+    """False for rows that never outlast all other rows of their id, so need not be counted."""
+    extra_bytes: Callable[[bytes], int] | None = None
+    """Returns, for a value, what the row's companions in other tables are charged."""
+
+
+def _number_at(offset: int, length: int) -> Callable[[bytes, bytes], int]:
+    return lambda key, _: int.from_bytes(key[offset : offset + length])
+
+
+def _tenant_at(offset: int) -> Rule:
+    return Rule(_number_at(offset, 4))
+
+
+def _id_at(offset: int, *, keeps_id: bool = True) -> Rule:
+    return Rule(_number_at(offset, 8), is_by_id=True, keeps_id=keeps_id)
+
+
+def _session_bytes(value: bytes) -> int:
+    return 2 * _COMPANION_BYTES + sum(records.SessionRecord.FromString(value).result_bytes)
+
+
+_ACCESS_KEY = Rule(lambda _, value: records.AccessKeyRecord.FromString(value).tenant_number)
+_OF_CLUSTER = (
+    b"m",
+    tables.ACCOUNTS,
+    tables.DELETED_TENANTS,
+    tables.FLASH_MARKS,
+    tables.FORMER_MEMBERS,
+    tables.MEMBERS,
+    tables.MOVES,
+    tables.PEERS,
+    tables.SITE_HEARTBEAT,
+    tables.TENANT_NAMES,
+    tables.TENANTS,
+    tables.VOLUME_USAGE,
+)
+"""Only operators make these tables grow."""
+_COMPANIONS = (
+    tables.HELD_SLICES,
+    tables.LAYER_CHILDREN,
+    tables.LAYER_QUEUE,
+    tables.OWNERS,
+    tables.SESSION_ORDER,
+    tables.SESSION_RESULTS,
+    tables.SLICE_QUEUE,
+)
+"""Each of their rows goes with a row of another table, which is charged for it."""
+
+RULES: dict[bytes, Rule | None] = {
+    **dict.fromkeys((*_OF_CLUSTER, *_COMPANIONS)),
+    tables.ACCESS_KEYS: _ACCESS_KEY,
+    tables.AUDIT_HEADS: _tenant_at(1),
+    tables.AUDIT_ORDER: Rule(lambda _, value: int.from_bytes(value[:4])),
+    tables.AUDIT_RECORDS: _tenant_at(1),
+    tables.AUDIT_SEGMENTS: _tenant_at(1),
+    tables.DELETED_TOPICS: _id_at(10),
+    tables.DIVERGED_COPIES: _tenant_at(2),
+    tables.EXPORTS: _id_at(2),
+    tables.KEY_USES: _tenant_at(1),
+    tables.LAYER_ROWS: _id_at(1, keeps_id=False),
+    tables.LAYERS: Rule(
+        lambda _, value: records.LayerRecord.FromString(value).rows,
+        is_by_id=True,
+        extra_bytes=lambda _: 3 * _COMPANION_BYTES,
+    ),
+    tables.LIFECYCLE_VOLUMES: _id_at(1),
+    tables.MEMBERSHIP_BYTES: _tenant_at(2),
+    tables.MEMBERSHIP_QUEUE: Rule(_number_at(10, 8)),
+    tables.MEMBERSHIPS: _tenant_at(2),
+    tables.MERGE_QUEUE: _id_at(10),
+    tables.MOVED_SNAPSHOTS: Rule(lambda _, value: int.from_bytes(value), is_by_id=True),
+    tables.ORPHAN_QUEUE: _id_at(1),
+    tables.POOLS: _tenant_at(1),
+    tables.PRODUCER_QUEUE: _id_at(10),
+    tables.READ_LEASES: _id_at(2),
+    tables.REPLICAS: _id_at(2),
+    tables.REVOKED_KEYS: _ACCESS_KEY,
+    tables.SESSIONS: Rule(
+        lambda _, value: records.SessionRecord.FromString(value).tenant_number,
+        extra_bytes=_session_bytes,
+    ),
+    tables.SHARED_VOLUMES: _id_at(2),
+    tables.SLICES: Rule(
+        lambda _, value: records.SliceRecord.FromString(value).tenant_number,
+        extra_bytes=lambda _: _COMPANION_BYTES,
+    ),
+    tables.SNAPSHOT_NAMES: _tenant_at(1),
+    tables.SPACE_NAMES: _tenant_at(1),
+    tables.SPACES: Rule(
+        lambda _, value: SpaceSpec.decode(records.SpaceRecord.FromString(value).spec).tenant_number
+    ),
+    tables.TENANT_ACCESS_KEYS: _tenant_at(1),
+    tables.TOPIC_NAMES: _tenant_at(2),
+    tables.TOPIC_ROWS: _id_at(2, keeps_id=False),
+    tables.TOPICS: _id_at(2),
+    tables.TRIGGERS: _tenant_at(1),
+    tables.TRIM_QUEUE: _id_at(10),
+    tables.UPLOAD_QUEUE: _id_at(9),
+    tables.VOLUME_NAMES: _tenant_at(1),
+    tables.VOLUME_TRIGGERS: _id_at(1),
+    tables.VOLUMES: _id_at(1),
+}
+"""By the first one or two bytes of a key. None: the table's rows are not charged themselves."""
+
+NAMING_TABLES = (tables.VOLUMES, tables.TOPICS, tables.REPLICAS)
+"""Their rows say whose a new id is. A replica's tenant is that of its volume, so it comes later."""
+
+
+def rule_of(key: bytes) -> Rule | None:
+    """Returns the rule of a key's table. Raises KeyError if it has none."""
+    return RULES[key[:1]] if key[:1] in RULES else RULES[key[:2]]
+
+
+def row_bytes(rule: Rule, key: bytes, value: bytes) -> int:
+    """Returns what a row is charged. LMDB gives a row of over half a page whole pages."""
+    nbytes = len(key) + len(value) + _ROW_OVERHEAD_BYTES
+    if nbytes > _PAGE_BYTES // 2:
+        nbytes += -nbytes % _PAGE_BYTES
+    return nbytes + rule.extra_bytes(value) if rule.extra_bytes else nbytes
+
+
+def slice_bytes(value: bytes) -> int:
+    """Returns the flash that the slice of a stored `SliceRecord` may occupy."""
+    record = records.SliceRecord.FromString(value)
+    return record.chunks * stored_chunk_bytes(record.redundancy, record.size_class)
+
+
+@lru_cache(maxsize=1024)
+def stored_chunk_bytes(redundancy: str, size_class: int) -> int:
+    """Returns the flash that one chunk occupies on all its owners."""
+    scheme = chunk_redundancy(Redundancy.parse(redundancy), CHUNK_BYTES[size_class])
+    return scheme.owners * scheme.chunk_bytes(CHUNK_BYTES[size_class])
+
+
+class Named(NamedTuple):
+    """What a row of `NAMING_TABLES` says."""
+
+    tenant_number: int
+    """0 for a replica."""
+    id: int
+    layers: list[int]
+
+
+def named_by(key: bytes, value: bytes) -> Named:
+    """Returns the tenant, the id and the top layers of a volume, snapshot, topic or replica."""
+    if key.startswith(tables.TOPICS):
+        topic = streams_pb2.TopicRecord.FromString(value)
+        return Named(topic.tenant_number, topic.id, [])
+    if key.startswith(tables.VOLUMES):
+        volume = ns.VolumeRecord.FromString(value)
+        return Named(volume.tenant_number, volume.id, list(_layers_of(volume)))
+    replica = sites_pb2.Replica.FromString(value)
+    layers = _layers_of(replica.head.record, replica.staged.record, *replica.snapshots)
+    return Named(0, int.from_bytes(key[2:]), [*filter(None, [replica.layer]), *layers])
+
+
+def _layers_of(*volumes: ns.VolumeRecord) -> Iterator[int]:
+    for volume in volumes:
+        yield from filter(None, (volume.layer, volume.private_rows))

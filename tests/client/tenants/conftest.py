@@ -1,0 +1,52 @@
+"""A cluster with the smallest metadata store, and otherwise with default limits."""
+
+import itertools
+from contextlib import ExitStack
+
+import pytest
+
+import holdfast
+from holdfast.local_cluster.waiting import wait_for
+from tests.patience import PATIENT
+
+STORE_BYTES = 16 << 20
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="package")
+def small_store():
+    layout = holdfast.LocalLayout(arena_mib=64, flash_mib=256, gc_grace_s=2, down_after_ms=15_000)
+    with holdfast.LocalCluster(layout) as running:
+        member = running.members[0]
+        member.stop()
+        config = running.directory / "meta-1" / "config.toml"
+        config.write_text(f"{config.read_text()}\n[raft]\nstate_bytes_max = {STORE_BYTES}\n")
+        member.start()
+        running.wait_for_members()
+        running.wait_for_nodes(1)
+        yield running
+
+
+def tenant_named(running, name):
+    return next((it for it in running.admin.list_tenants() if it.name == name), None)
+
+
+@pytest.fixture
+def new_tenant(small_store):
+    """Creates tenants and returns their connections. They are deleted after the test."""
+    admin = small_store.admin
+
+    def remove(name):
+        if tenant_named(small_store, name):
+            admin.delete_tenant(name, with_data=True)
+        wait_for("the deletion", lambda: not tenant_named(small_store, name), 60)
+
+    def create():
+        name = f"tenant-{next(_numbers)}"
+        key = admin.create_tenant(name).api_key
+        stack.callback(remove, name)
+        connection = holdfast.connect(small_store.address, tenant=name, key=key, timeouts=PATIENT)
+        return stack.enter_context(connection)
+
+    with ExitStack() as stack:
+        yield create

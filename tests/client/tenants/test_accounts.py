@@ -1,0 +1,130 @@
+"""Accounts follow every row: through an upgrade, garbage collection and a tenant's deletion."""
+
+import random
+
+import pytest
+
+from holdfast._volumes.data import reading, writing
+from holdfast.errors import QuotaExceeded
+from holdfast_metanode.commands.tenants import delete_tenant
+from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.accounting import census, owners
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import meta_pb2 as meta
+from holdfast_proto import namespace_pb2 as ns
+from tests.client.volumes.in_process import DictTransfer, InProcess
+from tests.metanode.accounts import check_accounts, stored_accounts
+
+
+@pytest.fixture(autouse=True)
+def dict_transfers(monkeypatch):
+    for module in (reading, writing):
+        monkeypatch.setattr(module, "Transfer", DictTransfer)
+
+
+def accounts(cluster):
+    with cluster.rig.store.read() as reader:
+        check_accounts(reader)
+        return stored_accounts(reader)
+
+
+def change_something(cluster, volumes, chance):
+    volume, name = chance.choice(volumes), f"n{chance.getrandbits(40)}"
+    path, kind = f"d{chance.randrange(3)}/{chance.randrange(9)}", chance.randrange(10)
+    if kind == 0:
+        volume.snapshot(name)
+    elif kind == 1:
+        volumes.append(volume.clone(name))
+    elif kind == 2:
+        volume.create_upload(path).put_part(1, b"part" * 2000)
+    elif kind == 3 and volume.exists(path):
+        volume.delete(path)
+    else:
+        volume.put(path, b"x" * chance.choice([10, 3000, 70_000]))
+
+
+def test_every_table_has_a_rule():
+    prefixes = {it for it in vars(tables).values() if isinstance(it, bytes)}
+    assert len(prefixes) > 50
+    for prefix in prefixes:
+        owners.rule_of(prefix + bytes(20))
+    assert set(owners.RULES) - {b"m"} <= prefixes
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_rows_of_an_earlier_level_are_counted_while_the_tenant_goes_on(monkeypatch, seed):
+    with monkeypatch.context() as patch:
+        patch.setattr(levels, "LEVEL_MAX", levels.VOLUMES)
+        cluster = InProcess()
+    chance, volumes = random.Random(seed), [cluster.volume("first", create=True)]
+    for _ in range(80):
+        change_something(cluster, volumes, chance)
+    assert not cluster.rows(tables.ACCOUNTS) | cluster.rows(tables.OWNERS), "old members have none"
+    monkeypatch.setattr(census, "_RECORDS_PER_STEP", 2)
+    monkeypatch.setattr(census, "_ROWS_PER_STEP", 17)
+    cluster.rig.apply(raise_level=records.RaiseLevel(level=levels.RECOVERY))
+    for steps in range(1000):
+        with cluster.rig.store.read() as reader:
+            if census.is_complete(reader):
+                break
+        change_something(cluster, volumes, chance)
+        cluster.collect()
+    assert 20 < steps < 999
+    (account,) = accounts(cluster).values()
+    assert account.stored_bytes > 70_000
+
+
+def test_a_deleted_tenant_leaves_no_row_and_no_chunk_behind(monkeypatch):
+    monkeypatch.setattr(delete_tenant, "_ROWS_PER_STEP", 10)
+    cluster = InProcess()
+    chance, volumes = random.Random(1), [cluster.volume("first", create=True)]
+    for _ in range(100):
+        change_something(cluster, volumes, chance)
+    marked = cluster.rig.apply(delete_tenant=records.DeleteTenant(name="t", with_data=True))
+    assert marked.tenant.state == meta.TENANT_STATE_DELETING
+    cluster.rig.now_ms += 8 * 86_400_000  # The queue of uploads is swept when they expire.
+    cluster.collect_all()
+    assert not accounts(cluster)
+    for table in (tables.TENANTS, tables.SPACES, tables.OWNERS, tables.DELETED_TENANTS):
+        assert not cluster.rows(table)
+    assert not cluster.chunks
+
+
+def test_the_rows_of_a_deleted_volume_stay_charged_until_they_are_gone():
+    cluster = InProcess()
+    volume = cluster.volume("v", create=True)
+    for _ in range(100):
+        volume.create_upload("file")
+    cluster.delete_volume("v", force=True)
+    cluster.collect_all()
+    assert len(cluster.rows(tables.UPLOAD_QUEUE)) == 100
+    assert accounts(cluster)[1].metadata_bytes > 100 * 40
+
+
+def test_a_refused_command_changes_nothing():
+    cluster = InProcess()
+    volume = cluster.volume("v", create=True)
+    before = accounts(cluster)
+    limit = meta.UpdateTenantRequest(name="t", metadata_limit_bytes=before[1].metadata_bytes + 50)
+    cluster.rig.apply(update_tenant=limit)
+    with pytest.raises(QuotaExceeded, match="share of the metadata"):
+        volume.clone("copy")
+    assert accounts(cluster) == before
+    assert len(cluster.rows(tables.VOLUMES)) == 1
+
+
+def test_the_results_that_are_kept_for_retries_are_charged_and_bounded():
+    cluster = InProcess()
+    rig = cluster.rig
+    rig.apply(update_tenant=meta.UpdateTenantRequest(name="t", metadata_limit_bytes=100_000))
+    renewal = ns.WriteOperation(kind=ns.WriteOperation.RENEW, slices=[bytes(16)] * 500)
+    batch = records.WriteFiles(principal=cluster.principal, operations=[renewal])
+    for client in range(100):
+        result = rig.apply(client.to_bytes(8), 1, write_files=batch, tenant_number=1)
+        assert len(result.batch.results[0].slices) == 500
+    kept = sum(map(len, cluster.rows(tables.SESSION_RESULTS).values()))
+    assert 100_000 < kept <= accounts(cluster)[1].metadata_bytes < 140_000
+    rig.now_ms += 2 * 3_600_000
+    for _ in range(10):
+        cluster.collect()
+    assert not accounts(cluster)
