@@ -163,7 +163,7 @@ groups:
         annotations:
           summary: "The space of deleted files is not freed: check that every data node is up"
       - alert: HoldfastTenantNearQuota
-        expr: holdfast_metanode_tenant_volume_bytes / (holdfast_metanode_tenant_quota_bytes > 0) > 0.9 or holdfast_metanode_tenant_files / (holdfast_metanode_tenant_quota_files > 0) > 0.9
+        expr: holdfast_metanode_tenant_volume_bytes / (holdfast_metanode_tenant_quota_bytes > 0) > 0.9 or holdfast_metanode_tenant_files / (holdfast_metanode_tenant_quota_files > 0) > 0.9 or holdfast_metanode_tenant_stored_bytes / (holdfast_metanode_tenant_storage_limit_bytes > 0) > 0.9 or holdfast_metanode_tenant_metadata_bytes / (holdfast_metanode_tenant_metadata_limit_bytes > 0) > 0.9
         for: 15m
         labels: {severity: info}
         annotations:

@@ -67,6 +67,7 @@ READ_MEMBERSHIP = Method(_PREFIX + "Streams/ReadMembership", streams.StoredMembe
 
 LOCATE = Method(_PREFIX + "Sites/Locate", sites_pb2.Location)
 FORWARD = Method(_PREFIX + "Sites/Forward", sites_pb2.SiteReply)
+CHECK_COPY = Method(_PREFIX + "Sites/CheckCopy", sites_pb2.CopyCheck)
 DESCRIBE_SHARING = Method(_PREFIX + "Sites/DescribeSharing", sites_pb2.SharingStatus)
 SHARE_VOLUME = Method(_PREFIX + "Sites/ShareVolume", sites_pb2.SharingStatus)
 UNSHARE_VOLUME = Method(_PREFIX + "Sites/UnshareVolume", sites_pb2.SharingStatus)

@@ -86,6 +86,17 @@ class VolumeBatch:
         ]
         return _finished(_entries(self._namespace.read_all(operations)), return_exceptions)
 
+    def copy(
+        self, pairs: Iterable[tuple[str, str]], *, return_exceptions: bool = False
+    ) -> list[Any]:
+        """Copies each (source, path) in the volume, and returns its entry. See `Volume.copy`."""
+        kind = ns.WriteOperation.COPY
+        operations = [
+            ns.WriteOperation(kind=kind, volume=self._id, source=source, path=path)
+            for source, path in map(checked_paths, pairs)
+        ]
+        return _finished(_entries(self._namespace.write_all(operations)), return_exceptions)
+
     def delete(
         self, paths: Iterable[str], *, recursive: bool = False, return_exceptions: bool = False
     ) -> list[Any]:

@@ -269,6 +269,7 @@ class Files:
         try:
             return self._apply(operation)
         except Unsupported:
+            self._namespace.router.check_copy(origin._writer.volume, self._writer.volume)
             with origin.open(source) as file:
                 old: Entry = file.entry  # type: ignore[attr-defined]
                 kept = Attributes(metadata=old.metadata, mode=old.mode, uid=old.uid, gid=old.gid)

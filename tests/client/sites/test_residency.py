@@ -108,6 +108,38 @@ def test_clones_snapshots_and_copies_do_not_escape_a_rule(clients, shared, eu):
     wait_for("the audit record", refusals, 60)
 
 
+@pytest.mark.parametrize("caller", ["eu", "us"])
+def test_a_copy_between_sites_does_not_escape_a_rule(clients, shared, eu, caller):
+    shared.home.put("file", DATA)
+    shared.home.snapshot("before")
+    abroad = clients["us"].volume(f"{shared.name}-abroad", create=True)
+    clients["us"].sharing(abroad.name).share("eu")
+    target = clients[caller].volume(abroad.name)
+    target.copy("file", "allowed", source_volume=clients[caller].volume(shared.name))
+    selectors = {"store": "region=eu", "read": ["region=eu", "region=us"]}
+    set_and_purge(eu, shared.name, **selectors)
+
+    def is_refused(copy):
+        try:
+            copy()
+        except holdfast.PermissionDenied as error:
+            return "no residency policy as strict" in error.message
+        return False
+
+    live = clients[caller].volume(shared.name)
+    wait_for(
+        "the rule", lambda: is_refused(lambda: target.copy("file", "a", source_volume=live)), 60
+    )
+    uploads = target.objects.uploads
+    upload = uploads.create("b").id
+    for volume in (live, clients[caller].volume(f"{shared.name}@before")):
+        source = holdfast.CopySource(volume.objects, "file")
+        assert is_refused(lambda: target.copy("file", "b", source_volume=volume))  # noqa: B023
+        assert is_refused(lambda: target.objects.copy(source, "b"))  # noqa: B023
+        assert is_refused(lambda: uploads.copy_part(source, 0, 10, "b", upload, 1))  # noqa: B023
+    assert not abroad.exists("b")
+
+
 def test_the_report_names_the_earlier_clones_that_a_purge_leaves(clients, shared, eu, run_at):
     child = shared.home.clone(f"{shared.name}-child")
     grandchild = child.clone(f"{shared.name}-grandchild")

@@ -63,13 +63,16 @@ def test_rows_of_an_earlier_level_are_counted_while_the_tenant_goes_on(monkeypat
     monkeypatch.setattr(census, "_RECORDS_PER_STEP", 2)
     monkeypatch.setattr(census, "_ROWS_PER_STEP", 17)
     cluster.rig.apply(raise_level=records.RaiseLevel(level=levels.RECOVERY))
-    for steps in range(1000):
+
+    def is_complete():
         with cluster.rig.store.read() as reader:
-            if census.is_complete(reader):
-                break
+            return census.is_complete(reader)
+
+    steps = 0
+    while not is_complete() and (steps := steps + 1) < 1000:
         change_something(cluster, volumes, chance)
         cluster.collect()
-    assert 20 < steps < 999
+    assert 20 < steps < 1000
     (account,) = accounts(cluster).values()
     assert account.stored_bytes > 70_000
 

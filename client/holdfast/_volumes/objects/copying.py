@@ -47,7 +47,7 @@ def copy_from(writer: Writer, operation: ns.WriteOperation, source: CopySource) 
     try:
         return writer.namespace.write(operation).entry
     except Unsupported:
-        pass
+        writer.namespace.router.check_copy(origin.volume, writer.volume)
     stream = Stream(writer, put)
     try:
         with source.objects.open(source.key, source.version) as file:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from threading import Event, Lock
 from time import monotonic
 from typing import TYPE_CHECKING, Any
@@ -14,7 +15,7 @@ from holdfast._meta.metadata_methods import Method, Reply
 from holdfast._volumes.batcher import Batcher, Operation, Outcome, route_of
 from holdfast._volumes.leases import Lease
 from holdfast._volumes.sites.home import Home
-from holdfast.errors import Expired, HoldfastError, Unavailable, Unsupported
+from holdfast.errors import Expired, HoldfastError, Unavailable, Unsupported, VersionSkew
 from holdfast_kvstore.sites import ADOPT, LEASE_MS, MOVED
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -101,6 +102,13 @@ class Router:
             return [gone if is_bound and route_of(each) == MOVED else each for each in outcomes]
 
         return self._run(operations, send, _CHANGE_WAIT_S)
+
+    def check_copy(self, source: ns.VolumeRecord, target: ns.VolumeRecord) -> None:
+        """Raises PermissionDenied if a copy that the client carries out would escape a policy."""
+        if source.name != target.name:
+            with suppress(VersionSkew):  # Metadata nodes of an earlier release cannot tell.
+                check = pb.CopyCheck(source=source.name, target=target.name)
+                self._namespace.call(methods.CHECK_COPY, check)
 
     def _send_writes(
         self, home: Home | None, operations: Sequence[ns.WriteOperation]

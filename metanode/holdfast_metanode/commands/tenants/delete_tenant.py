@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError
-from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.operation import Operation, declare
 from holdfast_metanode.commands.sites.copies import drop_volume
 from holdfast_metanode.commands.spaces.delete_space import remove_space
 from holdfast_metanode.commands.topics import manage as topics
@@ -22,9 +24,15 @@ from holdfast_proto import streams_pb2
 
 _RETRY_MS = 5_000
 _ROWS_PER_STEP = 1000
+_DELETE_TOPIC: Operation[Any] = topics.delete
+_DELETE_VOLUME: Operation[Any] = delete_volume.apply
 
 
-@declare("delete_tenant", level=lambda it: levels.RECOVERY if it.with_data else levels.INITIAL)
+def _level(operation: records.DeleteTenant) -> int:
+    return levels.RECOVERY if operation.with_data else levels.INITIAL
+
+
+@declare("delete_tenant", level=_level)
 def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
     """With its data, a large tenant is only marked, and garbage collection deletes the rest.
 
@@ -80,7 +88,7 @@ def _delete_some(change: Change, number: int) -> bool:
             budget -= volume.snapshots
         elif name := next(topic_names(reader, number), None):
             request = streams_pb2.TopicRequest(topic=name)
-            topics.delete.handler(change, records.TopicCommand(principal=owner, request=request))
+            _DELETE_TOPIC.handler(change, records.TopicCommand(principal=owner, request=request))
         elif space := next(change.spaces_of(number), None):
             remove_space(change, tenant, space)
         elif key_id := next(access.access_key_ids(reader, number), None):
@@ -100,7 +108,7 @@ def _delete_volume(change: Change, owner: records.Principal, volume: ns.VolumeRe
         drop_volume(change, *sites.get_shared(change.reader, volume.id))
     else:
         request = ns.VolumeRequest(name=volume.name, force=True)
-        delete_volume.apply.handler(change, records.VolumeCommand(principal=owner, request=request))
+        _DELETE_VOLUME.handler(change, records.VolumeCommand(principal=owner, request=request))
 
 
 def _continue_at(change: Change, number: int, due_ms: int) -> None:

@@ -24,7 +24,7 @@ from holdfast_metanode.services.sites.status import sharing_status
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slices import find_slice
-from holdfast_metanode.state.sites import records
+from holdfast_metanode.state.sites import records, residency
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2
 from holdfast_proto import namespace_pb2 as ns
@@ -53,6 +53,22 @@ class SitesService(SitesServicer):
             epoch=shared.sharing.epoch,
             spaces=shared.cache_spaces if volume.is_away else volume.spaces,
         )
+
+    @not_audited
+    async def CheckCopy(self, request: pb.CopyCheck, context: Any) -> pb.CopyCheck:
+        await self._member.proposer.read_point()
+        with self._member.machine.view() as view:
+            _, caller = authenticate(self._member, view)
+            volumes = []
+            for name in (request.source, request.target):
+                check_volume_name("volume", name)
+                caller.require_volume(name)
+                volume = catalog.find_volume(view.reader, caller.tenant_number, name)
+                volumes.append(
+                    volume or catalog.get_volume(view.reader, caller.tenant_number, name)
+                )
+            residency.check_copy(view.reader, *volumes)
+        return pb.CopyCheck()
 
     @not_audited
     async def Forward(self, request: pb.SiteCall, context: Any) -> pb.SiteReply:

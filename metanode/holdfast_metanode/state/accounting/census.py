@@ -12,7 +12,7 @@ from itertools import islice
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import owners
 from holdfast_metanode.state.accounting.ledger import Ledger, assign_id, census_of, tenant_of_id
-from holdfast_metanode.state.namespace.layers import get_layer
+from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto.command_pb2 import CensusRecord
 
@@ -43,11 +43,8 @@ def _find_owners(writer: Writer, census: CensusRecord) -> None:
         tenant_number, number, layers = owners.named_by(key, value)
         tenant_number = tenant_number or tenant_of_id(writer, number)
         assign_id(writer, number, tenant_number)
-        for layer in layers:
-            while layer:
-                record = get_layer(writer, layer)
-                assign_id(writer, record.rows, tenant_number)
-                layer = record.parent
+        for rows in {rows for layer in layers for rows in stack_of(writer, layer)}:
+            assign_id(writer, rows, tenant_number)
     if not census.next_key:
         census.phase = CensusRecord.COUNTING
 

@@ -26,7 +26,7 @@ class Rule(NamedTuple):
     owner: Callable[[bytes, bytes], int]
     """Returns, for a key and its value, the number of the tenant or else an id."""
     is_by_id: bool = False
-    """The owner is the id of a volume, a topic or a layer's rows. `tables.OWNERS` has its tenant."""
+    """The owner is the id of a volume, topic or layer's rows. `tables.OWNERS` has its tenant."""
     keeps_id: bool = True
     """False for rows that never outlast all other rows of their id, so need not be counted."""
     extra_bytes: Callable[[bytes], int] | None = None

@@ -111,13 +111,18 @@ def lacking_rule(
     reader: Reader, source: ns.VolumeRecord, target: ns.VolumeRecord
 ) -> ResidencyRule | None:
     """Returns a rule of `source` that data would escape in `target`, if there is one."""
-    for rule in own_rules(reader, source):
-        kept: Sequence[ResidencyRule] = rules_of(reader, target)
-        if target.is_away:
-            kept = records.get_shared(reader, target.id)[1].sharing.residency
+    kept = _rules_at_home(reader, target)
+    is_local = not (source.is_away or target.is_away)  # Then the tenant's rule binds both.
+    for rule in own_rules(reader, source) if is_local else _rules_at_home(reader, source):
         if not any(is_as_strict(each, rule) for each in (ResidencyRule(), *kept)):
             return rule
     return None
+
+
+def _rules_at_home(reader: Reader, volume: ns.VolumeRecord) -> Sequence[ResidencyRule]:
+    if volume.is_away:
+        return records.get_shared(reader, volume.id)[1].sharing.residency
+    return rules_of(reader, volume)
 
 
 def check_copy(reader: Reader, source: ns.VolumeRecord, target: ns.VolumeRecord) -> None:

@@ -21,6 +21,7 @@ from holdfast.errors import (
     ConditionFailed,
     HoldfastError,
     NotFound,
+    PermissionDenied,
     Unsupported,
 )
 from holdfast.gateways._server.tables import entries
@@ -88,6 +89,20 @@ class Namespaces(MetastoreCatalog):
         levels = self.identifier_to_tuple(namespace)
         self._marker(levels)
         return self._children(levels, entries.POINTER_SUFFIX)
+
+    def visible_tables(self, name: Identifier) -> Iterator[Identifier]:
+        """Yields the tables below the highest namespace around `name` that the key can list."""
+        for depth in range(len(name)):
+            with suppress(PermissionDenied):
+                pending = self.list_namespaces(name[:depth])
+                break
+        else:
+            return
+        yield from self.list_tables(name[:depth]) if depth else ()
+        while pending:
+            with suppress(NoSuchNamespaceError):
+                yield from self.list_tables(namespace := pending.pop())
+                pending += self.list_namespaces(namespace)
 
     def list_views(self, namespace: str | Identifier) -> list[Identifier]:
         return []

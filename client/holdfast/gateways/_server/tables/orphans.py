@@ -14,7 +14,7 @@ import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 
-from pyiceberg.exceptions import NoSuchNamespaceError, NoSuchTableError
+from pyiceberg.exceptions import NoSuchTableError
 from pyiceberg.manifest import ManifestFile
 from pyiceberg.typedef import Identifier
 
@@ -24,13 +24,8 @@ from holdfast.gateways._server.tables import properties
 from holdfast.gateways._server.tables.entries import was_found
 from holdfast.gateways._server.tables.expiry import now_ms
 from holdfast.gateways._server.tables.own_files import OwnFiles, entries_of, manifests_of, name_of
-from holdfast.gateways._server.tables.warehouse import (
-    METADATA_SUFFIXES,
-    REGISTERED,
-    UNREFERENCED,
-    TableState,
-    Warehouse,
-)
+from holdfast.gateways._server.tables.ownership import REGISTERED, UNREFERENCED
+from holdfast.gateways._server.tables.warehouse import METADATA_SUFFIXES, TableState, Warehouse
 
 _HEAD_BYTES = 4096
 _TABLE_UUID = re.compile(rb'"table-uuid"\s*:\s*"([^"]*)"')
@@ -156,7 +151,14 @@ def _sharing_tables(
 ) -> Iterator[TableState]:
     """Yields those tables that the key can read and that may refer to this one's files."""
     is_registered = warehouse.volume.exists(state.directory + REGISTERED)
-    for other_name in _visible_tables(warehouse, name, must_see_all=is_registered):
+    if is_registered:
+        try:
+            warehouse.list_namespaces()
+        except PermissionDenied:
+            raise SharedFilesError(
+                "the table was registered, and the key cannot list the volume's other tables"
+            ) from None
+    for other_name in warehouse.visible_tables(name):
         try:
             other = warehouse.state_of(other_name)
         except PermissionDenied:
@@ -172,23 +174,3 @@ def _sharing_tables(
             or properties.may_have_outside_files(other.metadata)
         ):
             yield other
-
-
-def _visible_tables(
-    warehouse: Warehouse, name: Identifier, must_see_all: bool
-) -> Iterator[Identifier]:
-    for depth in range(len(name)):
-        with suppress(PermissionDenied):
-            pending = warehouse.list_namespaces(name[:depth])
-            break
-        if must_see_all:
-            raise SharedFilesError(
-                "the table was registered, and the key cannot list the volume's other tables"
-            )
-    else:
-        return
-    yield from warehouse.list_tables(name[:depth]) if depth else ()
-    while pending:
-        with suppress(NoSuchNamespaceError):
-            yield from warehouse.list_tables(namespace := pending.pop())
-            pending += warehouse.list_namespaces(namespace)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gzip
 import uuid
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -28,11 +28,12 @@ from holdfast.errors import (
     NotFound,
     OutcomeUnknown,
     PermissionDenied,
+    QuotaExceeded,
     Unsupported,
 )
 from holdfast.gateways._server.maintainer import report_commit
+from holdfast.gateways._server.tables import ownership
 from holdfast.gateways._server.tables import properties as settings
-from holdfast.gateways._server.tables.avro import FILE_BYTES_MAX, LocationReader
 from holdfast.gateways._server.tables.entries import (
     Pointer,
     directory_of,
@@ -42,15 +43,18 @@ from holdfast.gateways._server.tables.entries import (
 )
 from holdfast.gateways._server.tables.file_io import VolumeFileIO
 from holdfast.gateways._server.tables.namespaces import ATTEMPTS_MAX, Namespaces
+from holdfast.gateways._server.tables.relocation import Relocation
 from holdfast.gateways._server.tables.updates import check_requirements, updated
 from holdfast.gateways._server.tables.yielding import past_compactions
 
 METADATA_BYTES_MAX = 16 << 20
 METADATA_SUFFIXES = (".metadata.json", ".metadata.json.gz")
-REGISTERED = "metadata/holdfast-registered"
-"""In a location: an empty file which says that several tables may share the location's files."""
-UNREFERENCED = "metadata/holdfast-unreferenced"
-"""In a location: the files that maintenance has found unreferenced, and will delete."""
+_NOT_APPLIED = (
+    *ownership.UNREADABLE,
+    ConditionFailed,
+    QuotaExceeded,
+    iceberg.TableAlreadyExistsError,
+)
 _LOG = structlog.get_logger("gateway")
 
 
@@ -69,6 +73,11 @@ class TableState:
     def directory(self) -> str:
         """The path of the table's location, with a final "/"."""
         return self.io.path_of(self.metadata.location.rstrip("/")) + "/"
+
+    def pointer(self) -> bytes:
+        """Returns the content of the pointer that makes this the current version."""
+        path, directory = self.io.path_of(self.metadata_location), self.directory.removesuffix("/")
+        return Pointer(metadata=path, directory=directory, origins=self.io.origins).encode()
 
 
 class Warehouse(Namespaces):
@@ -110,7 +119,7 @@ class Warehouse(Namespaces):
         if self.table_exists(name):
             raise _table_exists(name)
         io, table_uuid = VolumeFileIO(self.volume), uuid.uuid4()
-        default = directory_of(name).removesuffix("/") + _suffix_of(table_uuid)
+        default = directory_of(name).removesuffix("/") + ownership.suffix_of(table_uuid)
         location = io.location_of(io.path_of(location.rstrip("/")) if location else default)
         schema = self._convert_schema_if_needed(schema)
         properties = settings.of_new_table(properties, schema)
@@ -166,7 +175,9 @@ class Warehouse(Namespaces):
         except (ConditionFailed, NotFound):
             return None
         if settings.flag(metadata, TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED, False):
-            self._delete_unlogged(base, state)
+            is_at_home = state.directory.startswith(directory_of(name[:-1]))
+            if is_at_home or not ownership.has_twin(self, name, state):
+                self._delete_unlogged(base, state)
         return state
 
     def register(self, name: Identifier, location: str, overwrite: bool = False) -> TableState:
@@ -181,26 +192,61 @@ class Warehouse(Namespaces):
         try:
             with self._inside(name[:-1]):
                 with suppress(PermissionDenied):
-                    self.volume.put(f"{directory}/{REGISTERED}", b"")
+                    self.volume.put(f"{directory}/{ownership.REGISTERED}", b"")
                 self.volume.put(pointer_of(name), pointer.encode(), if_absent=not overwrite)
         except AlreadyExists:
             raise _table_exists(name) from None
         return TableState(metadata, io.location_of(path), io)
 
     def rename(self, source: Identifier, target: Identifier) -> None:
-        """Renames a table atomically. Its files stay where they are."""
+        """Renames a table atomically. If its files lie in its namespace, they follow it."""
         if not self.table_exists(source):
             raise _no_such_table(source)
         if source == target:
             raise _table_exists(target)
+        with self._inside(target[:-1]):
+            if source[:-1] == target[:-1] or not self._move(source, target):
+                self._rename_pointer(source, target)
+        report_commit((self.volume.name, *target))
+
+    def _rename_pointer(self, source: Identifier, target: Identifier) -> None:
         try:
-            with self._inside(target[:-1]):
-                self.volume.rename(pointer_of(source), pointer_of(target), if_absent=True)
+            self.volume.rename(pointer_of(source), pointer_of(target), if_absent=True)
         except NotFound:
             raise _no_such_table(source) from None
         except AlreadyExists:
             raise _table_exists(target) from None
-        report_commit((self.volume.name, *target))
+
+    def _move(self, source: Identifier, target: Identifier) -> bool:
+        """Returns False, and does nothing, unless the files are the table's own in its namespace.
+
+        The copy is committed before the rename, so the table is whole after a crash at any step.
+        """
+        old = self.state_of(source)
+        if not old.directory.startswith(directory_of(source[:-1])) or ownership.has_twin(
+            self, source, old
+        ):
+            return False
+        if self.table_exists(target):
+            raise _table_exists(target)
+        unique = f"-{uuid.uuid4().hex[:8]}{ownership.suffix_of(old.metadata.table_uuid)}/"
+        directory = directory_of(target).removesuffix("/") + unique
+        obsolete, new = ownership.own_paths(old), None
+        try:
+            metadata = Relocation(old.io, old.directory, directory).run(old.metadata)
+            new = self._store(source, old, metadata)
+            self._rename_pointer(source, target)
+        except _NOT_APPLIED as error:
+            with suppress(HoldfastError):
+                if new is not None:
+                    self.volume.put(pointer_of(source), old.pointer(), if_match=new.etag)
+                self.volume.delete(directory, recursive=True, missing_ok=True)
+            if isinstance(error, ConditionFailed):
+                raise iceberg.CommitFailedException("The table changed during the move") from None
+            raise
+        if not ownership.is_used_by_others(self, target, old):
+            self._delete_paths(obsolete)
+        return True
 
     # ------------------------------------------------------------------------ pyiceberg's Catalog
 
@@ -257,20 +303,15 @@ class Warehouse(Namespaces):
         """Drops a table and deletes its files, but none outside its location."""
         name = self.identifier_to_tuple(identifier)
         state = self.state_of(name)
-        metadata, io = state.metadata, state.io
-        directory = io.path_of(metadata.location)
-        if not settings.flag(metadata, settings.GC_ENABLED, True):
-            paths = set()  # Another table shares the files.
-        elif directory.endswith(_suffix_of(metadata.table_uuid)):
-            paths = {f"{directory}/"}
-        else:  # A directory that the user chose may hold other files.
-            paths = {path for path in _files_of(state) if path.startswith(f"{directory}/")}
-            paths |= {f"{directory}/{REGISTERED}", f"{directory}/{UNREFERENCED}"}
+        paths = set() if ownership.has_twin(self, name, state) else ownership.own_paths(state)
         try:
             self.volume.delete(pointer_of(name), if_match=state.etag)
         except (ConditionFailed, NotFound):
             raise iceberg.CommitFailedException("The table changed during the purge") from None
-        is_tree = paths == {f"{directory}/"}
+        self._delete_paths(paths)
+
+    def _delete_paths(self, paths: set[str]) -> None:
+        is_tree = any(path.endswith("/") for path in paths)
         for outcome in self.volume.batch.delete(paths, recursive=is_tree, return_exceptions=True):
             was_found(outcome)
 
@@ -359,36 +400,6 @@ def _without_code(metadata: TableMetadata) -> TableMetadata:
     properties = dict(metadata.properties)
     properties.pop(TableProperties.WRITE_PY_LOCATION_PROVIDER_IMPL, None)
     return metadata.model_copy(update={"properties": properties})
-
-
-def _files_of(state: TableState) -> Iterator[str]:
-    """Yields the paths of the table's files that are in the volume."""
-    metadata, io = state.metadata, state.io
-    locations = {state.metadata_location, *(one.metadata_file for one in metadata.metadata_log)}
-    locations |= {one.statistics_path for one in metadata.statistics}
-    locations |= {one.statistics_path for one in metadata.partition_statistics}
-    reader = LocationReader()
-
-    def named_in(files: set[str]) -> set[str]:
-        named: set[str] = set()
-        for file in files:
-            content = b""
-            with suppress(NotFound, InvalidArgument):
-                content = io.volume.get(io.path_of(file), length=FILE_BYTES_MAX + 1)
-            named |= reader.locations(content)
-        return named
-
-    lists = {snapshot.manifest_list for snapshot in metadata.snapshots}
-    manifests = named_in(lists)
-    locations |= lists | manifests | named_in(manifests)
-    for location in locations:
-        with suppress(InvalidArgument):
-            yield io.path_of(location)
-
-
-def _suffix_of(table_uuid: uuid.UUID) -> str:
-    """Ends the name of a directory that the catalog chose, and that only this table uses."""
-    return f"-{table_uuid.hex[:12]}"
 
 
 def _no_such_table(name: Identifier) -> Exception:
