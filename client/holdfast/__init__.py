@@ -51,6 +51,7 @@ from holdfast._meta.audit.values import (
     AuditRecord,
     AuditReport,
     AuditRetention,
+    AuditSettings,
     AuditUsage,
 )
 from holdfast._meta.fault_tolerance import FaultTolerance, Survival
@@ -157,6 +158,7 @@ __all__ = [
     "AuditRecord",
     "AuditReport",
     "AuditRetention",
+    "AuditSettings",
     "AuditUsage",
     "BlockStat",
     "Busy",

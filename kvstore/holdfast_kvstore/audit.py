@@ -15,8 +15,12 @@ GATEWAY_HEADER = "holdfast-gateway"
 PROTOCOL_PATTERN = r"[a-z0-9-]{1,16}"
 ADDRESS_PATTERN = r"[0-9a-fA-F:.]{2,45}"
 AUDIT_LEVELS = ("off", "writes", "all")
-"""Of a volume, in ascending order."""
+"""Of a volume or topic, in ascending order."""
 OUTCOMES = ("done", "failed", "denied")
+STATEMENT_ACTIONS = ("Query", "Update", "Ingest", "Plan")
+"""The last is for a statement that failed before it ran."""
+STATEMENT_CHARACTERS_SENT = 16 << 10
+"""More than a record keeps, so that secrets are masked before the text is cut."""
 PAGE_RECORDS_MAX = 1000
 REPORTED_MAX = 256
 """Refusals in one report of a gateway or a data node."""
@@ -33,13 +37,15 @@ class Category(StrEnum):
     ADMIN = "admin"
     """A tenant's changes to its volumes, spaces and keys."""
     WRITE = "write"
-    """Changes to the files of audited volumes."""
+    """Changes to the files of audited volumes, and appends to audited topics."""
     READ = "read"
-    """Reads of volumes whose audit level is "all"."""
+    """Reads of volumes and topics whose audit level is "all"."""
     REFUSAL = "refusal"
     """Denied requests and failed administrative acts of authenticated callers."""
     AUTHENTICATION = "authentication"
     """Refused credentials, and gateways' lookups of keys. Strangers can cause them."""
+    QUERY = "query"
+    """The text of SQL statements."""
 
 
 def check_choice(what: str, value: str, choices: tuple[str, ...]) -> None:

@@ -11,7 +11,8 @@ from holdfast._streams import fetching
 from holdfast._streams.appending import Appender, Item, StagedBatches, check_partition
 from holdfast._streams.values import Appended, Fetched, GroupOffset, TopicInfo, info_of
 from holdfast._volumes.namespace import Namespace
-from holdfast.errors import HoldfastError, InvalidArgument, NotFound
+from holdfast.errors import HoldfastError, InvalidArgument, NotFound, VersionSkew
+from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.redundancy import Redundancy
 from holdfast_kvstore.streams.limits import (
@@ -55,6 +56,7 @@ class Streams:
         properties: Mapping[str, str] | None = None,
         redundancy: str | None = None,
         force: bool = False,
+        audit: str | None = None,
     ) -> TopicInfo:
         """Creates a topic. Raises AlreadyExists.
 
@@ -68,21 +70,28 @@ class Streams:
             properties: Up to 4 KiB of text, for the topic's users.
             redundancy: As for a volume.
             force: Whether to create it even if the cluster has too few hosts for the redundancy.
+            audit: What the audit log records: "off", "writes" or "all"; by default the tenant's.
         """
         settings = {"retention_ms": retention_ms, "retention_bytes": retention_bytes}
         settings |= {"partitions": partitions, "max_batch_bytes": max_batch_bytes}
-        request = _request(name, properties, settings)
+        request = _request(name, properties, settings, audit)
         request.exist_ok, request.force = bool(exist_ok), bool(force)
         if redundancy is not None:
             check_text("redundancy", redundancy)
             request.redundancy = str(Redundancy.parse(redundancy))
-        return info_of(self._change(methods.CREATE_TOPIC, request))
+        return _with_level(self._change(methods.CREATE_TOPIC, request), None if exist_ok else audit)
 
     def configure(
-        self, name: str, *, properties: Mapping[str, str] | None = None, **settings: int | None
+        self,
+        name: str,
+        *,
+        properties: Mapping[str, str] | None = None,
+        audit: str | None = None,
+        **settings: int | None,
     ) -> TopicInfo:
         """Changes the settings of a topic, as `Topic.configure` does."""
-        return info_of(self._change(methods.UPDATE_TOPIC, _request(name, properties, settings)))
+        request = _request(name, properties, settings, audit)
+        return _with_level(self._change(methods.UPDATE_TOPIC, request), audit)
 
     def delete(self, name: str) -> None:
         """Deletes a topic with its records and committed offsets. Raises NotFound."""
@@ -239,13 +248,23 @@ class Streams:
             self._appender.forget(request.topic)
 
 
+def _with_level(topic: pb.TopicRecord, audit: str | None) -> TopicInfo:
+    """A metadata node of an earlier release ignores the audit level that it is asked for."""
+    if audit not in (None, (info := info_of(topic)).audit):
+        raise VersionSkew("the audit level of topics on metadata nodes", "level 9", "an older one")
+    return info
+
+
 def _request(
     name: str,
     properties: Mapping[str, str] | None = None,
     settings: Mapping[str, int | None] | None = None,
+    audit: str | None = None,
 ) -> pb.TopicRequest:
     check_topic_name(name)
-    request = pb.TopicRequest(topic=name)
+    if audit is not None:
+        check_choice("audit", audit, AUDIT_LEVELS)
+    request = pb.TopicRequest(topic=name, audit=audit)
     for setting, value in (settings or {}).items():
         if setting not in ("partitions", "retention_ms", "retention_bytes", "max_batch_bytes"):
             raise InvalidArgument(f"a topic has no setting {setting!r}")

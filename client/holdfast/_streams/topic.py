@@ -62,11 +62,13 @@ class Topic:
         retention_bytes: int | None = None,
         max_batch_bytes: int | None = None,
         properties: Mapping[str, str] | None = None,
+        audit: str | None = None,
     ) -> TopicInfo:
         """Changes the settings that are given. See `Streams.create`.
 
         Partitions can only be added, which changes the partitions of keys. `properties` are merged
-        with those that exist, and an empty value removes one.
+        with those that exist, and an empty value removes one. Only the tenant's own API key can
+        lower `audit`.
         """
         self._info = info = self._streams.configure(
             self.name,
@@ -75,6 +77,7 @@ class Topic:
             retention_bytes=retention_bytes,
             max_batch_bytes=max_batch_bytes,
             properties=properties,
+            audit=audit,
         )
         return info
 

@@ -42,6 +42,8 @@ class TopicInfo:
     """The rows of its index in the metadata."""
     ranges: tuple[PartitionRange, ...]
     """One for each partition if the topic was described by name, and otherwise none."""
+    audit: str = "off"
+    """What the audit log records of its records: off, writes or all."""
 
 
 class Position(NamedTuple):
@@ -111,6 +113,7 @@ def info_of(topic: pb.TopicRecord) -> TopicInfo:
             PartitionRange(number, each.start_offset, each.end_offset, each.bytes)
             for number, each in enumerate(topic.ranges)
         ),
+        topic.audit or "off",
     )
 
 

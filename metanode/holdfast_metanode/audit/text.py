@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import re
 
+from holdfast_kvstore.audit import STATEMENT_CHARACTERS_SENT
 from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
 
 _TEXT_BYTES_MAX = PATH_BYTES_MAX + 64
+_STATEMENT_BYTES_MAX = 8 << 10
+_SECRET_CHARACTERS_MAX = 512
 _CREDENTIAL = re.compile(
     r"(hfk_HF[A-Z2-7]{18}_)[a-z2-7]{40}"
     r"|(hf[a-z]{1,16}_[0-9]{1,18}_[0-9a-f]{16}_)[0-9a-f]{64}"
     r"|(?<![A-Za-z0-9_-])(hf_)[A-Za-z0-9_-]{43}(?![A-Za-z0-9_-])"
 )
 """Only exact forms match, so that ordinary names stay readable. The groups are not secret."""
+_NAMED_SECRET = re.compile(
+    r"""((?:secret|password|token|credential)\w{0,32}['"]?\s{0,8}(?:=>?)?\s{0,8}')"""
+    r"[^'\s*()]{1,512}(?=')",
+    re.IGNORECASE,
+)
+"""The value has no spaces, comments or brackets, so that no SQL can pass for a secret."""
 
 
 def cleaned(text: str) -> str:
@@ -22,3 +31,14 @@ def cleaned(text: str) -> str:
     if len(text) <= _TEXT_BYTES_MAX // 4:
         return text
     return text.encode()[:_TEXT_BYTES_MAX].decode(errors="ignore")
+
+
+def cleaned_statement(text: str, own_secret: str) -> str:
+    """As `cleaned`, up to 8 KiB. It also masks the caller's secret, and values named as secrets."""
+    masked = _CREDENTIAL.sub(r"\1\2\3***", text.replace(own_secret, "***"))
+    masked = _NAMED_SECRET.sub(r"\1***", masked)
+    if len(text) >= STATEMENT_CHARACTERS_SENT:  # The client's cut may have left half a secret.
+        masked = masked[:-_SECRET_CHARACTERS_MAX]
+    elif len(masked.encode()) <= _STATEMENT_BYTES_MAX:
+        return masked
+    return masked.encode()[:_STATEMENT_BYTES_MAX].decode(errors="ignore") + " [truncated]"

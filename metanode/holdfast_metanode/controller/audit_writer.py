@@ -11,6 +11,7 @@ import structlog
 
 from holdfast_kvstore.errors import HoldfastError, NotLeader
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.controller.audit_archiver import AuditArchiver
 from holdfast_metanode.raft.channels import Channels, error_of
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.audit.logs import has_expired_records, read_state
@@ -35,7 +36,12 @@ class AuditWriter:
         self._batch = audit.AuditAppendRequest(client_id=os.urandom(16))
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
+        """Runs until it is cancelled, together with the archiver."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(AuditArchiver(self._member).run())
+            tasks.create_task(self._write())
+
+    async def _write(self) -> None:
         while True:
             await asyncio.sleep(_INTERVAL_S)
             try:

@@ -21,8 +21,8 @@ from holdfast_kvstore.objects.slices import (
     size_class_for,
 )
 from holdfast_kvstore.streams.batches import holds_records
+from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.controller.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.state.streams.merge_plan import (

@@ -12,6 +12,7 @@ from holdfast_kvstore.errors import Busy, HoldfastError, NotLeader
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.services.audit_admission import check_audit_room
 from holdfast_metanode.services.callers import authenticate
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
@@ -45,7 +46,7 @@ def scheduled(handler: _Handler, member: MemberContext) -> _Handler:
 
     @functools.wraps(handler)
     async def run(request: Any, context: Any) -> Any:
-        tenant, qos = _caller_qos(member)
+        tenant, qos = _admit(member, request)
         operations = _operations(request)
         counted = operations if qos.max_ops else 0
 
@@ -69,12 +70,14 @@ def scheduled(handler: _Handler, member: MemberContext) -> _Handler:
     return run
 
 
-def _caller_qos(member: MemberContext) -> tuple[int, meta.TenantQos]:
-    try:
-        with member.machine.view() as view:
+def _admit(member: MemberContext, request: Any) -> tuple[int, meta.TenantQos]:
+    """Returns the caller's tenant and its limits. Raises if its audit log has no room."""
+    with member.machine.view() as view:
+        try:
             tenant, _ = authenticate(member, view)
-    except HoldfastError:
-        return _UNKNOWN_CALLERS, meta.TenantQos()
+        except HoldfastError:
+            return _UNKNOWN_CALLERS, meta.TenantQos()
+        check_audit_room(view.reader, tenant.number, request)
     return tenant.number, tenant.qos
 
 

@@ -9,6 +9,7 @@ from holdfast_kvstore.errors import PermissionDenied
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.refusals import count_event
+from holdfast_metanode.state.audit.bounds import Bounds
 from holdfast_metanode.state.audit.files import audit_level, file_record
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.store.interface import Reader
@@ -22,17 +23,25 @@ def read_records(
     operations: Sequence[ns.ReadOperation],
     reply: ns.BatchResults,
 ) -> list[audit.AuditRecord]:
-    """Returns the records that must be stored before `reply` is sent."""
+    """Returns the records that must be stored before `reply` is sent.
+
+    It cuts `reply` short if they would be too many for the log's room in the store.
+    """
     audited = {volume.id: volume for volume in volumes if audit_level(reader, volume) == "all"}
     if not audited:
         return []
     caller, records = CALL.get().caller(), []
     caller.category = Category.READ
-    for operation, result in zip(operations, reply.results, strict=False):
+    bounds, nbytes = Bounds.of(reader), 0
+    for index, (operation, result) in enumerate(zip(operations, reply.results, strict=False)):
+        if bounds and nbytes >= bounds.backlog_bytes // 2:
+            del reply.results[index:]
+            break
         is_idle_poll = operation.kind == ns.ReadOperation.CHANGES and not result.changes
         is_denied = result.error.code == PermissionDenied.code
         if operation.volume in audited and not (is_idle_poll or is_denied):
             records.append(file_record(caller, audited[operation.volume], operation, result))
+            nbytes += records[-1].ByteSize()
     return records
 
 

@@ -7,6 +7,7 @@ from functools import cache
 import pytest
 import typer.main
 
+import holdfast
 from holdfast.cli.exit_codes import ExitCode
 from tests.client.command_runner import runner
 
@@ -59,16 +60,43 @@ def test_verify_keeps_a_checkpoint(run, tenant, as_tenant, tmp_path):
     assert "intact" in run("audit", "verify").stdout
 
 
-def test_an_eviction_is_shown(run, tenant, as_tenant):
+def test_settings_and_the_level_of_a_topic(run, as_tenant):
+    run("audit", "settings", "--default-level", "writes", "--statements", *as_tenant)
+    shown = json.loads(run("audit", "settings", "--json", *as_tenant).stdout)
+    assert shown == {"default_level": "writes", "statements": True}
+    assert "not recorded" in run("audit", "settings", "--no-statements", *as_tenant).stdout
+    run("audit", "settings", "--default-level", "some", *as_tenant, expect=ExitCode.USAGE)
+    run("topic", "create", "t", *as_tenant)
+    assert "audit: writes" in run("topic", "describe", "t", *as_tenant).stdout
+    run("topic", "update", "t", "--audit", "all", *as_tenant)
+    assert "audit: all" in run("topic", "describe", "t", *as_tenant).stdout
+
+
+def test_an_eviction_is_shown_in_a_cluster_without_flash(tmp_path):
+    with holdfast.LocalCluster(holdfast.LocalLayout(data_nodes=0)) as local:
+        run = runner(local, tmp_path / "context.toml")
+        run("audit", "retention", "--max-log-size", "64KiB")
+        name = "n" * 128
+        local.admin.create_tenant(name)
+        for limit in range(200):
+            local.admin.set_tenant_limit(name, limit << 20)
+        assert "has lost its records" in run("audit", "list", "-n", "1").stderr
+        assert "were evicted" in run("audit", "verify").stderr
+        logs = json.loads(run("audit", "retention", "--json").stdout)["logs"]
+        assert [it["tenant"] for it in logs if it["evicted"]] == [name]
+
+
+def test_a_full_log_moves_to_the_archive(run, tenant, as_tenant):
     volume = tenant.cluster.volume("v", create=True, audit="writes")
     assert "64.0 KiB in each log" in run("audit", "retention", "--max-log-size", "64KiB").stdout
     try:
-        volume.batch.put([(str(number), b"") for number in range(500)])
+        volume.batch.put([(str(number), b"") for number in range(1000)])
     finally:
-        run("audit", "retention", "--max-log-size", "64MiB")
-    assert "has lost its records" in run("audit", "list", "-n", "1", *as_tenant).stderr
-    assert "were evicted" in run("audit", "verify", *as_tenant).stderr
+        run("audit", "retention", "--max-log-size", "64MiB", "--max-archive-size", "0")
+    listed = run("audit", "list", "--category", "write", "--json", *as_tenant)
+    assert [it["path"] for it in json.loads(listed.stdout)] == [*map(str, range(1000))]
+    assert run("audit", "verify", *as_tenant).output == "1002 records in 3 logs: intact\n"
     logs = json.loads(run("audit", "retention", "--json", *as_tenant).stdout)["logs"]
-    assert [it["category"] for it in logs if it["evicted"]] == ["write"]
+    assert [it["category"] for it in logs if it["archived"]] == ["write"]
     changed = run("audit", "list", "--action", "SetAuditRetention").stdout
     assert "max_log_bytes=65536" in changed

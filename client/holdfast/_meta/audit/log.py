@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol, TypedDict, Unpack
 
@@ -14,13 +16,19 @@ from holdfast._meta.audit.values import (
     AuditRecord,
     AuditReport,
     AuditRetention,
+    AuditSettings,
     AuditUsage,
     value_of,
 )
 from holdfast._meta.audit.verification import parse_checkpoint, verify_logs
 from holdfast._meta.metadata_methods import Method, Reply
 from holdfast.errors import HoldfastError, InvalidArgument, Unsupported, VersionSkew
-from holdfast_kvstore.audit import PAGE_RECORDS_MAX
+from holdfast_kvstore.audit import (
+    AUDIT_LEVELS,
+    PAGE_RECORDS_MAX,
+    STATEMENT_CHARACTERS_SENT,
+    check_choice,
+)
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_proto import audit_pb2 as pb
 
@@ -56,7 +64,7 @@ class AuditLog:
         for record in cluster.audit.records(volume="datasets", outcome="denied"):
             print(record.actor, record.action, record.path)
 
-    A tenant needs its own API key. With an access key, every call raises PermissionDenied.
+    A tenant reads them with its own API key, or with an access key that has the action "audit".
     """
 
     def __init__(self, call: Call, service: str) -> None:
@@ -152,13 +160,16 @@ class AuditLog:
         max_age_s: int | None = None,
         max_log_bytes: int | None = None,
         max_total_bytes: int | None = None,
+        max_archive_bytes: int | None = None,
     ) -> AuditRetention:
         """Changes the retention of all logs, and returns it. Only an operator can.
 
         Args:
             max_age_s: Seconds for which records are kept, at least a day. None leaves it unchanged.
-            max_log_bytes: The size of one log, at least 64 KiB. Beyond it, its oldest records go.
+            max_log_bytes: The size of one log in the metadata store, at least 64 KiB.
             max_total_bytes: The size of all logs beyond which the large ones stop growing.
+            max_archive_bytes: The size of one log on the data nodes, at least 1 MiB. 0 stands for a
+                share of the cluster's flash.
         """
         if self._service != "AdminAudit":
             raise Unsupported("only an operator can change the retention: use AdminClient.audit")
@@ -167,12 +178,68 @@ class AuditLog:
             "max_age_s": max_age_s,
             "max_log_bytes": max_log_bytes,
             "max_total_bytes": max_total_bytes,
+            "max_archive_bytes": max_archive_bytes,
         }
         for name, value in settings.items():
             if value is not None:
                 check_integer(name, value, 0, _UINT64_MAX)
                 setattr(request, name, value)
         return value_of(AuditRetention, self._call("SetAuditRetention", pb.AuditRetention, request))
+
+    def settings(self) -> AuditSettings:
+        """Returns what the tenant has chosen to record."""
+        return self._settings("GetAuditSettings", pb.AuditSettingsRequest())
+
+    def configure(
+        self, *, default_level: str | None = None, statements: bool | None = None
+    ) -> AuditSettings:
+        """Changes the settings that are given, and returns all. It needs the tenant's own API key.
+
+            cluster.audit.configure(default_level="writes", statements=True)
+
+        Args:
+            default_level: The audit level of new volumes and topics: "off", "writes" or "all".
+            statements: Whether the text of SQL statements is recorded.
+        """
+        if default_level is not None:
+            check_choice("default_level", default_level, AUDIT_LEVELS)
+        if not isinstance(statements, bool | None):
+            raise InvalidArgument(f"statements is {statements!r:.70}, it must be True or False")
+        request = pb.AuditSettingsRequest(
+            client_id=os.urandom(16), sequence=1, default_level=default_level, statements=statements
+        )
+        return self._settings("SetAuditSettings", request)
+
+    def record_statement(
+        self, action: str, text: str, *, volume: str = "", namespace: str = ""
+    ) -> None:
+        """For SQL engines: records a statement as this key's, if the tenant audits statements.
+
+        Args:
+            action: "Query", "Update" or "Ingest" before it runs, or "Plan" if it failed earlier.
+            text: The statement. The record has its first 8 KiB, with secrets masked.
+            volume, namespace: Where its tables with short names are.
+        """
+        self._require_tenant()
+        values = {"action": action, "text": text, "volume": volume, "namespace": namespace}
+        for name, value in values.items():
+            check_text(name, value)
+        request = pb.AuditStatement(**{k: v[:STATEMENT_CHARACTERS_SENT] for k, v in values.items()})
+        with suppress(VersionSkew):  # While a member lacks the call, no tenant can have opted in.
+            self._call("RecordStatement", pb.AuditAck, request)
+
+    def _settings(self, name: str, request: pb.AuditSettingsRequest) -> AuditSettings:
+        self._require_tenant()
+        try:
+            return value_of(AuditSettings, self._call(name, pb.AuditSettings, request))
+        except VersionSkew:
+            raise VersionSkew(
+                "audit settings on metadata nodes", "level 9", "an older one"
+            ) from None
+
+    def _require_tenant(self) -> None:
+        if self._service != "TenantAudit":
+            raise Unsupported("this call is a tenant's: use Cluster.audit")
 
     def _heads(self) -> Iterator[pb.AuditLogHead]:
         request = pb.AuditLogsRequest()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Any, TypeVar
 
-_Value = TypeVar("_Value", "AuditRecord", "AuditRetention", "AuditUsage")
+_Value = TypeVar("_Value", "AuditRecord", "AuditRetention", "AuditSettings", "AuditUsage")
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,7 +19,7 @@ class AuditRecord:
     time_ms: int
     tenant: str
     category: str
-    """One of operator, admin, write, read, refusal and authentication."""
+    """One of operator, admin, write, read, refusal, authentication and query."""
     actor: str
     """Such as `tenant:NAME`, `key:ID`, `admin-token:ID`, `cluster` or `unauthenticated`."""
     key: str
@@ -32,7 +32,7 @@ class AuditRecord:
     target: str
     """The object of an administrative act, such as `name=datasets`."""
     detail: str
-    """Further arguments, or the reason for a refusal."""
+    """Further arguments, the reason for a refusal, or the text of a statement."""
     outcome: str
     """One of done, failed and denied."""
     code: str
@@ -70,9 +70,21 @@ class AuditRetention:
 
     max_age_s: int
     max_log_bytes: int
-    """Of one log: the records of one tenant and category."""
+    """Of one log in the metadata store. A log has the records of one tenant and category."""
     max_total_bytes: int
-    """Beyond it, logs that have more than an equal share of it stop growing."""
+    """Beyond it, logs that have more than an equal share of it stop growing in the store."""
+    max_archive_bytes: int = 0
+    """Of one log on the data nodes. 0 stands for a share of the cluster's flash."""
+
+
+@dataclass(frozen=True, slots=True)
+class AuditSettings:
+    """What a tenant has chosen to record."""
+
+    default_level: str
+    """The audit level of new volumes and topics: off, writes or all."""
+    statements: bool
+    """Whether the text of SQL statements is recorded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,12 +96,19 @@ class AuditUsage:
     category: str
     last_sequence: int
     used_bytes: int
+    """In the metadata store."""
     expired: int
     """Records that were dropped because of their age."""
     evicted: int
     """Records that were dropped early, for lack of room."""
     evicted_until_ms: int
     """The time of the newest of those."""
+    archived: int = 0
+    """Records that are on the data nodes."""
+    archived_bytes: int = 0
+    """Their compressed size, without redundancy."""
+    omitted: int = 0
+    """Refusals that were counted but not stored, for lack of room."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -98,6 +98,8 @@ class _Chain:
                 f"{self._head.evicted} records up to {until:%Y-%m-%d %H:%M:%S} UTC were evicted "
                 "before their retention ended, because the log was full"
             )
+        if self._head.omitted:
+            found.append(f"{self._head.omitted} refusals were not stored, because the log was full")
         if self._is_checkpoint_dropped:
             found.append("the checkpoint's record is no longer kept, so it could not be checked")
         return found
@@ -110,6 +112,10 @@ class _Chain:
             self._advance(dropped, head.dropped_hash)
 
     def _check_entry(self, entry: pb.AuditEntry) -> None:
+        if entry.damage:
+            self.problems.append(entry.damage)
+            self._advance(pb.AuditRecord.FromString(entry.record).sequence, entry.hash)
+            return
         self.records += 1
         try:
             record = pb.AuditRecord.FromString(entry.record)

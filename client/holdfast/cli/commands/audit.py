@@ -1,4 +1,4 @@
-"""`holdfast audit`: lists and verifies audit records, and sets their retention."""
+"""`holdfast audit`: lists and verifies audit records, and changes the log's settings."""
 
 from __future__ import annotations
 
@@ -161,7 +161,7 @@ def _cells(record: AuditRecord) -> tuple[str, ...]:
         actor = f"claims {record.key}"
     if record.claimed_address:
         source += f" (claims {record.claimed_address})"
-    if record.path or (record.volume and not subject):
+    if not subject.startswith("topic=") and (record.path or (record.volume and not subject)):
         subject = f"{record.volume}/{record.path}"
     if record.source:
         subject += f" from {record.source}"
@@ -238,18 +238,24 @@ def retention(
             help="How long records are kept, such as 90d.", parser=whole_duration(), metavar="TIME"
         ),
     ] = None,
-    max_log_size: Annotated[int | None, _size("Size of one log, such as 64MiB.")] = None,
-    max_total_size: Annotated[int | None, _size("Size of all logs, such as 1GiB.")] = None,
+    max_log_size: Annotated[int | None, _size("Size of one log in the metadata store.")] = None,
+    max_total_size: Annotated[int | None, _size("Size of all logs in the metadata store.")] = None,
+    max_archive_size: Annotated[
+        int | None, _size("Size of one log on the data nodes; 0 for 1/32 of the flash.")
+    ] = None,
     as_json: AsJson = False,
 ) -> None:
     """Show the retention and the size of each log. An operator can change the retention.
 
-    Example: [bold]holdfast audit retention --max-age 365d --max-log-size 256MiB[/]
+    Example: [bold]holdfast audit retention --max-age 365d --max-archive-size 100GiB[/]
     """
-    if (max_age, max_log_size, max_total_size) != (None, None, None):
+    if {max_age, max_log_size, max_total_size, max_archive_size} != {None}:
         with connection_of(context).admin() as admin:
             admin.audit.set_retention(
-                max_age_s=max_age, max_log_bytes=max_log_size, max_total_bytes=max_total_size
+                max_age_s=max_age,
+                max_log_bytes=max_log_size,
+                max_total_bytes=max_total_size,
+                max_archive_bytes=max_archive_size,
             )
     with _audit_log(context) as (log, tenant):
         settings = log.retention()
@@ -262,15 +268,48 @@ def retention(
         (
             *(it.tenant or "-", it.category, it.last_sequence - it.expired - it.evicted),
             *(human_bytes(it.used_bytes), it.expired, it.evicted),
+            *(it.archived, human_bytes(it.archived_bytes)),
         )
         for it in logs
     ]
-    table(("tenant", "category", "records", "size", "expired", "evicted"), rows)
+    columns = ("tenant", "category", "records", "size", "expired", "evicted")
+    table((*columns, "archived", "archive size"), rows)
 
 
 def _described(settings: AuditRetention) -> str:
+    archive_bytes = settings.max_archive_bytes
     return (
         f"records are kept for {settings.max_age_s / 86_400:g} days, up to "
         f"{human_bytes(settings.max_log_bytes)} in each log and "
-        f"{human_bytes(settings.max_total_bytes)} in all"
+        f"{human_bytes(settings.max_total_bytes)} in all in the metadata store, and "
+        f"{human_bytes(archive_bytes) if archive_bytes else '1/32 of the flash'} in each archive"
     )
+
+
+@app.command("settings")
+def settings(
+    context: typer.Context,
+    default_level: Annotated[
+        str | None,
+        typer.Option(help="The audit level of new volumes and topics.", metavar="off|writes|all"),
+    ] = None,
+    statements: Annotated[
+        bool | None,
+        typer.Option("--statements/--no-statements", help="Record the text of SQL statements."),
+    ] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Show what your tenant records. The tenant's own API key can change it.
+
+    Example: [bold]holdfast audit settings --default-level writes --statements[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        if (default_level, statements) == (None, None):
+            found = cluster.audit.settings()
+        else:
+            found = cluster.audit.configure(default_level=default_level, statements=statements)
+    if as_json:
+        print_json(asdict(found))
+    else:
+        say(f"new volumes and topics start at the audit level {found.default_level}")
+        say(f"SQL statements are {'recorded' if found.statements else 'not recorded'}")

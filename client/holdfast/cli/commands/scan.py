@@ -32,5 +32,5 @@ def scan(
         print_json({**message_values(report.summary), "lost": [*map(message_values, report.lost)]})
     else:
         show_scan(report.summary, report.lost)
-    if report.summary.lost_files or report.summary.unavailable_chunks:
+    if report.lost or report.summary.lost_files or report.summary.unavailable_chunks:
         raise typer.Exit(ExitCode.UNHEALTHY)

@@ -47,6 +47,10 @@ MaxBatch = Annotated[
     int | None,
     typer.Option(help="The largest record batch; at first 1MiB.", parser=size(), metavar="SIZE"),
 ]
+Audit = Annotated[
+    str | None,
+    typer.Option(help="What the audit log records of its use.", metavar="off|writes|all"),
+]
 
 
 @app.command("create")
@@ -57,6 +61,7 @@ def create(
     retention: Retention = None,
     retention_size: RetentionSize = None,
     max_batch: MaxBatch = None,
+    audit: Audit = None,
     redundancy: Annotated[str | None, typer.Option(help="As for `volume create`.")] = None,
     exist_ok: Annotated[
         bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
@@ -75,6 +80,7 @@ def create(
             retention_ms=retention,
             retention_bytes=retention_size,
             max_batch_bytes=max_batch,
+            audit=audit,
             redundancy=redundancy,
             force=force,
         )
@@ -89,12 +95,13 @@ def update(
     retention: Retention = None,
     retention_size: RetentionSize = None,
     max_batch: MaxBatch = None,
+    audit: Audit = None,
 ) -> None:
     """Change the settings of a topic. Partitions can only be added.
 
     Example: [bold]holdfast topic update events --retention unlimited[/]
     """
-    if {partitions, retention, retention_size, max_batch} == {None}:
+    if {partitions, retention, retention_size, max_batch, audit} == {None}:
         raise InvalidArgument("nothing to change: pass a setting, such as --retention")
     with connection_of(context).cluster() as cluster:
         info = cluster.topic(name).configure(
@@ -102,6 +109,7 @@ def update(
             retention_ms=retention,
             retention_bytes=retention_size,
             max_batch_bytes=max_batch,
+            audit=audit,
         )
     table(_COLUMNS, [_cells(info)])
 
@@ -134,6 +142,7 @@ def describe(context: typer.Context, name: Name, as_json: AsJson = False) -> Non
         print_json(asdict(info) | {"offsets": [asdict(it) | {"lag": it.lag} for it in offsets]})
         return
     table(_COLUMNS, [_cells(info)])
+    say(f"audit: {info.audit}")
     say("")
     rows = [
         (it.partition, it.start_offset, it.end_offset, human_bytes(it.nbytes)) for it in info.ranges

@@ -52,6 +52,9 @@ def show_scan(summary: ScanSummary, lost: Sequence[LostFile]) -> None:
 
 
 def _row(file: LostFile) -> tuple[str, str, str]:
+    if file.audit_log:
+        records = f"records {file.first_offset} to {file.end_offset - 1}"
+        return file.tenant or "-", f"({file.audit_log} audit log)", records
     if file.topic:
         offsets = f"offsets {file.first_offset} to {file.end_offset - 1}"
         return file.tenant, file.topic, f"partition {file.partition}, {offsets}"

@@ -31,7 +31,7 @@ def allocate(batch: Batch, operation: ns.WriteOperation, result: ns.OperationRes
     lease_slices(batch, log.topic, operation.shapes, result)
 
 
-@declare(_Kind.APPEND_RECORDS, needs=(), audited=False)
+@declare(_Kind.APPEND_RECORDS, needs=())
 def append(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Gives offsets to record batches that lie end to end, inline or in one new slice.
 
@@ -53,6 +53,7 @@ def append(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
     appender.close_segment()
     log.save()
     result.position = batch.now_ms
+    batch.is_audited |= bool(log.topic.audit)
     batch.other_work += _WORK_PER_BATCH * len(summaries)
 
 

@@ -70,10 +70,11 @@ def add_space(
         spec = replace(spec, write_quorum=min(spec.write_quorum, taking))
         counters.durable_spaces += 1
     record = records.SpaceRecord(spec=spec.encode(), created_at_ms=change.now_ms, hidden=hidden)
-    tenant.spaces += not hidden
     counters.view_version += 1
     change.put_counters(counters)
-    change.put_tenant(tenant)
+    if not hidden:
+        tenant.spaces += 1
+        change.put_tenant(tenant)
     change.put_space(tenant.number, spec.name, spec.number, record)
     after = before
     if spec.redundancy.owners > before.width and change.cluster().level >= levels.SHARDS:

@@ -28,9 +28,10 @@ def remove_space(change: Change, tenant: records.TenantRecord, space: records.Sp
     counters.spaces -= not space.hidden
     counters.durable_spaces -= spec.is_durable
     counters.view_version += 1
-    tenant.spaces -= not space.hidden
     change.put_counters(counters)
-    change.put_tenant(tenant)
+    if not space.hidden:
+        tenant.spaces -= 1
+        change.put_tenant(tenant)
     change.delete_space(tenant.number, spec.name, spec.number)
     if spec.is_durable and not counters.durable_spaces:
         before = change.map()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.errors import AlreadyExists, InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.redundancy import Redundancy
@@ -20,7 +21,11 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import streams_pb2 as pb
 
 
-@declare("create_topic", level=levels.VOLUMES)
+def _level(command: records.TopicCommand) -> int:
+    return levels.RECOVERY if command.request.HasField("audit") else levels.VOLUMES
+
+
+@declare("create_topic", level=_level)
 def create(change: Change, command: records.TopicCommand) -> records.Result:
     """With `exist_ok`, returns the topic of that name if there is one."""
     caller, request, writer = _caller(change, command), command.request, change.writer
@@ -46,8 +51,10 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
         retention_bytes=-1,
         max_batch_bytes=limits.BATCH_BYTES_DEFAULT,
         offset_floor=first_position(writer),
+        audit=change.tenant_of_number(caller.tenant_number).default_audit,
     )
     _apply_settings(topic, request)
+    _set_audit_level(change, command, topic)
     pool = pools.open_pool(
         change, topic.tenant_number, topic.redundancy, command.chunk_bytes_max, force=request.force
     )
@@ -61,11 +68,12 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
     return records.Result(topic=topic)
 
 
-@declare("update_topic", level=levels.VOLUMES)
+@declare("update_topic", level=_level)
 def update(change: Change, command: records.TopicCommand) -> records.Result:
     """Changes the settings that the request has. Partitions can only be added."""
     topic = _open(change, command, Action.MANAGE)
     _apply_settings(topic, command.request)
+    _set_audit_level(change, command, topic)
     log = TopicLog.of(change, topic, command.grace_ms)
     for number in range(topic.partitions):
         if log.partition(number).bytes:
@@ -78,6 +86,9 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
 def delete(change: Change, command: records.TopicCommand) -> records.Result:
     """Garbage collection removes the topic's rows and data afterwards."""
     topic, writer = _open(change, command, Action.MANAGE), change.writer
+    if _rank(topic.audit) > _rank(change.tenant_of_number(topic.tenant_number).default_audit):
+        # A new topic of this name would start at the lower level.
+        _caller(change, command).require_tenant_key("deleting an audited topic")
     writer.delete(tables.u64_key(tables.TOPICS, topic.id))
     writer.delete(topics.name_key(topic.tenant_number, topic.name))
     writer.put(topics.queue_key(tables.DELETED_TOPICS, change.now_ms, topic.id, 0), b"")
@@ -121,6 +132,21 @@ def _caller(change: Change, command: records.TopicCommand) -> Caller:
 
 def _open(change: Change, command: records.TopicCommand, action: Action) -> pb.TopicRecord:
     return topics.open_topic(change.reader, _caller(change, command), command.request.topic, action)
+
+
+def _rank(audit_level: str) -> int:
+    return AUDIT_LEVELS.index(audit_level or "off")
+
+
+def _set_audit_level(change: Change, command: records.TopicCommand, topic: pb.TopicRecord) -> None:
+    if not command.request.HasField("audit"):
+        return
+    level = command.request.audit
+    check_choice("audit", level, AUDIT_LEVELS)
+    if _rank(level) < _rank(topic.audit):
+        _caller(change, command).require_tenant_key("lowering the audit level")
+    change.audit_note = f"audit_level={topic.audit or 'off'}->{level}"
+    topic.audit = "" if level == "off" else level
 
 
 def _apply_settings(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:

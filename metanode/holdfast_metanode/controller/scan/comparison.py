@@ -17,8 +17,8 @@ import numpy.typing as npt
 
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
 from holdfast_kvstore.spaces import SpaceSpec
+from holdfast_metanode.cluster.chunks import chunk_keys
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.controller.chunks import chunk_keys
 from holdfast_metanode.controller.scan.pages import Pages
 from holdfast_metanode.state import tables
 from holdfast_native import Census, block_ids

@@ -1,4 +1,4 @@
-"""Names the files, versions, uploads and records of topics that refer to lost chunks."""
+"""Names the files, versions, uploads, topics' records and audit records that have lost chunks."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_metanode.cluster.scan_results import ScanResult
 from holdfast_metanode.controller.scan.pages import Pages
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.audit import archive
+from holdfast_metanode.state.audit.logs import read_head
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.entries import scan_entries
 from holdfast_metanode.state.namespace.rows import INODE, Rows, extents_in
@@ -24,6 +26,7 @@ from holdfast_metanode.state.streams import topics
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2
+from holdfast_proto.audit_pb2 import AuditSegment
 from holdfast_proto.recovery_pb2 import LostFile
 from holdfast_proto.sites_pb2 import SliceInfo
 
@@ -49,6 +52,22 @@ class LostFiles:
             self._search_volume(ns.VolumeRecord.FromString(value))
         for _, value in self._pages.rows(tables.TOPICS):
             self._search_topic(streams_pb2.TopicRecord.FromString(value))
+        for key, value in self._pages.rows(tables.AUDIT_SEGMENTS):
+            if archive.is_segment_key(key):
+                self._search_segment(key[:5], AuditSegment.FromString(value))
+
+    def _search_segment(self, log: bytes, segment: AuditSegment) -> None:
+        """It is counted apart from the files, because nobody can write it again or delete it."""
+        if segment.slice not in self._lost:
+            return
+        self._result.summary.lost_audit_segments += 1
+        if len(self._result.lost) < NAMES_MAX:
+            with self._pages.machine.view() as view:
+                head = read_head(view.reader, log)
+            end = segment.last_sequence + 1
+            file = LostFile(tenant=head.tenant, audit_log=head.category, end_offset=end)
+            file.first_offset = max(1, end - segment.records)
+            self._result.lost.append(file)
 
     def _lost_extents(self, packed: bytes) -> list[Extent]:
         if self._lost.keys().isdisjoint(extents.slice_ids(packed)):

@@ -20,9 +20,9 @@ import structlog
 
 from holdfast_kvstore.errors import HoldfastError, Unavailable
 from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, SLICE_ID_BYTES, chunk_key
+from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.scan_results import ScanResult, stored_summary
-from holdfast_metanode.controller.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.controller.scan.comparison import (
     COUNTED,
     Comparison,
@@ -265,6 +265,11 @@ class Scanner:
             problems.report("backup_damaged", text, "take a new backup, and release the old ones")
         else:
             problems.clear("backup_damaged")
+        if found.lost_audit_segments:
+            text = f"{found.lost_audit_segments} segments of the audit archive are lost"
+            problems.report("audit_damaged", text, "run `holdfast scan --last` for their records")
+        else:
+            problems.clear("audit_damaged")
         if short := found.degraded_chunks + found.unavailable_chunks:
             text = f"{short} of {found.chunks} chunks lack copies or shards"
             if found.unavailable_chunks:

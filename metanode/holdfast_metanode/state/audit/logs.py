@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import islice
 
 from holdfast_kvstore.audit import Category, chain_hash
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
@@ -19,7 +20,7 @@ POSITION_MAX = 2**64 - 1
 _DEFAULT_RETENTION = audit.AuditRetention(
     max_age_s=90 * 86_400, max_log_bytes=64 << 20, max_total_bytes=1 << 30
 )
-_GUARANTEED_BYTES = 64 << 10
+GUARANTEED_BYTES = 64 << 10
 """Every log may grow to this size, whatever the others use."""
 _EVICTED_PER_APPEND_MAX = 64
 _EXPIRED_PER_COMMAND_MAX = 1000
@@ -46,11 +47,22 @@ def read_head(reader: Reader, log: bytes) -> audit.AuditLogHead:
 def has_expired_records(reader: Reader, now_ms: int) -> bool:
     """Returns whether the oldest record of all logs has outlived the retention."""
     oldest = next(reader.scan(tables.AUDIT_ORDER), None)
-    return oldest is not None and _is_expired(oldest[0], read_state(reader), now_ms)
+    return oldest is not None and is_expired(tables.u64_of(oldest[0]), read_state(reader), now_ms)
 
 
-def _is_expired(order_key: bytes, state: records.AuditState, now_ms: int) -> bool:
-    return tables.u64_of(order_key) // POSITIONS_PER_MS + state.retention.max_age_s * 1000 < now_ms
+def is_expired(position: int, state: records.AuditState, now_ms: int) -> bool:
+    """Returns whether the record at a position has outlived the retention."""
+    return position // POSITIONS_PER_MS + state.retention.max_age_s * 1000 < now_ms
+
+
+def has_archive(reader: Reader) -> bool:
+    """Returns whether full logs move to the data nodes, instead of evicting their records.
+
+    The archive never brings the first durable space, because that changes how groups are placed.
+    """
+    counters = records.CountersRecord.FromString(reader.get(tables.COUNTERS) or b"")
+    cluster = records.ClusterRecord.FromString(reader.get(tables.CLUSTER) or b"")
+    return cluster.level >= levels.RECOVERY and counters.durable_spaces > 0
 
 
 class AuditLogs:
@@ -63,9 +75,9 @@ class AuditLogs:
         self.state = read_state(writer)
 
     def append(self, record: audit.AuditRecord) -> None:
-        """Numbers and stores `record`. If room is lacking, only its own log loses records."""
+        """Numbers and stores `record`. Without an archive, a full log loses its oldest."""
         state, log = self.state, log_id(record.tenant_number, record.category)
-        head = self._head(log)
+        head = self.head(log)
         limit_bytes = self._limit_bytes(head)
         state.last_position = max(state.last_position + 1, self._now_ms * POSITIONS_PER_MS)
         head.last_sequence += 1
@@ -79,6 +91,8 @@ class AuditLogs:
         self._writer.put(tables.AUDIT_RECORDS + log + position, head.last_hash + data)
         self._writer.put(tables.AUDIT_ORDER + position, log)
         self._count(head, HASH_BYTES + len(data))
+        if head.used_bytes > limit_bytes and has_archive(self._writer):
+            return
         for _ in range(_EVICTED_PER_APPEND_MAX):
             if head.used_bytes <= limit_bytes or not (dropped := self._drop_oldest(log)):
                 break
@@ -89,12 +103,14 @@ class AuditLogs:
         """Drops a bounded number of the records that have outlived the retention."""
         oldest = list(islice(self._writer.scan(tables.AUDIT_ORDER), _EXPIRED_PER_COMMAND_MAX))
         for key, log in oldest:
-            if not _is_expired(key, self.state, self._now_ms):
+            if not is_expired(tables.u64_of(key), self.state, self._now_ms):
                 break
+            if read_head(self._writer, log).segments:  # A chain loses only its oldest end.
+                continue
             self._writer.delete(key)
             if self._writer.get(tables.AUDIT_RECORDS + log + key[1:]) is not None:
                 self._drop_oldest(log)
-                self._head(log).expired += 1
+                self.head(log).expired += 1
 
     def save(self) -> None:
         """Writes the heads and the totals."""
@@ -102,7 +118,16 @@ class AuditLogs:
             self._writer.put(tables.AUDIT_HEADS + log, head.SerializeToString())
         self._writer.put(tables.AUDIT_STATE, self.state.SerializeToString())
 
-    def _head(self, log: bytes) -> audit.AuditLogHead:
+    def remove_rows(self, log: bytes, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        """Deletes records of a log from the store."""
+        head = self.head(log)
+        for key, value in rows:
+            self._writer.delete(key)
+            self._writer.delete(tables.AUDIT_ORDER + key[-8:])
+            self._count(head, -len(value))
+
+    def head(self, log: bytes) -> audit.AuditLogHead:
+        """Returns the head that `save` will write."""
         if log not in self._heads:
             self._heads[log] = read_head(self._writer, log)
         return self._heads[log]
@@ -116,18 +141,16 @@ class AuditLogs:
             share = retention.max_total_bytes // max(state.logs, 1)
         else:
             return retention.max_log_bytes
-        return min(retention.max_log_bytes, max(share, head.used_bytes, _GUARANTEED_BYTES))
+        return min(retention.max_log_bytes, max(share, head.used_bytes, GUARANTEED_BYTES))
 
     def _drop_oldest(self, log: bytes) -> int:
         """Returns the position of the dropped record, or 0. A damaged record is dropped too."""
         oldest = next(self._writer.scan(tables.AUDIT_RECORDS + log), None)
         if oldest is None:
             return 0
-        (key, value), head = oldest, self._head(log)
-        self._writer.delete(key)
-        self._writer.delete(tables.AUDIT_ORDER + key[-8:])
-        head.dropped_hash = value[:HASH_BYTES]
-        self._count(head, -len(value))
+        key, value = oldest
+        self.remove_rows(log, [oldest])
+        self.head(log).dropped_hash = value[:HASH_BYTES]
         return int.from_bytes(key[-8:], "big")
 
     def _count(self, head: audit.AuditLogHead, nbytes: int) -> None:

@@ -34,7 +34,7 @@ _Row = tuple[int, bytes | None]
 def list_records(
     reader: Reader, tenant_number: int | None, query: audit.AuditQuery
 ) -> audit.AuditPage:
-    """Returns the next records that match. A damaged one is left out; verification reports it."""
+    """Returns the next matches in the store. A damaged one is left out; verification reports it."""
     if query.category:
         check_choice("category", query.category, CATEGORIES)
     if query.outcome:
@@ -51,18 +51,19 @@ def list_records(
         if searched == _SEARCHED_MAX or len(page.records) == limit:
             page.more = True
             break
-        record = _parsed(value)
+        record = parsed(value[HASH_BYTES:]) if value else None
         if record is not None and not query.newest_first and 0 < query.until_ms <= record.time_ms:
             break
         page.cursor = position
-        if record is not None and _matches(record, query):
+        if record is not None and matches(record, query):
             page.records.append(record)
     return page
 
 
-def _parsed(value: bytes | None) -> audit.AuditRecord | None:
+def parsed(data: bytes) -> audit.AuditRecord | None:
+    """Returns a stored record, or None if it is damaged."""
     try:
-        return audit.AuditRecord.FromString(value[HASH_BYTES:]) if value else None
+        return audit.AuditRecord.FromString(data)
     except DecodeError:
         return None
 
@@ -85,19 +86,24 @@ def _rows_of_all(reader: Reader, query: audit.AuditQuery) -> Iterator[_Row]:
         yield position, reader.get(key) if is_wanted(log) else None
 
 
+def start_of(query: audit.AuditQuery) -> int:
+    """Returns the first position that a search wants, or going back, the one before which."""
+    if not query.newest_first:
+        return min(max(query.cursor + 1, query.since_ms * POSITIONS_PER_MS), POSITION_MAX)
+    end = query.cursor or POSITION_MAX
+    if query.until_ms:
+        return min(end, (query.until_ms + _POSITION_LEAD_MS_MAX) * POSITIONS_PER_MS)
+    return end
+
+
 def _scan(reader: Reader, prefix: bytes, query: audit.AuditQuery) -> Iterator[tuple[int, bytes]]:
-    if query.newest_first:
-        end = query.cursor or POSITION_MAX
-        if query.until_ms:
-            end = min(end, (query.until_ms + _POSITION_LEAD_MS_MAX) * POSITIONS_PER_MS)
-        rows = reader.scan_backwards(prefix, end.to_bytes(8, "big"))
-    else:
-        first = min(max(query.cursor + 1, query.since_ms * POSITIONS_PER_MS), POSITION_MAX)
-        rows = reader.scan(prefix, first.to_bytes(8, "big"))
+    scan = reader.scan_backwards if query.newest_first else reader.scan
+    rows = scan(prefix, start_of(query).to_bytes(8, "big"))
     return ((int.from_bytes(key[-8:], "big"), value) for key, value in rows)
 
 
-def _matches(record: audit.AuditRecord, query: audit.AuditQuery) -> bool:
+def matches(record: audit.AuditRecord, query: audit.AuditQuery) -> bool:
+    """Returns whether a record passes the filters, apart from the category."""
     return (
         query.since_ms <= record.time_ms < (query.until_ms or POSITION_MAX)
         and query.tenant in ("", record.tenant)

@@ -6,6 +6,7 @@ import time
 from typing import Any
 
 from holdfast.gateways.console.api.call import Call, plain
+from holdfast_kvstore.audit import check_choice
 
 _RECORDS = 100
 _SEARCH_S = 2.0
@@ -42,3 +43,15 @@ def verify(call: Call) -> object:
     """Checks the hash chains."""
     report = call.client.audit.verify()
     return {"records": report.records, "problems": report.problems[:100]}
+
+
+def settings(call: Call) -> object:
+    """Returns what the tenant has chosen to record."""
+    return plain(call.cluster.audit.settings())
+
+
+def configure(call: Call) -> object:
+    """Changes it."""
+    level, statements = call.arguments.text("default_level"), call.arguments.text("statements")
+    check_choice("statements", statements, ("on", "off"))
+    return plain(call.cluster.audit.configure(default_level=level, statements=statements == "on"))

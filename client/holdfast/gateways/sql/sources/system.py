@@ -14,6 +14,7 @@ from holdfast import AuditRecord
 from holdfast.errors import InvalidArgument
 from holdfast.gateways.sql.sources.scope import Scope
 from holdfast.gateways.sql.sources.source import Bound, Source, batches_of, streamed
+from holdfast_kvstore.audit import Category
 from holdfast_kvstore.objects.access import split_token
 
 Rows = Iterable[dict[str, Any]]
@@ -88,11 +89,17 @@ def file_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
 
 
 def audit_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
-    """Yields the tenant's audit records, which only its own API key may read."""
+    """Yields the tenant's audit records, if the key may read them."""
     since = max(_values(bounds, "time", ">", ">="), default=None)
+    until = min(_values(bounds, "time", "<", "<="), default=None)
+    category = _only(bounds, "category")
     for record in scope.cluster.audit.records(
-        key=_only(bounds, "key") or None,
+        key=_only(bounds, "key"),
+        actor=_only(bounds, "actor"),
+        volume=_only(bounds, "volume"),
+        category=category if category in tuple(Category) else None,
         since_ms=max(0, int(since.timestamp()) * 1000) if since else None,
+        until_ms=max(1, int(until.timestamp()) * 1000 + 1000) if until else None,
     ):
         row = {name: getattr(record, field.name) for name, field in _AUDIT_COLUMNS.items()}
         yield row | {name: row[name] or None for name in ("first_seen", "last_seen")}

@@ -1,5 +1,5 @@
 import { get, post } from "../api.js";
-import { field, show, toast, valuesOf } from "../dialogs.js";
+import { ask, field, show, toast, valuesOf } from "../dialogs.js";
 import { h } from "../dom.js";
 import { count, counted, dateTime, dotted, NONE } from "../format.js";
 import {
@@ -17,7 +17,16 @@ import {
 } from "../widgets.js";
 
 const OUTCOMES = { done: ["Done", "good"], failed: ["Failed", "warn"], denied: ["Denied", "bad"] };
-const CATEGORIES = ["operator", "admin", "write", "read", "refusal", "authentication"];
+const CATEGORIES = ["operator", "admin", "write", "read", "refusal", "authentication", "query"];
+const LEVELS = [
+  ["off", "Nothing"],
+  ["writes", "Writes"],
+  ["all", "Reads and writes"],
+];
+const SWITCH = [
+  ["off", "Not recorded"],
+  ["on", "Recorded"],
+];
 const PERIODS = [
   ["", "Any time"],
   ["1h", "Last hour"],
@@ -37,6 +46,7 @@ export const audit = {
         "Audit log",
         "Newest first, in your time zone. Select a time to see the whole record.",
         button("Refresh", reload),
+        session.role === "tenant" && button("Settings", settings),
         button("Verify", verify),
       ),
       filterForm(filters, isOperator),
@@ -86,6 +96,7 @@ function filterForm(filters, isOperator) {
     text("Actor", "actor"),
     text("Action", "action"),
     text("Volume", "volume"),
+    text("Path starts with", "prefix"),
     choice("Outcome", "outcome", anyOf(Object.keys(OUTCOMES))),
     choice("Category", "category", anyOf(CATEGORIES)),
     choice("Period", "since", PERIODS),
@@ -93,7 +104,8 @@ function filterForm(filters, isOperator) {
   );
 }
 
-const objectOf = (it) => it.target || (it.volume && `${it.volume}/${it.path}`);
+const objectOf = (it) =>
+  it.category === "query" ? it.detail : it.target || (it.volume && `${it.volume}/${it.path}`);
 
 function columns(isOperator) {
   return [
@@ -135,7 +147,7 @@ function details(it) {
       ["Tenant", it.tenant],
       ["Actor", it.actor],
       ["Key", it.key],
-      ["Object", objectOf(it)],
+      ["Object", it.category === "query" ? dotted(it.volume, it.target) : objectOf(it)],
       ["Source", it.source],
       ["Detail", it.detail],
       ["Protocol", it.protocol],
@@ -146,6 +158,33 @@ function details(it) {
       ["Log", `${it.category}, record ${it.sequence}`],
     ),
   );
+}
+
+async function settings() {
+  try {
+    const { default_level, statements } = await get("audit/settings");
+    ask({
+      title: "Audit settings",
+      content: [
+        field("New volumes and topics record", "default_level", {
+          tag: "select",
+          options: LEVELS,
+          value: default_level,
+          hint: "Those that exist keep their level.",
+        }),
+        field("SQL statements", "statements", {
+          tag: "select",
+          options: SWITCH,
+          value: statements ? "on" : "off",
+        }),
+      ],
+      action: "Save",
+      submit: (values) => post("audit/settings", values),
+      done: () => toast("Saved the audit settings."),
+    });
+  } catch (error) {
+    toast(error.message);
+  }
 }
 
 async function verify() {

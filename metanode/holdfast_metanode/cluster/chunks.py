@@ -1,4 +1,4 @@
-"""The leader's calls on the chunks of slices, for garbage collection and for merging.
+"""A member's calls on the chunks of slices: for garbage collection, merging and the audit archive.
 
 Only the leader deletes chunks: no ticket that a client gets for a pool permits deletes.
 """

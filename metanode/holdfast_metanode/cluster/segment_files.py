@@ -1,0 +1,73 @@
+"""Reads and writes the segments of the audit archive on the data nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from holdfast_kvstore.errors import Corrupt, Unavailable
+from holdfast_kvstore.objects.slices import chunk_key, chunks_for
+from holdfast_metanode.audit.segments import decode
+from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.slices import find_slice
+from holdfast_metanode.state.view import ARCHIVE_TENANT, StateView
+from holdfast_native import NativeError
+from holdfast_proto import audit_pb2 as audit
+
+
+class SegmentFiles:
+    """Access to some segments, which outlasts the view. Leaving its context closes connections.
+
+    Its calls block, and raise Unavailable. Its tickets expire by the Unix time `until_ms`.
+    """
+
+    def __init__(
+        self,
+        member: MemberContext,
+        view: StateView,
+        segments: Iterable[audit.AuditSegment],
+        until_ms: int | None = None,
+    ) -> None:
+        self._chunks = Chunks(view.map(), member.node_ca())
+        self.spaces: dict[bytes, SpaceAccess] = {}
+        """By slice."""
+        opened: dict[int, SpaceAccess] = {}
+        for segment in segments:
+            record = find_slice(view.reader, segment.slice)
+            if record and (
+                pool := catalog.find_pool(view.reader, ARCHIVE_TENANT, record.redundancy)
+            ):
+                number = pool.spaces[record.size_class]
+                if number not in opened:
+                    opened[number] = space_access(member, view, ARCHIVE_TENANT, number, until_ms)
+                self.spaces[segment.slice] = opened[number]
+
+    def read(self, segment: audit.AuditSegment) -> Sequence[audit.AuditEntry]:
+        """Returns a segment's records. Raises Corrupt, which says what happened to the segment."""
+        keys, space = _keys(segment), self.spaces.get(segment.slice)
+        try:
+            found = self._chunks.get(space, keys) if space else {}
+        except (NativeError, Unavailable) as error:
+            raise Unavailable(f"the audit archive cannot be read now: {error}") from None
+        if len(found) < len(keys):
+            raise Corrupt("is missing")
+        return decode(b"".join([found[key] for key in keys])[: segment.length], segment.key).entries
+
+    def write(self, segment: audit.AuditSegment, data: bytes) -> None:
+        """Returns once the segment is durable."""
+        try:
+            self._chunks.put(self.spaces[segment.slice], _keys(segment), data)
+        except NativeError as error:
+            raise Unavailable(str(error)) from None
+
+    def __enter__(self) -> SegmentFiles:
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self._chunks.__exit__()
+
+
+def _keys(segment: audit.AuditSegment) -> list[bytes]:
+    count = chunks_for(segment.length, segment.size_class)
+    return [chunk_key(segment.slice, index) for index in range(count)]

@@ -1,0 +1,92 @@
+"""How large a log may grow where there is an archive, and whose calls are refused at a bound."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import islice
+
+from holdfast_kvstore.errors import Busy, QuotaExceeded
+from holdfast_metanode.state.audit import archive
+from holdfast_metanode.state.audit.logs import (
+    GUARANTEED_BYTES,
+    POSITION_MAX,
+    has_archive,
+    log_id,
+    read_state,
+)
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto import audit_pb2 as audit
+
+_SMALLEST_CLUSTER = audit.AuditCapacity(store_bytes=16 << 20, flash_bytes=64 << 20)
+"""Assumed until the leader has noted the real capacity."""
+_STORE_PARTS = 64
+"""The rows of one log may take one such part of the store, and so may its index."""
+_STORE_PARTS_OF_ALL_LOGS = 8
+_FLASH_PARTS = 32
+_INDEX_BYTES_PER_SEGMENT = 512
+_BACKLOG_PARTS_OF_ARCHIVE = 16
+"""The backlog is archived whatever the archive's size, so it must be small beside it."""
+_RECENT = 8
+_FLOOD_SHARE = 1 / 16
+"""An account floods a log if it has more than this share of its `_RECENT` newest segments."""
+_FREE_ROOM_FACTOR = 4
+"""An account may use this multiple of the room that is still free (Choudhury and Hahne's dynamic
+threshold). So one key alone stops at 80%, and a key with few records is the last to be refused."""
+
+
+@dataclass(frozen=True, slots=True)
+class Bounds:
+    """The bounds of each log."""
+
+    backlog_bytes: int
+    """Of its records in the metadata store."""
+    archive_bytes: int
+    segments: int
+
+    @classmethod
+    def of(cls, reader: Reader) -> Bounds | None:
+        """Returns None if the cluster has no archive."""
+        if not has_archive(reader):
+            return None
+        state, noted = read_state(reader), reader.get(archive.CAPACITY)
+        capacity = audit.AuditCapacity.FromString(noted) if noted else _SMALLEST_CLUSTER
+        retention, part_bytes = state.retention, capacity.store_bytes // _STORE_PARTS
+        archive_bytes = retention.max_archive_bytes or capacity.flash_bytes // _FLASH_PARTS
+        limits = [retention.max_log_bytes, part_bytes, archive_bytes // _BACKLOG_PARTS_OF_ARCHIVE]
+        total = min(retention.max_total_bytes, capacity.store_bytes // _STORE_PARTS_OF_ALL_LOGS)
+        if state.used_bytes > total:
+            limits.append(total // max(state.logs, 1))
+        backlog_bytes = max(0 if state.is_store_full else min(limits), GUARANTEED_BYTES)
+        return cls(backlog_bytes, archive_bytes, part_bytes // _INDEX_BYTES_PER_SEGMENT)
+
+    def is_backlog_full(self, reader: Reader, head: audit.AuditLogHead, actor: str) -> bool:
+        """An actor with few recent records may go twice as far, so that no flood starves it."""
+        if not self.backlog_bytes <= head.used_bytes < 2 * self.backlog_bytes:
+            return head.used_bytes >= self.backlog_bytes
+        log, account = log_id(head.tenant_number, head.category), archive.account_of(reader, actor)
+        recent = list(islice(archive.segments_backwards(reader, log, POSITION_MAX), _RECENT))
+        own = sum(it.bytes for segment in recent for it in segment.shares if it.account == account)
+        return own > _FLOOD_SHARE * sum(map(archive.stored_bytes, recent))
+
+    def check_backlog(self, reader: Reader, head: audit.AuditLogHead, actor: str) -> None:
+        """Raises Busy until the leader has made room in the store."""
+        if self.is_backlog_full(reader, head, actor):
+            raise Busy(
+                f"the {head.category} audit log grows faster than it moves to the data nodes: slow "
+                "down, or if this lasts, ask an operator to run `holdfast status`",
+                reason=Busy.THROTTLED,
+            )
+
+    def check_share(self, reader: Reader, head: audit.AuditLogHead, actor: str) -> None:
+        """Raises QuotaExceeded if an actor has used its share of a log's archive."""
+        used = max(head.archived_bytes / self.archive_bytes, head.segments / self.segments)
+        if used < (free := _FREE_ROOM_FACTOR * (1 - used)):
+            return
+        log, account = log_id(head.tenant_number, head.category), archive.account_of(reader, actor)
+        if used * archive.account_bytes(reader, log, account) / head.archived_bytes >= free:
+            raise QuotaExceeded(
+                f"{account} has used its share of the {head.category} audit log, so calls that the "
+                "log must record are refused until records expire: lower the audit level, or ask "
+                "an operator for more room (`holdfast audit retention`)",
+                reason="audit_log_full",
+            )
