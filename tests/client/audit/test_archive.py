@@ -10,6 +10,7 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from tests.client.audit.conftest import Tenant
 from tests.client.command_runner import runner
+from tests.metanode import test_process_backups as backups
 from tests.patience import PATIENT
 from tests.support.shared_cluster import WAIT_S
 
@@ -127,3 +128,21 @@ def test_the_archive_outlives_its_tenant_and_a_lost_flash_is_named(local, owner,
     problems = [it for it in log.verify().problems if owner.name in it]
     assert "with records 1 to" in problems[0]
     assert all(it.endswith("is missing") for it in problems)
+
+
+@pytest.mark.full
+def test_a_restored_cluster_reads_its_archive_and_adds_to_it(tmp_path):
+    with backups.cluster() as local:
+        local.admin.audit.set_retention(max_log_bytes=64 << 10)
+        with local.connect(timeouts=PATIENT) as cluster:
+            flood(cluster.volume("data", create=True, audit="all"), 300)
+            local.admin.backups.create(tmp_path / "backup")
+            flood(cluster.volume("data"), 400)
+        backups.restore(local, tmp_path / "backup")
+        with local.connect(timeouts=PATIENT) as cluster:
+            assert usage(cluster.audit, "read").archived
+            flood(cluster.volume("data"), 500)
+            assert [it.sequence for it in cluster.audit.records(category="read")] == [
+                *range(1, 801)
+            ]
+        assert local.admin.audit.verify().problems == []
