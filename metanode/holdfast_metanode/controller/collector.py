@@ -11,10 +11,10 @@ import structlog
 
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_kvstore.sites import ROUTE, WAIT
+from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.volumes.collect_garbage import has_work
-from holdfast_metanode.controller.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.controller.merger import Merger
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import census

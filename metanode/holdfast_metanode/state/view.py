@@ -15,6 +15,9 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 
+ARCHIVE_TENANT = 2**32 - 1
+"""Owns the pools of the audit archive, which outlives tenants. It has no row and no keys."""
+
 
 class MapCache:
     """The last decoded cluster map; an epoch names one content for ever."""
@@ -106,6 +109,8 @@ class StateView:
 
     def tenant_of_number(self, number: int) -> records.TenantRecord:
         """Raises NotFound."""
+        if number == ARCHIVE_TENANT:
+            return records.TenantRecord(name="holdfast/audit", number=number)
         data = self._source.get(tables.u32_key(tables.TENANTS, number))
         if data is None:
             raise NotFound(f"tenant number {number} does not exist: it was deleted")

@@ -41,6 +41,8 @@ ROUTES: dict[str, tuple[tuple[Role, ...], Callable[[Call], object]]] = {
     "GET tenant": (_OPERATOR + _TENANT, tenants.describe),
     "GET audit": (_OPERATOR + _TENANT, audit.page),
     "POST audit/verify": (_OPERATOR + _TENANT, audit.verify),
+    "GET audit/settings": (_TENANT, audit.settings),
+    "POST audit/settings": (_TENANT, audit.configure),
     "GET keys": (_ANY_KEY, account.list_keys),
     "POST keys/create": (_TENANT, account.create_key),
     "POST keys/revoke": (_TENANT, account.revoke_key),

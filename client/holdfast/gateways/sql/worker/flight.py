@@ -38,9 +38,26 @@ class FlightCall:
 
     def __init__(self, scope: Scope) -> None:
         self._scope, self._key = scope, scope.job.key
+        self._unrecorded = ""
+        """The call's statement, until the audit log has been told of it."""
 
     def run(self, requests: Iterator[bytes]) -> Iterator[Message]:
         """Yields the replies."""
+        try:
+            yield from self._run(requests)
+        except Exception:
+            if self._unrecorded:  # Even an error can tell the caller something about a table.
+                self._record("Plan", self._unrecorded)
+            raise
+
+    def _record(self, action: str, text: str) -> None:
+        """Precedes each execution, also of a ticket, because a caller can seal its own."""
+        self._unrecorded, job = "", self._scope.job
+        if not job.attempt:
+            audit = self._scope.cluster.audit
+            audit.record_statement(action, text, volume=job.volume, namespace=job.namespace)
+
+    def _run(self, requests: Iterator[bytes]) -> Iterator[Message]:
         match self._scope.job.method:
             case "GetFlightInfo":
                 yield self._info(pb.FlightDescriptor.FromString(next(requests)))
@@ -61,12 +78,14 @@ class FlightCall:
         if not name.startswith(("CommandStatementQuery", "CommandStatementUpdate", "ActionCreate")):
             raise Unsupported(f"the command {name[:80]!r} is not supported")
         job, sql = self._scope.job, pb.CommandStatementQuery.FromString(body).query
+        self._unrecorded = sql
         return {"sql": sql, "volume": job.volume, "namespace": job.namespace, "parameters": ""}
 
     def _adopt(self, request: Request) -> Request:
         """Makes short names mean what they meant when the statement was first seen."""
         job = self._scope.job
         self._scope.job = replace(job, volume=request["volume"], namespace=request["namespace"])
+        self._unrecorded = request["sql"]
         return request
 
     def _query(self, request: Request) -> Query:
@@ -79,6 +98,7 @@ class FlightCall:
     def _change(self, request: Request) -> int:
         if (statement := parse(request["sql"])).kind == "query":
             raise InvalidArgument("the statement is a query, and was sent as an update")
+        self._record("Update", request["sql"])
         return run_change(self._scope, statement, tickets.decode_parameters(request["parameters"]))
 
     def _endpoint(self, content: Request, *locations: str) -> pb.FlightEndpoint:
@@ -135,7 +155,8 @@ class FlightCall:
     def _get(self, ticket: bytes) -> Iterator[pb.FlightData]:
         content = tickets.unseal(self._key, "ticket", ticket)
         if "sql" in content:
-            query = self._query(self._adopt(content))
+            self._record("Query", self._adopt(content)["sql"])
+            query = self._query(content)
             schema = query.schema()
             batches = query.batches(schema)
             # A client reports an error best if it comes before the schema.
@@ -204,6 +225,7 @@ class FlightCall:
         written = Name(command.catalog or DEFAULT, command.schema or DEFAULT, command.table)
         existing = {2: "append", 3: "replace"}.get(options.if_exists, "fail")
         name, create = table_name(self._scope, written), options.if_not_exist == 1
+        self._record("Ingest", f"table={'.'.join(name)} create={create} if_exists={existing}")
         return ingest(
             self._scope, name, pa.RecordBatchReader.from_batches(schema, batches), create, existing
         )
