@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import mmap
+from collections.abc import Iterator
 from typing import Any
 
 from holdfast_kvstore.errors import Corrupt, InvalidArgument, Unsupported
@@ -51,18 +52,18 @@ def decompress(codec: str, data: memoryview, bytes_max: int) -> bytes:
             ) from None
 
 
-def _snappy_blocks(data: memoryview) -> list[memoryview]:
+def _snappy_blocks(data: memoryview) -> Iterator[memoryview]:
     """The Java client frames its blocks, and librdkafka writes a single one."""
     if data[: len(_XERIAL_MAGIC)] != _XERIAL_MAGIC:
-        return [data]
-    blocks, at = [], _XERIAL_HEADER_BYTES
+        yield data
+        return
+    at = _XERIAL_HEADER_BYTES
     while at < len(data):
         end = at + 4 + int.from_bytes(data[at : at + 4])
         if end == at + 4:
             raise Corrupt("a snappy record batch has an empty block")
-        blocks.append(data[at + 4 : end])
+        yield data[at + 4 : end]
         at = end
-    return blocks
 
 
 def _library(name: str) -> Any:

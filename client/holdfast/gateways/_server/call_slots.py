@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import contextmanager
-from threading import Lock
+from threading import Condition
 
 from holdfast.errors import Busy
 
@@ -24,11 +24,11 @@ class CallSlots:
     def __init__(self, slots: int) -> None:
         self._slots = self._free = slots
         self._held: Counter[str] = Counter()
-        self._lock = Lock()
+        self._changed = Condition()
 
     def try_take(self, tenant: str) -> bool:
         """Takes a slot if the tenant may have one more."""
-        with self._lock:
+        with self._changed:
             held, free = self._held[tenant], self._free
             if held >= _HELD_PER_FREE_MAX * free or (held and free == 1):
                 return False
@@ -38,7 +38,8 @@ class CallSlots:
 
     def give_back(self, tenant: str) -> None:
         """Frees one of the tenant's slots."""
-        with self._lock:
+        with self._changed:
+            self._changed.notify_all()
             self._free += 1
             self._held[tenant] -= 1
             if not self._held[tenant]:
@@ -55,10 +56,11 @@ class CallSlots:
         )
 
     @contextmanager
-    def hold(self, tenant: str) -> Iterator[None]:
-        """Holds a slot during its body. Raises Busy without waiting."""
-        if not self.try_take(tenant):
-            raise self.refusal()
+    def hold(self, tenant: str, wait_s: float = 0) -> Iterator[None]:
+        """Holds a slot during its body. Raises Busy if there is none within `wait_s`."""
+        with self._changed:
+            if not self._changed.wait_for(lambda: self.try_take(tenant), wait_s):
+                raise self.refusal()
         try:
             yield
         finally:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
@@ -12,19 +11,13 @@ from threading import Event, Lock, Thread
 
 from holdfast import Cluster
 from holdfast.errors import HoldfastError, Unauthenticated
+from holdfast.gateways._server.claims import is_well_formed, loggable_tenant
 from holdfast.gateways._server.client import Client
+from holdfast_kvstore.objects.access import ANY_TENANT
 
 IDLE_S_MAX = 300.0
 """A client that no call has used for this long is closed."""
 _SWEEP_S = 5.0
-_KEY = re.compile(r"[A-Za-z0-9_-]{1,256}")
-"""It excludes "file:PATH" and "env:NAME", for which `connect` would read the gateway's own files
-and variables."""
-
-
-def is_well_formed(key: str) -> bool:
-    """Returns whether the cluster will be asked about `key`."""
-    return _KEY.fullmatch(key) is not None
 
 
 @dataclass(eq=False, slots=True)
@@ -70,15 +63,17 @@ class ClientCache:
     def lease(self, tenant: str, key: str) -> Iterator[Client]:
         """Yields the authenticated client of a key. An empty `tenant` is found by the key.
 
-        Raises Unauthenticated, and the errors of connecting to the cluster.
+        Raises Unauthenticated, InvalidArgument, and the errors of connecting to the cluster.
         """
         if not is_well_formed(key):
             raise Unauthenticated(
                 "the bearer token is malformed: pass a tenant's API key or an access key's token"
             )
-        entry = self._acquire((tenant, key))
+        entry = self._acquire((sent := loggable_tenant(tenant), key))
         try:
             self._authenticate(entry)
+            if tenant not in (sent, ANY_TENANT, entry.client.cluster.tenant):
+                raise Unauthenticated("the key does not belong to the tenant that was named")
             yield entry.client
         except Unauthenticated:
             self._forget(entry)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections import OrderedDict
 from collections.abc import Callable
@@ -22,11 +21,11 @@ from holdfast.errors import (
     Unauthenticated,
     Unavailable,
 )
+from holdfast.gateways._server.claims import KEY_ID
 from holdfast_kvstore.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.objects.access import KEY_IDS_PER_CALL_MAX, token_of
 from holdfast_kvstore.secret import load_secret
 
-_KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
 _KEYS_MAX = 16_384
 _KEEP_S = 600.0
 """The cluster checks the key for each request, so this does not delay a revocation."""
@@ -98,7 +97,7 @@ class KeyLookup:
         key = self._known.get(key_id)
         if key is not None and time.monotonic() - key.found_at_s < _KEEP_S:
             return key
-        if not _KEY_ID.fullmatch(key_id):
+        if not KEY_ID.fullmatch(key_id):
             raise Unauthenticated(f"{_UNKNOWN}; `holdfast key create` makes an access key")
         if key_id not in self._waiting:
             if len(self._waiting) >= _WAITING_MAX:

@@ -10,6 +10,7 @@ import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from multiprocessing import forkserver
 from multiprocessing.connection import wait
 from pathlib import Path
 from threading import Thread
@@ -19,6 +20,10 @@ import structlog
 
 from holdfast_kvstore.refusal_lines import RefusalLineLimit
 
+PROCESSES = multiprocessing.get_context("forkserver")
+"""It makes a worker in milliseconds, which shares the libraries with the others."""
+PRELOADED: list[str] = []
+"""The modules of the fork server. A gateway adds its workers' module when it is imported."""
 _LOG = structlog.get_logger("gateway")
 
 
@@ -59,6 +64,14 @@ def run(name: str, create: Callable[[], Gateway], ready_path: Path | None = None
         _LOG.info("stopping", gateway=name)
     finally:
         gateway.stop()
+
+
+def start_fork_server() -> None:
+    """Starts the fork server, which loads the libraries in the background."""
+    # A new process imports the main module again, which may be the `holdfast` command.
+    command = [name for name in ["holdfast.cli"] if name in sys.modules]
+    PROCESSES.set_forkserver_preload([*PRELOADED, *command])
+    forkserver.ensure_running()
 
 
 def become_worker() -> None:

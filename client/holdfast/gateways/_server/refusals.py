@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import suppress
 from threading import Event, Lock, Thread
 from typing import Any, NamedTuple
 
 import structlog
 
 from holdfast import GatewayClient
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, InvalidArgument
+from holdfast.gateways._server.claims import KEY_ID, loggable_tenant
 from holdfast.gateways._server.config import Upstream
 from holdfast_kvstore.audit import REPORTED_MAX
 from holdfast_proto import audit_pb2 as pb
@@ -21,7 +23,7 @@ _LOG = structlog.get_logger("gateway")
 
 
 class Refusal(NamedTuple):
-    """What equal refusals have in common. No field may hold a secret."""
+    """What equal refusals have in common. Only `key_id` and `tenant` may be unchecked claims."""
 
     address: str = ""
     key_id: str = ""
@@ -45,6 +47,11 @@ class RefusalReporter:
 
     def add(self, refusal: Refusal) -> None:
         """Counts one refusal. In a flood, it keeps less and less of it."""
+        if not refusal.is_authenticated:
+            key_id, tenant = refusal.key_id if KEY_ID.fullmatch(refusal.key_id) else "", ""
+            with suppress(InvalidArgument):
+                tenant = loggable_tenant(refusal.tenant)
+            refusal = refusal._replace(key_id=key_id, tenant=tenant)
         with self._lock:
             if refusal not in self._counts and len(self._counts) >= _DETAILED_MAX:
                 refusal = Refusal(*refusal[:4], reason="on various objects")

@@ -7,7 +7,8 @@ from contextlib import ExitStack, contextmanager
 
 from holdfast import AdminClient
 from holdfast.errors import InvalidArgument, Unauthenticated
-from holdfast.gateways._server.client_cache import ClientCache, is_well_formed
+from holdfast.gateways._server.claims import is_well_formed
+from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.config import Upstream
 from holdfast.gateways.console.api.call import Arguments, Call, plain
 from holdfast.gateways.console.sessions import Role, Session, Sessions

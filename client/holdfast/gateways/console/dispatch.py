@@ -136,9 +136,8 @@ class Dispatcher:
             with self._backend.call(session, arguments) as call:
                 return _json(200, function(call))
 
-        with self._admitted(session.tenant):
-            response = await self._run(exchange, run)
-        await _respond(exchange, response)
+        with self._admitted(session.tenant):  # A response takes memory until it has been sent.
+            await _respond(exchange, await self._run(exchange, run))
 
     def _report(
         self, exchange: Exchange, operation: str, session: Session | None, error: HoldfastError
@@ -158,7 +157,7 @@ class Dispatcher:
         with self._admitted(_LOGINS):
             try:
                 session = await self._run(exchange, lambda: self._backend.log_in(arguments))
-            except InvalidArgument:  # Its message may quote what was typed.
+            except InvalidArgument:
                 malformed = Unauthenticated("the key or the tenant's name is malformed")
                 self._report(exchange, "POST login", None, malformed)
                 raise

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 from holdfast.errors import ConfigInvalid
@@ -14,14 +15,23 @@ from holdfast.gateways._server.http import HttpLimits, HttpServer
 from holdfast.gateways._server.maintainer import Maintainer, MaintenanceLimits
 from holdfast.gateways._server.metrics import GatewayMetrics
 from holdfast.gateways._server.refusals import RefusalReporter
+from holdfast.gateways._server.tenant_workers import TenantWorkers
 from holdfast.gateways.iceberg.dispatch import Dispatcher
+from holdfast.gateways.iceberg.worker import handle
+
+process.PRELOADED.append(handle.__module__)
+WORKER_MEMORY_BYTES = 4 << 30
 
 
 class IcebergGateway:
     """A catalog that sends its clients to the S3 gateway at `s3_url`. Raises ConfigInvalid."""
 
     def __init__(
-        self, config: GatewayConfig, s3_url: str, maintenance: MaintenanceLimits | None = None
+        self,
+        config: GatewayConfig,
+        s3_url: str,
+        maintenance: MaintenanceLimits | None = None,
+        memory_bytes: int = WORKER_MEMORY_BYTES,
     ) -> None:
         if not re.fullmatch(r"https?://[^/\s@]+/?", s3_url):
             raise ConfigInvalid(
@@ -34,6 +44,7 @@ class IcebergGateway:
         self.metrics = GatewayMetrics("iceberg", config.metrics)
         self._refusals = RefusalReporter(upstream)
         self._maintainer = Maintainer(upstream, self.metrics, maintenance or MaintenanceLimits())
+        self._workers = TenantWorkers(handle, upstream, config, memory_bytes)
         dispatcher = Dispatcher(
             s3_url.rstrip("/"),
             self._clients,
@@ -42,12 +53,14 @@ class IcebergGateway:
             self.metrics,
             self._refusals,
             self._maintainer,
+            self._workers,
         )
         limits = HttpLimits(stall_s=config.stall_s, grace_s=config.grace_s)
         self._server = HttpServer(config.listener, dispatcher, limits)
 
     def start(self) -> str:
         """Starts to serve, and returns the address. Raises Unavailable if it cannot listen."""
+        process.start_fork_server()
         self.metrics.start()
         address = self._server.start()
         self._refusals.start()
@@ -58,6 +71,7 @@ class IcebergGateway:
     def stop(self) -> None:
         """Refuses new requests, and cancels those that outlast the grace period."""
         self._server.stop()
+        self._workers.close()
         self._threads.shutdown()  # Each call to the cluster has a deadline.
         self._maintainer.stop()
         self._refusals.stop()
@@ -70,6 +84,8 @@ def serve(
     s3_url: str,
     ready_path: Path | None = None,
     maintenance: MaintenanceLimits | None = None,
+    memory_bytes: int = WORKER_MEMORY_BYTES,
 ) -> None:
     """Runs the gateway until SIGTERM or SIGINT."""
-    process.run("iceberg", lambda: IcebergGateway(config, s3_url, maintenance), ready_path)
+    create = partial(IcebergGateway, config, s3_url, maintenance, memory_bytes)
+    process.run("iceberg", create, ready_path)

@@ -9,25 +9,26 @@ import re
 import time
 from collections.abc import Callable
 from concurrent.futures import Executor
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from typing import TypeVar
 from urllib.parse import parse_qsl, unquote_plus
 
 import structlog
+from pyiceberg.exceptions import CommitStateUnknownException
 
-from holdfast import Volume, on_behalf_of
-from holdfast.errors import Internal, InvalidArgument, Unauthenticated, Unsupported
+from holdfast import on_behalf_of
+from holdfast.errors import HoldfastError, Internal, InvalidArgument, Unauthenticated, Unsupported
 from holdfast.gateways._server.call_slots import QueuedCallSlots
-from holdfast.gateways._server.client_cache import ClientCache, is_well_formed
+from holdfast.gateways._server.claims import is_well_formed
+from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.http import Disconnected, Exchange, Response
-from holdfast.gateways._server.maintainer import Maintainer, reporting_commits
+from holdfast.gateways._server.maintainer import Maintainer
 from holdfast.gateways._server.metrics import GatewayMetrics
 from holdfast.gateways._server.refusals import Refusal, RefusalReporter
-from holdfast.gateways._server.tables import Warehouse
-from holdfast.gateways.iceberg.messages import EXPECTED_ERRORS, status_of
-from holdfast.gateways.iceberg.operations import LEVEL_SEPARATOR, OPERATIONS, Call, Json
+from holdfast.gateways._server.tenant_workers import Caller, TenantWorkers, has_lost_worker
+from holdfast.gateways.iceberg.messages import error_body, status_of
+from holdfast.gateways.iceberg.operations import OPERATIONS, Json
 from holdfast_kvstore.objects.access import split_token, token_of
 from holdfast_kvstore.request_metrics import OK
 
@@ -37,9 +38,10 @@ _SLOT_WAIT_S = 10.0
 _UNAUTHENTICATED = ""
 """Holds the slots of requests whose tenant is not known yet."""
 _ROUTES = [
-    (re.compile(re.sub(r"{(\w+)}", r"(?P<\1>[^/]+)", endpoint)), operation)
-    for endpoint, operation in OPERATIONS.items()
+    (re.compile(re.sub(r"{(\w+)}", r"(?P<\1>[^/]+)", endpoint)), endpoint)
+    for endpoint in OPERATIONS
 ]
+_JSON_HEADERS = {"Content-Type": "application/json", "Cache-Control": "no-store"}
 _LOG = structlog.get_logger("gateway")
 _Result = TypeVar("_Result")
 
@@ -50,10 +52,12 @@ class _Request:
     operation: str = "unknown"
     tenant: str = ""
     key: str = field(default="", repr=False)
+    code: str = OK
+    has_lost_worker: bool = False
 
 
 class Dispatcher:
-    """The HTTP handler. It runs on the server's event loop, and calls the cluster on threads."""
+    """The HTTP handler. It authenticates on threads, and leaves operations to the workers."""
 
     def __init__(
         self,
@@ -64,6 +68,7 @@ class Dispatcher:
         metrics: GatewayMetrics,
         refusals: RefusalReporter,
         maintainer: Maintainer,
+        workers: TenantWorkers,
     ) -> None:
         self._s3_url = s3_url
         self._clients = clients
@@ -72,6 +77,7 @@ class Dispatcher:
         self._metrics = metrics
         self._refusals = refusals
         self._maintainer = maintainer
+        self._workers = workers
 
     async def __call__(self, exchange: Exchange) -> None:
         """Responds to one request."""
@@ -79,76 +85,61 @@ class Dispatcher:
             await exchange.respond(Response(200, {"Content-Type": "text/plain"}, b"ok\n"))
             return
         request, started_s = _Request(exchange), time.monotonic()
-        try:
-            response, code = await self._serve(request), OK
-        except Disconnected:
-            raise
-        except EXPECTED_ERRORS as error:
-            response, code = _error_response(request, error)
-        except Exception:
-            _LOG.exception("request failed", operation=request.operation)
-            bug = Internal("internal error in the catalog: see its log, and report the bug")
-            response, code = _error_response(request, bug)
-        await exchange.respond(response)
+        async with AsyncExitStack() as held:
+            try:
+                response = await self._serve(request, held)
+            except Disconnected:
+                raise
+            except Exception as error:
+                await held.aclose()
+                response = _error_response(request, error)
+            await exchange.respond(response)
         self._metrics.observe(
             request.operation,
-            code,
+            request.code,
             time.monotonic() - started_s,
-            is_fault=response.status >= 500,
+            is_fault=response.status >= 500 and not request.has_lost_worker,
             tenant=request.tenant,
             received_bytes=exchange.received_bytes,
             sent_bytes=exchange.sent_bytes,
         )
 
-    async def _serve(self, request: _Request) -> Response:
+    async def _serve(self, request: _Request, held: AsyncExitStack) -> Response:
+        """`held` keeps the request's slot until the client has taken the response."""
         exchange = request.exchange
-        endpoint = f"{exchange.method} {exchange.path}"
-        if endpoint == "POST /v1/oauth/tokens":
+        target = f"{exchange.method} {exchange.path}"
+        if target == "POST /v1/oauth/tokens":
             return await self._get_token(request)
-        for pattern, operation in _ROUTES:
-            if match := pattern.fullmatch(endpoint):
-                request.operation = operation.__name__.removeprefix("_")
+        for pattern, endpoint in _ROUTES:
+            if match := pattern.fullmatch(target):
+                request.operation = OPERATIONS[endpoint].__name__.removeprefix("_")
                 break
         else:
-            raise Unsupported(f"the Iceberg catalog has no endpoint {endpoint[:200]}")
+            raise Unsupported(f"the Iceberg catalog has no endpoint {target[:200]}")
         scheme, _, token = exchange.headers.get("authorization", "").partition(" ")
         await self._authenticate(request, token.strip() if scheme.lower() == "bearer" else "")
         await self._slots.take(request.tenant)
-        try:
-            body = await _body(exchange, _BODY_BYTES_MAX)
-            parts = {name: _decoded(text) for name, text in match.groupdict().items()}
-            return await self._run(exchange, lambda: self._call(request, operation, parts, body))
-        finally:
-            self._slots.give_back(request.tenant)
-
-    def _call(
-        self,
-        request: _Request,
-        operation: Callable[[Call], Json | None],
-        parts: dict[str, str],
-        body: bytes,
-    ) -> Response:
-        query = dict(parse_qsl(request.exchange.query))
-        name = parts.get("prefix") or re.sub(r"^\w+://|/$", "", query.get("warehouse", ""))
-        if not name:
-            raise InvalidArgument("set the catalog's property `warehouse` to the name of a volume")
-        namespace = tuple(parts.get("namespace", "").split(LEVEL_SEPARATOR))
-        table = (*namespace, parts.get("table", ""))
-        delegation = request.exchange.headers.get("x-iceberg-access-delegation")
-        wants_key = delegation is None or "vended-credentials" in delegation
-        is_access_key = split_token(request.key) is not None
-        caller = (wants_key, is_access_key, request.exchange.headers.get("user-agent", ""))
-        with (
-            self._clients.lease("", request.key) as client,
-            reporting_commits(partial(self._maintainer.note, request.tenant, request.key)),
-        ):
-
-            def run(volume: Volume) -> Json | None:
-                where = (client.cluster, Warehouse(volume), namespace, table)
-                return operation(Call(*where, query, body, self._s3_url, *caller))
-
-            result = client.volumes.run(name, run)
-        return Response(204) if result is None else _json(200, result)
+        held.callback(self._slots.give_back, request.tenant)
+        body = await _body(exchange, _BODY_BYTES_MAX)
+        delegation = exchange.headers.get("x-iceberg-access-delegation")
+        facts = {
+            "endpoint": endpoint,
+            "parts": {name: _decoded(text) for name, text in match.groupdict().items()},
+            "query": exchange.query,
+            "caller": {
+                "s3_url": self._s3_url,
+                "wants_key": delegation is None or "vended-credentials" in delegation,
+                "is_access_key": split_token(request.key) is not None,
+                "user_agent": exchange.headers.get("user-agent", ""),
+            },
+        }
+        call = self._workers.call(Caller(request.tenant, request.key, exchange.host), facts, body)
+        outcome, response = await held.enter_async_context(call)
+        for table in outcome["committed"]:
+            self._maintainer.note(request.tenant, request.key, tuple(table))
+        response.status, request.code = outcome["status"], outcome["code"]
+        response.headers |= _JSON_HEADERS
+        return Response(204) if response.status == 204 else response
 
     async def _get_token(self, request: _Request) -> Response:
         """OAuth 2 for clients that take `ID:SECRET`. The token is the key itself."""
@@ -209,12 +200,17 @@ def _decoded(text: str) -> str:
 
 
 def _json(status: int, value: Json) -> Response:
-    headers = {"Content-Type": "application/json", "Cache-Control": "no-store"}
-    return Response(status, headers, json.dumps(value, separators=(",", ":")).encode())
+    return Response(status, {**_JSON_HEADERS}, json.dumps(value, separators=(",", ":")).encode())
 
 
-def _error_response(request: _Request, error: Exception) -> tuple[Response, str]:
-    status, name = status_of(error)
+def _error_response(request: _Request, error: Exception) -> Response:
+    request.has_lost_worker = has_lost_worker(error)
+    if request.has_lost_worker and request.operation == "update_table":
+        error = CommitStateUnknownException(str(error))
+    elif not isinstance(error, HoldfastError):
+        _LOG.error("request failed", operation=request.operation, exc_info=error)
+        error = Internal("internal error in the catalog: see its log, and report the bug")
+    status, request.code = status_of(error)
     if request.operation == "get_token" and status == 401:
-        return _json(status, {"error": "invalid_client", "error_description": str(error)}), name
-    return _json(status, {"error": {"message": str(error), "type": name, "code": status}}), name
+        return _json(status, {"error": "invalid_client", "error_description": str(error)})
+    return _json(status, error_body(error))

@@ -46,6 +46,12 @@ def status_of(error: Exception) -> tuple[int, str]:
     return _HOLDFAST_ERRORS.get(error.grpc_status, (500, "ServiceFailureException"))
 
 
+def error_body(error: Exception) -> dict[str, object]:
+    """Returns the JSON for one of `EXPECTED_ERRORS`."""
+    status, name = status_of(error)
+    return {"error": {"message": str(error), "type": name, "code": status}}
+
+
 class Message(BaseModel):
     """A JSON body, whose names have hyphens."""
 

@@ -14,10 +14,10 @@ import structlog
 from kio.schema.errors import ErrorCode
 
 from holdfast.errors import HoldfastError
+from holdfast.gateways._server.budget import Reservation
 from holdfast.gateways._server.refusals import Refusal
 from holdfast.gateways.kafka import codec
 from holdfast.gateways.kafka.apis import APIS, PRODUCE, Api, api_versions
-from holdfast.gateways.kafka.budget import Reservation
 from holdfast.gateways.kafka.codec import MalformedError, Request, Response
 from holdfast.gateways.kafka.errors import FAILURES
 from holdfast.gateways.kafka.session import Broker, Call, Session

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from kio.schema.errors import ErrorCode
 
-from holdfast.gateways.kafka.budget import Budget, Reservation
+from holdfast.gateways._server.budget import Budget, Reservation
 from holdfast.gateways.kafka.errors import KafkaError
 from holdfast.gateways.kafka.group import MEMBER_BYTES, Group
 from holdfast.gateways.kafka.peers import Peers

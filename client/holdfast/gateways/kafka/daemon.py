@@ -8,12 +8,12 @@ from pathlib import Path
 
 from holdfast import GatewayClient
 from holdfast.gateways._server import allocator, process
+from holdfast.gateways._server.budget import Budget
 from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.metrics import GatewayMetrics
 from holdfast.gateways._server.refusals import RefusalReporter
 from holdfast.gateways._server.sockets import ConnectionLimits, SocketServer
 from holdfast.gateways.kafka.backend import Backend
-from holdfast.gateways.kafka.budget import Budget
 from holdfast.gateways.kafka.config import KafkaConfig
 from holdfast.gateways.kafka.connection import Connection
 from holdfast.gateways.kafka.coordinator import Coordinator

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 from holdfast import Fetched
 from holdfast.errors import HoldfastError
+from holdfast.gateways._server.budget import Budget, Reservation
 from holdfast.gateways.kafka.backend import Backend, Caller
-from holdfast.gateways.kafka.budget import Budget, Reservation
 
 Wanted = tuple[str, int, int, int]
 """A topic, a partition, an offset, and the most bytes."""

@@ -12,10 +12,10 @@ from kio.schema.errors import ErrorCode
 
 from holdfast import Cluster
 from holdfast.errors import Busy, DeadlineExceeded, HoldfastError
+from holdfast.gateways._server.budget import Budget, Reservation
 from holdfast.gateways._server.metrics import GatewayMetrics, is_fault
 from holdfast.gateways._server.refusals import RefusalReporter
 from holdfast.gateways.kafka.backend import Backend, Caller, Result
-from holdfast.gateways.kafka.budget import Budget, Reservation
 from holdfast.gateways.kafka.codec import Response
 from holdfast.gateways.kafka.coordinator import Coordinator
 from holdfast.gateways.kafka.errors import FAILURES, KafkaError, error_fields

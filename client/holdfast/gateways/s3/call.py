@@ -18,6 +18,8 @@ from holdfast.gateways.s3.protocol import xml_reader
 from holdfast.gateways.s3.protocol.request import Request
 from holdfast.gateways.s3.protocol.xml_writer import element, fields
 
+_UNAUTHORIZED_XML_BYTES_MAX = 256 << 10
+"""A larger document is read only from a key that covers the bucket."""
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 Opened = TypeVar("Opened", bound=AbstractContextManager[Any])
@@ -48,6 +50,8 @@ class Call:
 
     async def xml(self, root: str) -> xml_reader.Node:
         """Reads and verifies the body, and returns its root element."""
+        if (size := self.body.declared_size) is None or size > _UNAUTHORIZED_XML_BYTES_MAX:
+            await self.on_volume(lambda _: None)
         data = await self.body.read_all(xml_reader.XML_BYTES_MAX)
         return await self.backend.start(xml_reader.parse, data, root)
 

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
 from google.protobuf.message import Message
 
-from holdfast.errors import PermissionDenied
+from holdfast.errors import InvalidArgument, PermissionDenied
 from holdfast.gateways._server import process
+from holdfast.gateways._server.call_slots import CallSlots
 from holdfast.gateways._server.config import GatewayConfig, check_advertised
 from holdfast.gateways._server.maintainer import Maintainer, MaintenanceLimits
 from holdfast.gateways._server.refusals import Refusal
+from holdfast.gateways._server.rpc.requests import parsed
 from holdfast.gateways._server.rpc.server import RpcServer
 from holdfast.gateways._server.rpc.service import Call, Methods, Service
 from holdfast.gateways.sql.announcer import Announcer
@@ -27,6 +30,11 @@ from holdfast_proto import flight_pb2 as pb
 
 _CONTRACT = pb.DESCRIPTOR.services_by_name["FlightService"]
 _MESSAGE_BYTES_MAX = 64 << 20
+"""A request is read only when its call has a worker, unless it is an action."""
+_ACTIONS_MAX = 8
+"""That are being read, or are large and wait for a worker."""
+_SMALL_ACTION_BYTES = 1 << 20
+_ACTION_WAIT_S = 30.0
 
 
 class SqlGateway:
@@ -52,17 +60,24 @@ class SqlGateway:
             "Handshake": _handshake,
             "GetFlightInfo": partial(self._reply, "GetFlightInfo"),
             "GetSchema": partial(self._reply, "GetSchema"),
-            "DoGet": lambda call, ticket: self._replies("DoGet", call, iter([ticket])),
+            "DoGet": lambda call, bodies: self._replies("DoGet", call, _single(bodies)),
             "DoPut": partial(self._replies, "DoPut"),
             "DoAction": self._act,
         }
         service = Service(
-            "sql", flight.SERVICE, _CONTRACT, methods, _MESSAGE_BYTES_MAX, key_of=_key_of
+            "sql",
+            flight.SERVICE,
+            _CONTRACT,
+            methods,
+            _MESSAGE_BYTES_MAX,
+            key_of=_key_of,
+            is_raw=True,
         )
         self._server = RpcServer(config, service)
         maintenance = maintenance or MaintenanceLimits(memory_bytes=limits.memory_bytes)
         self._maintainer = Maintainer(self._server.upstream, self._server.metrics, maintenance)
         self._pool = WorkerPool(self._server.upstream, limits, self._maintainer)
+        self._actions = CallSlots(_ACTIONS_MAX)
         self._announcer: Announcer | None = None
         self.metrics = self._server.metrics
 
@@ -88,15 +103,21 @@ class SqlGateway:
         self._pool.stop()
         self._maintainer.stop()
 
-    def _reply(self, method: str, call: Call, request: Message) -> bytes:
-        (reply,) = self._replies(method, call, iter([request]))
+    def _reply(self, method: str, call: Call, bodies: Iterator[bytes]) -> bytes:
+        (reply,) = self._replies(method, call, _single(bodies))
         return reply
 
-    def _act(self, call: Call, action: pb.Action) -> Iterator[bytes]:
-        if action.type != "ClosePreparedStatement":  # A handle holds all of a statement's state.
-            yield from self._replies("DoAction", call, iter([action]))
+    def _act(self, call: Call, bodies: Iterator[bytes]) -> Iterator[bytes]:
+        with ExitStack() as held:
+            held.enter_context(self._actions.hold(call.client.cluster.tenant, _ACTION_WAIT_S))
+            (body,) = _single(bodies)
+            if len(body) <= _SMALL_ACTION_BYTES:
+                held.close()
+            # A handle holds all of a statement's state, so there is nothing to close.
+            if parsed(pb.Action, body).type != "ClosePreparedStatement":
+                yield from self._replies("DoAction", call, iter([body]))
 
-    def _replies(self, method: str, call: Call, requests: Iterator[Message]) -> Iterator[bytes]:
+    def _replies(self, method: str, call: Call, bodies: Iterator[bytes]) -> Iterator[bytes]:
         context, token = call.context, self._server.upstream.token
         headers = {name: str(value) for name, value in context.invocation_metadata()}
         job = Job(
@@ -110,7 +131,6 @@ class SqlGateway:
             "grpc-java" in headers.get("user-agent", ""),
             flight.NO_SCHEMA_HEADER not in headers,
         )
-        bodies = (request.SerializeToString() for request in requests)
         try:
             scanned_bytes = yield from self._pool.run(job, bodies, context.is_active)
         except PermissionDenied as error:
@@ -122,7 +142,13 @@ class SqlGateway:
         context.set_trailing_metadata(((flight.SCANNED_TRAILER, str(scanned_bytes)),))
 
 
-def _handshake(call: Call, requests: Iterator[Message]) -> Iterator[Message]:
+def _single(bodies: Iterator[bytes]) -> Iterator[bytes]:
+    if (body := next(bodies, None)) is None:
+        raise InvalidArgument("the call has no request")
+    yield body
+
+
+def _handshake(call: Call, bodies: Iterator[bytes]) -> Iterator[Message]:
     """Exchanges a user name and password for a bearer token, which is the key itself."""
     call.context.send_initial_metadata(((AUTHORIZATION, f"Bearer {call.key}"),))
     yield pb.Empty()

@@ -7,14 +7,11 @@ call at a time, and only one tenant in its life. A fork server makes a new one i
 from __future__ import annotations
 
 import json
-import multiprocessing
-import sys
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from itertools import chain
-from multiprocessing import forkserver
 from multiprocessing.connection import Connection
 from threading import Condition, Event, Lock, Thread
 
@@ -24,7 +21,12 @@ from holdfast.errors import Closed, DeadlineExceeded, HoldfastError, Internal, Q
 from holdfast.gateways._server.call_slots import CallSlots
 from holdfast.gateways._server.config import Upstream
 from holdfast.gateways._server.maintainer import Maintainer
-from holdfast.gateways._server.process import private_memory_bytes
+from holdfast.gateways._server.process import (
+    PRELOADED,
+    PROCESSES,
+    private_memory_bytes,
+    start_fork_server,
+)
 from holdfast.gateways.sql import worker_directories
 from holdfast.gateways.sql.protocol import (
     ATTEMPTS,
@@ -39,8 +41,7 @@ from holdfast.gateways.sql.protocol import (
 )
 from holdfast_kvstore.errors import from_wire
 
-_WORKER_MODULE = "holdfast.gateways.sql.worker.main"
-_PROCESSES = multiprocessing.get_context("forkserver")
+PRELOADED.append("holdfast.gateways.sql.worker.main")
 _LOG = structlog.get_logger("gateway")
 _WATCH_S = 0.02
 _SWEEP_S = 2.0
@@ -49,6 +50,7 @@ _REUSABLE_PART = 0.7
 """Of its memory, what a worker may keep between calls: its cache, and what it has freed."""
 _IDLE_S_MAX = 120.0
 _QUEUED_S_MAX = 30.0
+_QUEUE_CHECK_S = 0.1
 _KEPT_BYTES_MAX = 8 << 20
 _MEMORY = {"limit": "memory"}
 
@@ -86,9 +88,9 @@ class _Call:
 class _Worker:
     def __init__(self, tenant: str, upstream: Upstream, limits: QueryLimits) -> None:
         self.tenant = tenant
-        self.connection, theirs = _PROCESSES.Pipe()
+        self.connection, theirs = PROCESSES.Pipe()
         with theirs:
-            self.process = _PROCESSES.Process(
+            self.process = PROCESSES.Process(
                 target=_work, args=(theirs, upstream, limits), daemon=True
             )
             self.process.start()
@@ -129,11 +131,8 @@ class WorkerPool:
         self._stopping = Event()
 
     def start(self) -> None:
-        """Starts the fork server, which loads the libraries in the background."""
-        # A new process imports the main module again, which may be the `holdfast` command.
-        command = [name for name in ["holdfast.cli"] if name in sys.modules]
-        _PROCESSES.set_forkserver_preload([_WORKER_MODULE, *command])
-        forkserver.ensure_running()
+        """Starts the fork server and the watchdog."""
+        start_fork_server()
         Thread(target=self._watch, name="sql-watchdog", daemon=True).start()
         Thread(target=self._sweep, name="sql-spill-sweeper", daemon=True).start()
 
@@ -189,8 +188,12 @@ class WorkerPool:
     def _worker(self, job: Job, call: _Call) -> Iterator[_Worker]:
         tenant = job.tenant
         with self._changed:
-            if not self._changed.wait_for(lambda: self._slots.try_take(tenant), _QUEUED_S_MAX):
-                raise self._slots.refusal()
+            end_s = time.monotonic() + _QUEUED_S_MAX
+            while not self._changed.wait_for(lambda: self._slots.try_take(tenant), _QUEUE_CHECK_S):
+                if not call.is_active():
+                    raise Closed("the call was cancelled")
+                if time.monotonic() > end_s:
+                    raise self._slots.refusal()
             idle = [each for each in self._idle if each.tenant == tenant and not job.attempt]
             worker = next((each for each in reversed(idle) if each.process.is_alive()), None)
             if worker is not None:

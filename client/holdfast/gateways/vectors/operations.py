@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import islice
+from threading import Lock
 from typing import Any, TypeVar
 
 from holdfast import Entry, Vector, VectorIndex, VectorIndexInfo, Volume
@@ -23,6 +24,9 @@ _UNSUPPORTED = ("tags", "queryTexts", "textSearchConfigurations", "kmsKeyArn")
 _MADE_FOR_VECTORS = {"created-by": "CreateVectorBucket"}
 """On the directory, if the volume was created with it and is to be deleted with it."""
 _PAGE_NUMBERS_MAX = 1 << 20
+_LARGE_BODY_BYTES = 1 << 20
+_PARSING_LARGE_BODY = Lock()
+"""Only the parsed body names the bucket, and it can be 25 times as large as its text."""
 
 
 class Fields:
@@ -290,3 +294,14 @@ OPERATIONS: dict[str, Callable[[Call], Json]] = {
     "ListVectors": _list_vectors,
     "QueryVectors": _query_vectors,
 }
+
+
+def handle(client: Client, facts: Json, body: bytes) -> tuple[Json, bytes]:
+    """Runs a request in a worker process. One large body at a time awaits its authorization."""
+    if len(body) <= _LARGE_BODY_BYTES:
+        call = Call(body, client, facts["region"])
+    else:
+        with _PARSING_LARGE_BODY:
+            call = Call(body, client, facts["region"])
+            client.volumes.run(call.index()[0], lambda _: None)
+    return {}, json.dumps(OPERATIONS[facts["operation"]](call)).encode()

@@ -24,9 +24,11 @@ def own_catalog(served):
 
 
 @contextlib.contextmanager
-def running_catalog(served, maintenance):
+def running_catalog(served, maintenance, **options):
     config = GatewayConfig(Upstream(served.address, metadata_s=WAIT_S), Listener("127.0.0.1:0"))
-    gateway = IcebergGateway(config, f"http://{served.gateway_address('s3')}", maintenance)
+    gateway = IcebergGateway(
+        config, f"http://{served.gateway_address('s3')}", maintenance, **options
+    )
     gateway.url = f"http://{gateway.start()}"
     try:
         yield gateway

@@ -8,7 +8,7 @@ from botocore.config import Config
 
 from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
 from holdfast.gateways._server.key_lookup import token_from_secret
-from holdfast.gateways.vectors.daemon import VectorGateway
+from holdfast.gateways.vectors.daemon import WORKER_MEMORY_BYTES, VectorGateway
 from tests.client.gateways.s3.clients import WAIT_S
 
 _session = cache(boto3.Session)
@@ -31,10 +31,10 @@ def boto(url, key, verify=None):
 
 
 @contextlib.contextmanager
-def own_gateway(cluster, **tls):
+def own_gateway(cluster, memory_bytes=WORKER_MEMORY_BYTES, **tls):
     token = token_from_secret(f"file:{cluster.secret_path}")
     upstream = Upstream(cluster.address, metadata_s=60, token=token)
-    gateway = VectorGateway(GatewayConfig(upstream, Listener("127.0.0.1:0", **tls)))
+    gateway = VectorGateway(GatewayConfig(upstream, Listener("127.0.0.1:0", **tls)), memory_bytes)
     gateway.url = f"{'https' if tls else 'http'}://{gateway.start()}"
     try:
         yield gateway

@@ -2,9 +2,14 @@
 
 import itertools
 import os
+import socket
+from threading import Thread
 
 import pytest
 
+from holdfast.gateways._server import tenant_workers
+from holdfast.gateways._server.config import Upstream
+from holdfast.gateways.vectors.operations import handle
 from holdfast_kvstore.objects.access import Action
 from tests.client.gateways.vectors.clients import Index, boto, own_gateway
 
@@ -16,6 +21,22 @@ _numbers = itertools.count()
 def gateway(served):
     with own_gateway(served) as running:
         yield running
+
+
+@pytest.fixture
+def in_process(served, monkeypatch):
+    """Runs the workers' calls on threads of this process, where the test's patches reach them."""
+    server = tenant_workers.CallServer(handle, Upstream(served.address, metadata_s=60), 8)
+
+    def connect(_):
+        ours, theirs = socket.socketpair()
+        ours.setblocking(False)
+        Thread(target=server.serve, args=(theirs,)).start()
+        return ours
+
+    monkeypatch.setattr(tenant_workers._Worker, "connect", connect)
+    yield
+    server.clients.close()
 
 
 @pytest.fixture(scope="module")

@@ -57,6 +57,7 @@ def test_buckets_and_indexes(api, library):
 
 
 @pytest.mark.parametrize("cached_bytes", [0, 1 << 20])
+@pytest.mark.usefixtures("in_process")
 def test_put_get_query_and_delete(index, library, monkeypatch, cached_bytes):
     monkeypatch.setattr("holdfast._vectors.version._CACHED_METADATA_BYTES_MAX", cached_bytes)
     assert index.keys() == [] == index.list_vectors()["vectors"]

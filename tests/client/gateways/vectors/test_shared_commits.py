@@ -135,6 +135,7 @@ def test_the_audit_log_names_every_client_of_a_commit(books, volume, library, to
     assert {it.claimed_address for it in library.audit.records(volume=volume.name)} >= {*addresses}
 
 
+@pytest.mark.usefixtures("in_process")
 def test_the_gateway_shares_commits_but_no_rights(gateway, books, volume, library, together):
     def denied(call):
         with fails("AccessDeniedException"):

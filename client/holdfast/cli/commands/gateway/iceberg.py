@@ -26,10 +26,22 @@ MaintenanceMemory = Annotated[
         show_default="2GiB",
     ),
 ]
+WorkerMemory = Annotated[
+    int,
+    typer.Option(
+        help="Memory for the processes that run tenants' requests; one tenant gets half.",
+        parser=size(least=512 << 20),
+        metavar="SIZE",
+        show_default="4GiB",
+    ),
+]
 
 
 def command(
-    config: GatewayConfig, s3_url: S3Url = "", maintenance_memory: MaintenanceMemory = 2 << 30
+    config: GatewayConfig,
+    s3_url: S3Url = "",
+    maintenance_memory: MaintenanceMemory = 2 << 30,
+    worker_memory: WorkerMemory = 4 << 30,
 ) -> None:
     """Serve the Iceberg REST catalog until SIGTERM.
 
@@ -41,4 +53,5 @@ def command(
     from holdfast.gateways._server.maintainer import MaintenanceLimits
     from holdfast.gateways.iceberg.daemon import serve
 
-    serve(config, s3_url, maintenance=MaintenanceLimits(memory_bytes=maintenance_memory))
+    maintenance = MaintenanceLimits(memory_bytes=maintenance_memory)
+    serve(config, s3_url, maintenance=maintenance, memory_bytes=worker_memory)

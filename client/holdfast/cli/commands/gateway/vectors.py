@@ -2,10 +2,25 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
+import typer
+
+from holdfast.cli.options import size
 from holdfast.gateways._server.config import GatewayConfig
 
+WorkerMemory = Annotated[
+    int | None,
+    typer.Option(
+        help="Memory for the processes that run tenants' requests; one tenant gets half.",
+        parser=size(least=512 << 20),
+        metavar="SIZE",
+        show_default="8GiB",
+    ),
+]
 
-def command(config: GatewayConfig) -> None:
+
+def command(config: GatewayConfig, worker_memory: WorkerMemory = None) -> None:
     """Serve the Amazon S3 Vectors API until SIGTERM.
 
     A vector bucket is a volume, and requests are signed with access keys. The gateway needs a
@@ -15,4 +30,4 @@ def command(config: GatewayConfig) -> None:
     """
     from holdfast.gateways.vectors.daemon import serve
 
-    serve(config)
+    serve(config, memory_bytes=worker_memory or 0)

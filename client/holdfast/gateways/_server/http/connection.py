@@ -19,6 +19,8 @@ Handler = Callable[[Exchange], Awaitable[None]]
 HEAD_BYTES_MAX = 64 << 10
 _BUFFERED_BYTES_MAX = 1 << 20
 """Of a body that its handler has not read yet."""
+_UNASKED_BYTES_MAX = 64 << 10
+"""Likewise, until the handler first asks for it. Its sender may be anyone."""
 _PIPELINED_MAX = 64
 _LOG = structlog.get_logger("gateway")
 
@@ -188,8 +190,12 @@ class Connection(asyncio.Protocol):
             self._transport.resume_reading()
 
     def _is_full(self) -> bool:
-        waiting = self._exchanges
-        return len(waiting) > 1 or bool(waiting and waiting[0].buffered_bytes > _BUFFERED_BYTES_MAX)
+        if len(self._exchanges) != 1:
+            return bool(self._exchanges)
+        (only,) = self._exchanges
+        return only.buffered_bytes > (
+            _BUFFERED_BYTES_MAX if only.received_bytes else _UNASKED_BYTES_MAX
+        )
 
     async def _wait(self) -> None:
         self._waiter = self._loop.create_future()

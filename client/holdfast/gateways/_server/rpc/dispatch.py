@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 import grpc
 import structlog
 from google.protobuf.descriptor import MethodDescriptor
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from holdfast import on_behalf_of
@@ -25,9 +25,11 @@ from holdfast.errors import (
     Unauthenticated,
 )
 from holdfast.gateways._server.call_slots import CallSlots
-from holdfast.gateways._server.client_cache import ClientCache, is_well_formed
+from holdfast.gateways._server.claims import is_well_formed
+from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.metrics import GatewayMetrics, is_fault
 from holdfast.gateways._server.refusals import Refusal, RefusalReporter
+from holdfast.gateways._server.rpc.requests import parsed
 from holdfast.gateways._server.rpc.service import Call, Service
 from holdfast_kvstore.audit import host_of_peer
 from holdfast_kvstore.bearer import AUTHORIZATION
@@ -92,20 +94,11 @@ class Dispatcher:
         return grpc.method_handlers_generic_handler(self._service.name, handlers)
 
     def _handler_of(self, method: MethodDescriptor) -> grpc.RpcMethodHandler[Any, Any]:
-        if method.server_streaming:
-            stream = partial(self._replies, method)
-            return grpc.stream_stream_rpc_method_handler(stream)
-        return grpc.stream_unary_rpc_method_handler(partial(self._reply, method))
+        """A single reply is sent as a stream too, which looks the same on the wire.
 
-    def _reply(
-        self, method: MethodDescriptor, bodies: Iterator[bytes], context: grpc.ServicerContext
-    ) -> Any:
-        with (
-            self._observed(method, context) as tally,
-            self._admitted(method, context, tally) as call,
-        ):
-            argument = _argument(method, map(tally.received, bodies))
-            return tally.sent(self._methods[method.name](call, argument))
+        gRPC would keep it for a caller that does not read, without a slot and without a deadline.
+        """
+        return grpc.stream_stream_rpc_method_handler(partial(self._replies, method))
 
     def _replies(
         self, method: MethodDescriptor, bodies: Iterator[bytes], context: grpc.ServicerContext
@@ -114,8 +107,10 @@ class Dispatcher:
             self._observed(method, context) as tally,
             self._admitted(method, context, tally) as call,
         ):
-            argument = _argument(method, map(tally.received, bodies))
-            for reply in self._methods[method.name](call, argument):
+            bodies = map(tally.received, bodies)
+            argument = bodies if self._service.is_raw else _argument(method, bodies)
+            result = self._methods[method.name](call, argument)
+            for reply in result if method.server_streaming else [result]:
                 yield tally.sent(reply)
 
     @contextmanager
@@ -163,20 +158,13 @@ class Dispatcher:
 
 
 def _argument(method: MethodDescriptor, bodies: Iterator[bytes]) -> Message | Iterator[Message]:
-    requests = map(partial(_parsed, GetMessageClass(method.input_type)), bodies)
+    requests = map(partial(parsed, GetMessageClass(method.input_type)), bodies)
     if method.client_streaming:
         return requests
     request = next(requests, None)
     if request is None:
         raise InvalidArgument("the call has no request")
     return request
-
-
-def _parsed(kind: type[Message], body: bytes) -> Message:
-    try:
-        return kind.FromString(body)
-    except DecodeError as error:
-        raise InvalidArgument(f"cannot parse the request: {error}") from None
 
 
 @contextmanager

@@ -59,7 +59,9 @@ class RpcServer:
         self._server = grpc.server(
             self._threads,
             handlers=[dispatcher.handler()],
-            interceptors=[StallInterceptor(self._stalls)],
+            interceptors=[
+                StallInterceptor(self._stalls, health.SERVICE_NAME, reflection.SERVICE_NAME)
+            ],
             options=(*_OPTIONS, ("grpc.max_receive_message_length", service.message_bytes_max)),
             maximum_concurrent_rpcs=threads,
         )

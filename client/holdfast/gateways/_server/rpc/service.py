@@ -56,3 +56,5 @@ class Service:
     """The methods that last as long as the caller likes."""
     key_of: Callable[[object], str | None] = bearer_token
     """Returns the key in an `authorization` header."""
+    is_raw: bool = False
+    """Whether every method takes an iterator of serialized requests, to read when it has room."""

@@ -1,16 +1,23 @@
-"""Cancels calls whose callers have stopped sending or reading, because each occupies a thread."""
+"""Bounds the waits for callers, because each occupies a thread and a message's memory."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from threading import Lock
 from typing import Any
 
 import grpc
 import structlog
 
+from holdfast.errors import Busy
+from holdfast.gateways._server.call_slots import CallSlots
+from holdfast_kvstore.audit import host_of_peer
+
+_OPEN_CALLS_MAX = 8
+"""Of each service that needs no key. They are divided among the callers' addresses."""
+_OPEN_CALL_WAIT_S = 1.0
 _LOG = structlog.get_logger("gateway")
 
 
@@ -48,8 +55,9 @@ class StallWatch:
 class StallInterceptor(grpc.ServerInterceptor):
     """Watches every wait for a caller, also in health checks and reflection."""
 
-    def __init__(self, watch: StallWatch) -> None:
+    def __init__(self, watch: StallWatch, *open_services: str) -> None:
         self._watch = watch
+        self._open_slots = {name: CallSlots(_OPEN_CALLS_MAX) for name in open_services}
 
     def intercept_service(
         self,
@@ -72,14 +80,26 @@ class StallInterceptor(grpc.ServerInterceptor):
         # A health watch sends its replies through a callback, and holds no thread meanwhile.
         has_callback = getattr(behavior, "experimental_non_blocking", False)
 
+        slots = self._open_slots.get(handler_call_details.method.split("/")[1])
+
         def watched(stream: Iterator[Any], context: grpc.ServicerContext, *callback: Any) -> Any:
-            requests = self._received(stream, context)
-            argument = requests if handler.request_streaming else next(requests, None)
-            if argument is None:
-                context.abort(grpc.StatusCode.INVALID_ARGUMENT, "the call has no request")
-            result = behavior(argument, context, *callback)
-            is_iterator = handler.response_streaming and not has_callback
-            return self._sent(result, context) if is_iterator else result
+            with ExitStack() as held:
+                try:
+                    if slots is not None:
+                        host = host_of_peer(context.peer())
+                        held.enter_context(slots.hold(host, _OPEN_CALL_WAIT_S))
+                except Busy:
+                    context.abort(
+                        grpc.StatusCode.RESOURCE_EXHAUSTED, "too many calls without a key"
+                    )
+                requests = self._received(stream, context)
+                argument = requests if handler.request_streaming else next(requests, None)
+                if argument is None:
+                    context.abort(grpc.StatusCode.INVALID_ARGUMENT, "the call has no request")
+                result = behavior(argument, context, *callback)
+                if handler.response_streaming and not has_callback:
+                    return self._sent(result, context, held.pop_all())
+                return result
 
         watched.experimental_non_blocking = has_callback  # type: ignore[attr-defined]
         codecs = (handler.request_deserializer, handler.response_serializer)
@@ -97,7 +117,10 @@ class StallInterceptor(grpc.ServerInterceptor):
                     return
             yield request
 
-    def _sent(self, replies: Iterator[Any], context: grpc.ServicerContext) -> Iterator[Any]:
-        for reply in replies:
-            with self._watch.waiting(context):
-                yield reply
+    def _sent(
+        self, replies: Iterator[Any], context: grpc.ServicerContext, held: ExitStack
+    ) -> Iterator[Any]:
+        with held:
+            for reply in replies:
+                with self._watch.waiting(context):
+                    yield reply

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import re
 
 from kio.schema.errors import ErrorCode
 
 from holdfast.errors import InvalidArgument, Unauthenticated
-from holdfast.gateways._server.client_cache import is_well_formed
+from holdfast.gateways._server.claims import KEY_ID, is_well_formed
 from holdfast.gateways._server.refusals import Refusal
 from holdfast.gateways.kafka.codec import MalformedError, Request, Response
 from holdfast.gateways.kafka.errors import KafkaError
 from holdfast.gateways.kafka.session import Call
 from holdfast_kvstore.objects.access import token_of
 
-_KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
 _FAILURE_DELAY_S = 0.2
 _REFUSED = (
     "Authentication failed: give an access key's id and secret, or a tenant's name and API key, "
@@ -46,7 +44,7 @@ async def authenticate(call: Call, request: Request) -> Response:
         raise MalformedError("SaslAuthenticate does not follow SaslHandshake")
     acting_as, _, rest = request.auth_bytes.decode(errors="replace").partition("\0")
     user, _, password = rest.partition("\0")
-    tenant, key = ("", token_of(user, password)) if _KEY_ID.fullmatch(user) else (user, password)
+    tenant, key = ("", token_of(user, password)) if KEY_ID.fullmatch(user) else (user, password)
     try:
         if acting_as in ("", user) and is_well_formed(key) and user:
             session.log_in(await call.broker.backend.log_in(tenant, key, host))

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import re
-
 from holdfast.errors import Unauthenticated
+from holdfast.gateways._server.claims import KEY_ID
 from holdfast.gateways._server.refusals import Refusal
 from holdfast.gateways.s3.auth.authenticator import Identity
 from holdfast.gateways.s3.protocol.errors import S3Error
 from holdfast.gateways.s3.protocol.request import Request
-
-_KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
 
 
 def refusal_of(request: Request, identity: Identity | None, error: Exception) -> Refusal | None:
@@ -38,5 +35,5 @@ def _claimed_key_id(request: Request) -> str:
     credential = request.headers.get("authorization") or request.query.get(
         "X-Amz-Credential", request.query.get("AWSAccessKeyId", "")
     )
-    found = _KEY_ID.search(credential)
+    found = KEY_ID.search(credential)
     return found[0] if found else ""

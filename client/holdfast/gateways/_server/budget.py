@@ -20,7 +20,7 @@ class Budget:
         return size <= self._free and (not held or held + size <= self._free - size)
 
     async def wait_for_room(self, tenant: str, size: int) -> None:
-        """Returns when `has_room` holds. The connection's deadline limits the wait."""
+        """Returns when `has_room` holds. The caller sets the deadline."""
         while not self.has_room(tenant, size):
             self._released.clear()
             await self._released.wait()

@@ -1,0 +1,38 @@
+"""What a caller claims before it is authenticated. People swap fields, so any may hold a secret.
+
+Only `ClientCache` and `RefusalReporter` pass claims on to the cluster, which logs and audits them.
+"""
+
+from __future__ import annotations
+
+import re
+
+from holdfast.errors import InvalidArgument
+from holdfast_kvstore.objects.access import ANY_TENANT, split_token
+from holdfast_kvstore.spaces import check_name
+
+KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
+_KEY = re.compile(r"[A-Za-z0-9_-]{1,256}")
+"""It excludes "file:PATH" and "env:NAME", for which `connect` would read the gateway's own files
+and variables."""
+_SECRET = re.compile(r"[a-z2-7]{20}|[0-9a-f]{40}|hf[a-z]*_[\w-]{16}", re.IGNORECASE)
+"""Half of an access key's secret, most of a cluster secret, or the start of a key or token."""
+
+
+def is_well_formed(key: str) -> bool:
+    """Returns whether the cluster will be asked about `key`."""
+    token = split_token(key)
+    return bool(_KEY.fullmatch(key) and (token is None or KEY_ID.fullmatch(token[0])))
+
+
+def loggable_tenant(name: str) -> str:
+    """Returns a tenant's name, or nothing if it could be a secret. Raises InvalidArgument."""
+    if name in ("", ANY_TENANT) or _SECRET.search(name):
+        return ""
+    try:
+        check_name("tenant", name)
+    except InvalidArgument:  # Its message quotes the name.
+        raise InvalidArgument(
+            "the tenant's name is not valid: it has only letters, digits, '.', '_', '-' and '/'"
+        ) from None
+    return name

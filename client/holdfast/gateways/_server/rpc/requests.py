@@ -1,0 +1,55 @@
+"""Parses requests. A field of two bytes can take fifty in memory, so they are counted first."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from google.protobuf.descriptor import Descriptor
+from google.protobuf.message import DecodeError, Message
+
+from holdfast.errors import InvalidArgument
+
+FIELDS_MAX = 1 << 18
+_VARINT, _LENGTH_DELIMITED = 0, 2
+_NUMBER_MASK = 2**29 - 1
+_FIXED_BYTES = {1: 8, 5: 4}
+"""By wire type."""
+_Message = TypeVar("_Message", bound=Message)
+
+
+def parsed(kind: type[_Message], body: bytes) -> _Message:
+    """Returns a request. Raises InvalidArgument."""
+    try:
+        if len(body) > 2 * FIELDS_MAX:
+            _count_fields(kind.DESCRIPTOR, memoryview(body))
+        return kind.FromString(body)
+    except DecodeError as error:
+        raise InvalidArgument(f"cannot parse the request: {error}") from None
+
+
+def _count_fields(kind: Descriptor, body: memoryview) -> None:
+    pending, count = [(kind, 0, len(body))], 0
+    while pending:
+        kind, at, end = pending.pop()
+        while at < end:
+            if (count := count + 1) > FIELDS_MAX:
+                raise InvalidArgument(f"the request has more than {FIELDS_MAX} fields and items")
+            tag, at = _varint(body, at)
+            size = _FIXED_BYTES.get(tag & 7, 0)
+            if tag & 7 == _VARINT:
+                _, at = _varint(body, at)
+            elif tag & 7 == _LENGTH_DELIMITED:
+                size, at = _varint(body, at)
+                field = kind.fields_by_number.get(tag >> 3 & _NUMBER_MASK)
+                if field is not None and field.message_type is not None:
+                    pending.append((field.message_type, at, at + size))
+            at += size
+
+
+def _varint(body: memoryview, at: int) -> tuple[int, int]:
+    number = 0
+    for index, byte in enumerate(body[at : at + 10]):
+        number |= (byte & 0x7F) << 7 * index
+        if byte < 0x80:
+            return number, at + index + 1
+    raise DecodeError("it is truncated or damaged")
