@@ -27,7 +27,7 @@ def own_gateway(served, volume, listener=None, **settings):
     listener = listener or Listener("127.0.0.1:0")
     upstream = Upstream(served.address, metadata_s=30)
     gateway = GrpcGateway(GatewayConfig(upstream, listener, **settings))
-    address = gateway.start()
+    address = gateway.address = gateway.start()
     if listener.certificate is None:
         channel = grpc.insecure_channel(address, NO_PROXY)
     else:
@@ -144,3 +144,17 @@ def test_a_stopping_gateway_tells_followers_to_call_again(served, storage):
         gateway.stop()
         with fails("UNAVAILABLE", "unavailable", "stopping"):
             next(followed)
+
+
+def test_a_single_reply_keeps_its_slot_until_it_is_read(served, storage):
+    storage.Put(path="large", data=bytes(4_000_000))
+    request = pb.GetRequest(volume=storage.volume, path="large").SerializeToString()
+    with own_gateway(served, storage.volume, calls_max=1) as (gateway, limited):
+        options = [*NO_PROXY, ("grpc.http2.bdp_probe", 0)]
+        with grpc.insecure_channel(gateway.address, options) as slow:
+            get = slow.unary_stream("/holdfast.v1.Storage/Get")
+            unread = get(request, metadata=storage.metadata, timeout=CALL_S)
+            unread.initial_metadata()
+            with fails("RESOURCE_EXHAUSTED", "busy"):
+                limited.DescribeVolume()
+        until_status("OK", limited.DescribeVolume)

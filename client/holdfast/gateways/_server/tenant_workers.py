@@ -97,6 +97,10 @@ class _Worker:
     def kill(self) -> None:
         if self._pid is not None and self._process.is_alive():
             self._process.kill()
+
+    def reap(self) -> None:
+        self.kill()  # It may have started since the first attempt.
+        if self._pid is not None:
             self._process.join(_EXIT_S)
 
 
@@ -120,7 +124,7 @@ class TenantWorkers:
         self._workers_max, self._memory_bytes = config.clients_max, memory_bytes
         self._workers: dict[str, _Worker] = {}
         self._starter = ThreadPoolExecutor(1, "gateway-workers")
-        """It starts and kills processes, in order."""
+        """It starts processes and waits for their ends, in order."""
         self._watching: asyncio.Task[None] | None = None
 
     def close(self) -> None:
@@ -191,6 +195,7 @@ class TenantWorkers:
             await asyncio.sleep(_WATCH_S)
             sizes = {tenant: worker.memory_bytes() for tenant, worker in self._workers.items()}
             total_bytes, share_bytes = sum(sizes.values()), self._memory_bytes // 2
+            # Those beyond their share, then idle ones by age, then busy ones by size.
             order = sorted(
                 (
                     sizes[tenant] <= share_bytes,
@@ -217,7 +222,8 @@ class TenantWorkers:
             del self._workers[tenant]
             worker.end_reason = reason
             worker.control.close()
-            self._starter.submit(worker.kill)
+            worker.kill()
+            self._starter.submit(worker.reap)
             log = _LOG.warning if worker.calls else _LOG.info
             log("ended a tenant's worker", tenant=tenant, reason=reason)
 

@@ -110,7 +110,7 @@ class SqlGateway:
     def _act(self, call: Call, bodies: Iterator[bytes]) -> Iterator[bytes]:
         with ExitStack() as held:
             held.enter_context(self._actions.hold(call.client.cluster.tenant, _ACTION_WAIT_S))
-            (body,) = _single(bodies)
+            body = next(_single(bodies))
             if len(body) <= _SMALL_ACTION_BYTES:
                 held.close()
             # A handle holds all of a statement's state, so there is nothing to close.

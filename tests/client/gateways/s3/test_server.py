@@ -95,3 +95,18 @@ def test_large_bodies_take_bounded_memory_and_a_failed_download_is_never_complet
                 with pytest.raises(http.client.IncompleteRead):
                     response.read()
         assert signer.send("GET", url).code == "ServiceUnavailable"
+
+
+def test_a_large_document_is_not_read_from_a_key_for_another_bucket(served, library, bucket):
+    signer, address = Signer(library.keys.create(volumes=["other"])), served.gateway_address("s3")
+    headers = {"Content-Length": MIB, "Expect": "100-continue"}
+    with begun(signer, "POST", address, f"/{bucket.name}?delete", headers) as refused:
+        assert refused.readline().split()[1] == b"403"
+
+
+def test_an_abandoned_upload_frees_its_slot(served, bucket, signer):
+    upload = {"Content-Length": 9 * MIB, "Expect": "100-continue"}
+    with own_gateway(served, calls_max=1, stall_s=600) as address:
+        with begun(signer, "PUT", address, f"/{bucket.name}/k", upload) as abandoned:
+            assert b"100 Continue" in abandoned.readline()
+        assert signer.send("GET", f"http://{address}/{bucket.name}/k").code == "NoSuchKey"

@@ -22,6 +22,7 @@ from ops.programs import find
 from tests.client.command_runner import runner
 from tests.client.gateways.console_browser import chromium, console_page, log_in
 from tests.client.gateways.sql.serving import put_parquet, running_gateway
+from tests.client.gateways.test_console import User
 
 pytestmark = pytest.mark.process
 
@@ -239,3 +240,13 @@ def test_the_console_page(served, gateway, volume):
         page.get_by_label("Statement").fill("SELECT nope")
         page.get_by_role("button", name="Run").click()
         expect(page.get_by_role("alert")).to_contain_text("nope")
+
+
+def test_the_console_turns_only_so_many_values_into_text(served, gateway):
+    query = partial(User(served, served.key), "POST query")
+    nested = "SELECT map(['a'], [[{'b': 1}]]) AS m FROM range(3)"
+    assert query(statement=nested)["spreadsheet"].count("\n") == 4
+    flags = query(statement="SELECT value > 0 FROM range(2000000)")
+    assert (flags["row_count"], len(flags["rows"]), flags["spreadsheet"]) == (2_000_000, 200, None)
+    cell = "SELECT array_agg(value > 0) FROM range(2000000)"
+    assert "select fewer" in query(400, statement=cell)["message"]

@@ -1,7 +1,9 @@
-"""Parses requests. A field of two bytes can take fifty in memory, so they are counted first."""
+"""Decompresses and parses requests in bounded memory."""
 
 from __future__ import annotations
 
+import zlib
+from contextlib import suppress
 from typing import TypeVar
 
 from google.protobuf.descriptor import Descriptor
@@ -10,11 +12,29 @@ from google.protobuf.message import DecodeError, Message
 from holdfast.errors import InvalidArgument
 
 FIELDS_MAX = 1 << 18
+"""A field of two bytes can take fifty in memory."""
+_COMPRESSED = (b"\x1f\x8b", b"\x78")
+"""How gzip and deflate begin. No request has the fields that these bytes would stand for."""
+_ANY_HEADER = 32 + zlib.MAX_WBITS
 _VARINT, _LENGTH_DELIMITED = 0, 2
 _NUMBER_MASK = 2**29 - 1
 _FIXED_BYTES = {1: 8, 5: 4}
 """By wire type."""
 _Message = TypeVar("_Message", bound=Message)
+
+
+def decompressed(body: bytes, bytes_max: int) -> bytes:
+    """Returns a request's content, cut after `bytes_max` + 1 bytes.
+
+    gRPC itself would decompress all of it, and only then check its size.
+    """
+    if body.startswith(_COMPRESSED):
+        with suppress(zlib.error):
+            inflater = zlib.decompressobj(_ANY_HEADER)
+            content = inflater.decompress(body, bytes_max + 1)
+            if inflater.eof or len(content) > bytes_max:
+                return content
+    return body
 
 
 def parsed(kind: type[_Message], body: bytes) -> _Message:

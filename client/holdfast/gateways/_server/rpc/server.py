@@ -22,8 +22,10 @@ from holdfast_kvstore.reloading import reloading_credentials
 _SPARE_THREADS = 64
 """For health checks, reflection and refusals while the limit of calls is reached."""
 _SWEEP_S = 0.5
+_OPEN_SERVICES = (health.SERVICE_NAME, reflection.SERVICE_NAME)
 _OPTIONS = (
     ("grpc.so_reuseport", 0),
+    ("grpc.per_message_decompression", 0),  # `StallInterceptor` does it, within the limit.
     # Pings find callers that vanished while they followed a change log.
     ("grpc.keepalive_time_ms", 60_000),
     ("grpc.keepalive_timeout_ms", 20_000),
@@ -60,7 +62,7 @@ class RpcServer:
             self._threads,
             handlers=[dispatcher.handler()],
             interceptors=[
-                StallInterceptor(self._stalls, health.SERVICE_NAME, reflection.SERVICE_NAME)
+                StallInterceptor(self._stalls, service.message_bytes_max, _OPEN_SERVICES)
             ],
             options=(*_OPTIONS, ("grpc.max_receive_message_length", service.message_bytes_max)),
             maximum_concurrent_rpcs=threads,

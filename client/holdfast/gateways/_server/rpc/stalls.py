@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from threading import Lock
 from typing import Any
 
 import grpc
 import structlog
+from google.protobuf.message import DecodeError
 
-from holdfast.errors import Busy
+from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast.gateways._server.call_slots import CallSlots
+from holdfast.gateways._server.rpc.requests import decompressed
 from holdfast_kvstore.audit import host_of_peer
 
 _OPEN_CALLS_MAX = 8
@@ -55,7 +57,10 @@ class StallWatch:
 class StallInterceptor(grpc.ServerInterceptor):
     """Watches every wait for a caller, also in health checks and reflection."""
 
-    def __init__(self, watch: StallWatch, *open_services: str) -> None:
+    def __init__(
+        self, watch: StallWatch, message_bytes_max: int = 4 << 20, open_services: Sequence[str] = ()
+    ) -> None:
+        self._message_bytes_max = message_bytes_max
         self._watch = watch
         self._open_slots = {name: CallSlots(_OPEN_CALLS_MAX) for name in open_services}
 
@@ -84,15 +89,12 @@ class StallInterceptor(grpc.ServerInterceptor):
 
         def watched(stream: Iterator[Any], context: grpc.ServicerContext, *callback: Any) -> Any:
             with ExitStack() as held:
-                try:
-                    if slots is not None:
-                        host = host_of_peer(context.peer())
-                        held.enter_context(slots.hold(host, _OPEN_CALL_WAIT_S))
-                except Busy:
-                    context.abort(
-                        grpc.StatusCode.RESOURCE_EXHAUSTED, "too many calls without a key"
-                    )
+                if slots is not None:
+                    held.enter_context(_reporting_errors(context))
+                    held.enter_context(slots.hold(host_of_peer(context.peer()), _OPEN_CALL_WAIT_S))
                 requests = self._received(stream, context)
+                if handler.request_deserializer is not None:
+                    requests = map(handler.request_deserializer, requests)
                 argument = requests if handler.request_streaming else next(requests, None)
                 if argument is None:
                     context.abort(grpc.StatusCode.INVALID_ARGUMENT, "the call has no request")
@@ -102,7 +104,7 @@ class StallInterceptor(grpc.ServerInterceptor):
                 return result
 
         watched.experimental_non_blocking = has_callback  # type: ignore[attr-defined]
-        codecs = (handler.request_deserializer, handler.response_serializer)
+        codecs = (None, handler.response_serializer)
         if handler.response_streaming:
             return grpc.stream_stream_rpc_method_handler(watched, *codecs)
         return grpc.stream_unary_rpc_method_handler(watched, *codecs)
@@ -115,6 +117,8 @@ class StallInterceptor(grpc.ServerInterceptor):
                     # more read completes after that report, and makes `context.is_active` correct.
                     next(stream, None)
                     return
+            if len(request := decompressed(request, limit := self._message_bytes_max)) > limit:
+                raise InvalidArgument(f"the request has more than {limit} bytes when decompressed")
             yield request
 
     def _sent(
@@ -124,3 +128,13 @@ class StallInterceptor(grpc.ServerInterceptor):
             for reply in replies:
                 with self._watch.waiting(context):
                     yield reply
+
+
+@contextmanager
+def _reporting_errors(context: grpc.ServicerContext) -> Iterator[None]:
+    try:
+        yield
+    except HoldfastError as error:
+        context.abort(grpc.StatusCode[error.grpc_status], error.message)
+    except DecodeError:
+        context.abort(grpc.StatusCode.INVALID_ARGUMENT, "cannot parse the request")

@@ -1,0 +1,70 @@
+"""Gateways as processes of their own, with their logs and their memory."""
+
+import contextlib
+import json
+import re
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+from holdfast.gateways._server.key_lookup import token_from_secret
+from holdfast.local_cluster.waiting import wait_for
+
+WAIT_S = 120
+MIB = 1 << 20
+
+
+@dataclass
+class GatewayProcess:
+    pid: int
+    log: Path
+    address: str = ""
+
+    @property
+    def url(self):
+        return f"http://{self.address}"
+
+    @contextlib.contextmanager
+    def growing_by_less_than(self, limit_bytes):
+        """Checks the peak of the process's resident memory during its body."""
+        Path(f"/proc/{self.pid}/clear_refs").write_text("5")
+        before = self._peak_bytes()
+        yield
+        assert self._peak_bytes() - before < limit_bytes
+
+    def _peak_bytes(self):
+        status = Path(f"/proc/{self.pid}/status").read_text()
+        return int(re.search(r"VmHWM:\s+(\d+)", status)[1]) << 10
+
+
+@contextlib.contextmanager
+def gateway_processes(served, folder, **options):
+    """Yields gateways by name. Each value of `options` has the further arguments of one."""
+    token = folder / "token"
+    secret = f"file:{served.secret_path}"
+    token.write_text(token_from_secret(secret)())
+    shared = ["--address", served.address, "--listen", "127.0.0.1:0", "--token", f"file:{token}"]
+    gateways = {}
+    with contextlib.ExitStack() as stack:
+        for name, own in options.items():
+            command = [sys.executable, "-m", "holdfast", "gateway", name, *shared, *own]
+            log = folder / f"{name}.log"
+            child = subprocess.Popen(
+                [*command, "--grace", "0s", "--deadline", "60"],
+                stderr=stack.enter_context(log.open("w")),
+            )
+            stack.enter_context(child)
+            stack.callback(child.terminate)
+            gateways[name] = GatewayProcess(child.pid, log)
+        for gateway in gateways.values():
+            gateway.address = _address_in(gateway.log)
+        yield gateways
+
+
+def _address_in(log):
+    def lines():
+        return [it for it in log.read_text().splitlines() if '"event": "serving"' in it]
+
+    wait_for(f"a gateway to serve, in {log}", lines, WAIT_S)
+    return json.loads(lines()[0])["listen"]

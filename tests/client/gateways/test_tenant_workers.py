@@ -1,0 +1,53 @@
+"""The limit on the memory of all tenants' workers together."""
+
+import asyncio
+import os
+import threading
+
+import pytest
+
+from holdfast.errors import OutcomeUnknown
+from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
+from holdfast.gateways._server.process import PRELOADED, start_fork_server
+from holdfast.gateways._server.tenant_workers import Caller, TenantWorkers
+
+pytestmark = pytest.mark.process
+PRELOADED.append(TenantWorkers.__module__)
+_kept = []
+
+
+def keep(client, facts, body):
+    """Takes memory for good, and returns the process id."""
+    _kept.append(b"x" * (facts["mib"] << 20))
+    if facts["stays"]:
+        threading.Event().wait(120)
+    return {"pid": os.getpid()}, b""
+
+
+def test_idle_workers_go_first_and_then_the_largest(served):
+    upstream = Upstream(served.address, metadata_s=60)
+    config = GatewayConfig(upstream, Listener("127.0.0.1:0"))
+    workers = TenantWorkers(keep, upstream, config, 400 << 20)
+
+    async def call(tenant, mib=0, stays=False):
+        caller = Caller(tenant, served.key, "127.0.0.1")
+        async with workers.call(caller, {"mib": mib, "stays": stays}, b"") as (facts, _):
+            return facts["pid"]
+
+    async def scenario():
+        start_fork_server()
+        idle = await call("idle")
+        sizes = {"small": 110, "medium": 130, "large": 175}
+        pids = {tenant: await call(tenant) for tenant in sizes}
+        busy = {it: asyncio.create_task(call(it, stays=True)) for it in sizes}
+        for tenant in ("large", "medium", "small"):
+            await call(tenant, sizes[tenant] - (workers._workers[tenant].memory_bytes() >> 20))
+        with pytest.raises(OutcomeUnknown, match="all tenants together"):
+            await busy["large"]
+        assert [await call(it) == pids[it] for it in sizes] == [True, True, False]
+        assert await call("idle") != idle
+
+    try:
+        asyncio.run(scenario())
+    finally:
+        workers.close()
