@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.objects.access import ANY_TENANT, split_token
+from holdfast_kvstore.objects.access import ANY_TENANT, split_token, token_of
 from holdfast_kvstore.spaces import check_name
 
 KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
@@ -21,8 +21,13 @@ _SECRET = re.compile(r"[a-z2-7]{20}|[0-9a-f]{40}|hf[a-z]*_[\w-]{16}", re.IGNOREC
 
 def is_well_formed(key: str) -> bool:
     """Returns whether the cluster will be asked about `key`."""
+    return _KEY.fullmatch(key) is not None
+
+
+def with_loggable_id(key: str) -> str:
+    """Returns `key`, or for a token whose id is none, an empty one that the cluster refuses too."""
     token = split_token(key)
-    return bool(_KEY.fullmatch(key) and (token is None or KEY_ID.fullmatch(token[0])))
+    return key if token is None or KEY_ID.fullmatch(token[0]) else token_of("", "")
 
 
 def loggable_tenant(name: str) -> str:

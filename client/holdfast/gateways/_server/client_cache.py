@@ -11,7 +11,7 @@ from threading import Event, Lock, Thread
 
 from holdfast import Cluster
 from holdfast.errors import HoldfastError, Unauthenticated
-from holdfast.gateways._server.claims import is_well_formed, loggable_tenant
+from holdfast.gateways._server.claims import is_well_formed, loggable_tenant, with_loggable_id
 from holdfast.gateways._server.client import Client
 from holdfast_kvstore.objects.access import ANY_TENANT
 
@@ -69,7 +69,8 @@ class ClientCache:
             raise Unauthenticated(
                 "the bearer token is malformed: pass a tenant's API key or an access key's token"
             )
-        entry = self._acquire((sent := loggable_tenant(tenant), key))
+        sent = loggable_tenant(tenant)
+        entry = self._acquire((sent, with_loggable_id(key)))
         try:
             self._authenticate(entry)
             if tenant not in (sent, ANY_TENANT, entry.client.cluster.tenant):

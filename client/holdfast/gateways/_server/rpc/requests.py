@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import zlib
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, TypeVar
 
-from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import DecodeError, Message
 
 from holdfast.errors import InvalidArgument
@@ -47,7 +46,7 @@ def parsed(kind: type[_Message], body: bytes) -> _Message:
         raise InvalidArgument(f"cannot parse the request: {error}") from None
 
 
-def _count_fields(kind: Descriptor, body: memoryview) -> None:
+def _count_fields(kind: Any, body: memoryview) -> None:
     pending, count = [(kind, 0, len(body))], 0
     while pending:
         kind, at, end = pending.pop()
