@@ -172,6 +172,11 @@ class Stream:
         self._lease = writer.namespace.leases.hold((), now_s())
         self._transfer = Transfer(writer.namespace, writer.volume.spaces, self._lease, is_put=True)
 
+    def reserve(self) -> None:
+        """Allocates the first slice now, if at least a whole buffer is expected."""
+        if self._expected_bytes and not self._secret:
+            self._allocate_slice()
+
     def write(self, data: Any) -> int:
         """Adds data, and returns its length. The caller may reuse its memory afterwards."""
         if type(data) is bytes and len(data) == STREAM_BUFFER_BYTES and not self._buffer:
@@ -208,18 +213,22 @@ class Stream:
     def _send(self, data: bytes | bytearray) -> None:
         pieces, count = self._operation.pieces, len(data) // self._slicing.chunk_bytes
         if not self._free_chunks:
-            expected = max(0, self._expected_bytes - self._sent_bytes)
-            wanted = expected or max(len(data), self._sent_bytes)
-            capacity = min(self._slicing.slice_bytes_max, wanted)
-            (self._secret,) = self._allocate([capacity], expected or len(data))
+            self._allocate_slice()
+        if not pieces or pieces[-1].slice != slice_id_of(self._secret):
             pieces.add(slice=slice_id_of(self._secret))
-            self._free_chunks = capacity // self._slicing.chunk_bytes
         first = pieces[-1].length // self._slicing.chunk_bytes
         keys = [write_key(self._secret, first + index) for index in range(count)]
         self._transfer.add(self._slicing.classes - 1, keys, Memory(data).region, 0)
         pieces[-1].length += len(data)
         self._sent_bytes += len(data)
         self._free_chunks -= count
+
+    def _allocate_slice(self) -> None:
+        expected = max(0, self._expected_bytes - self._sent_bytes)
+        wanted = expected or max(STREAM_BUFFER_BYTES, self._sent_bytes)
+        capacity = min(self._slicing.slice_bytes_max, wanted)
+        (self._secret,) = self._allocate([capacity], expected or STREAM_BUFFER_BYTES)
+        self._free_chunks = capacity // self._slicing.chunk_bytes
 
     def _allocate(self, lengths: list[int], added_bytes: int) -> Sequence[bytes]:
         """Leases slices, and returns their write secrets."""

@@ -33,6 +33,10 @@ class ObjectWriter(Generic[Stored]):
         self._convert = convert
         self._stream = Stream(writer, operation, checked_offset("size", size))
 
+    def reserve(self) -> None:
+        """With a `size` of 8 MiB or more, checks the key and the quota before any data."""
+        self._stream.reserve()
+
     def write(self, data: Any) -> int:
         """Adds data, in bounded memory. `bytes` of exactly 8 MiB are sent without a copy."""
         return self._stream.write(data)

@@ -72,6 +72,13 @@ def test_an_upload_that_cannot_succeed_is_refused_before_its_body(served, bucket
             assert refused.readline().split()[1] == status
 
 
+def test_a_large_upload_is_not_read_from_a_key_that_may_not_write(served, library, bucket):
+    signer, address = Signer(library.keys.create(actions=["read"])), served.gateway_address("s3")
+    headers = {"Content-Length": 9 * MIB, "Expect": "100-continue"}
+    with begun(signer, "PUT", address, f"/{bucket.name}/k", headers) as refused:
+        assert refused.readline().split()[1] == b"403"
+
+
 @pytest.mark.full
 def test_large_bodies_take_bounded_memory_and_a_failed_download_is_never_complete():
     layout = holdfast.LocalLayout(arena_mib=128, flash_mib=4096, serve="s3")

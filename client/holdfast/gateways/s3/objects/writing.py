@@ -53,6 +53,7 @@ async def receive(call: Call, writer: ObjectWriter[Any]) -> None:
 
     MD5 is the slowest part, so it has a thread to itself, while the next step is received.
     """
+    await call.backend.start(writer.reserve)
     body, blocks = call.body, _Blocks(writer)
     md5, *others = (each.update for each in body.hashes)
     lanes: tuple[list[Callable[[Piece], object]], ...] = ([md5], [*others, blocks.add])
