@@ -73,6 +73,7 @@ from holdfast._streams.values import (
 from holdfast._vectors.index import VectorIndex
 from holdfast._vectors.values import Vector, VectorIndexInfo
 from holdfast._volumes.access_keys import AccessKeys
+from holdfast._volumes.access_rules import AccessRule
 from holdfast._volumes.aio import VolumeAio
 from holdfast._volumes.batch import VolumeBatch
 from holdfast._volumes.data.pinned import PinnedFile
@@ -148,6 +149,7 @@ from holdfast_kvstore.streams.records import Record, decode_batches, encode_batc
 __all__ = [
     "AccessKey",
     "AccessKeys",
+    "AccessRule",
     "AdminClient",
     "AlreadyExists",
     "Appended",

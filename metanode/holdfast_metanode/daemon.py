@@ -67,6 +67,7 @@ from holdfast_metanode.raft.start import recover
 from holdfast_metanode.raft.thread import HostThread
 from holdfast_metanode.services.activity import record_history
 from holdfast_metanode.services.interceptor import AuthInterceptor
+from holdfast_metanode.services.key_uses import KeyUses
 from holdfast_metanode.services.registry import Health, add_services
 from holdfast_metanode.services.timing import TimingInterceptor
 from holdfast_native import NativeError, RaftConfig, RaftLogInUseError
@@ -132,9 +133,11 @@ class Metanode:
         self._thread = HostThread(self._host, self._fatal)
         self._refusals = Aggregator(self._clock)
         self._audit_writer: AuditWriter | None = None
+        self._key_uses = KeyUses(self._clock)
         self._server = grpc.aio.server(
             interceptors=[
                 TimingInterceptor(self._requests),
+                self._key_uses,
                 AuthInterceptor(self._secret, self._clock, self._machine, self._refusals),
             ],
             options=(*OPTIONS, _ADDRESS_IS_OURS),
@@ -255,6 +258,7 @@ class Metanode:
         self._spawn(log_heartbeats(member))
         self._spawn(report_two_homes(member))
         self._spawn(record_history(member))
+        self._spawn(self._key_uses.run(member, self._channels))
         self._spawn(Registrar(join_client, member, self.address).run())
         self._spawn(DemandExchange(member, self._channels).run())
         self._spawn(Comparison(member, self._channels, self._repaired).run())

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import asdict
 
 from holdfast._meta import metadata_methods as methods
+from holdfast._volumes.access_rules import AccessRule, checked_texts
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.values import AccessKey
 from holdfast.errors import InvalidArgument
 from holdfast_kvstore.checks import check_lookup_name, check_text
-from holdfast_kvstore.objects.access import token_of
+from holdfast_kvstore.objects.access import RULES_MARKER, token_of
 from holdfast_proto import namespace_pb2 as ns
 
 _LIFETIME_S_MAX = 100 * 365 * 86_400
+_NAMES = ("volumes", "prefixes", "spaces", "topics", "groups")
 
 
 class AccessKeys:
@@ -36,6 +39,7 @@ class AccessKeys:
         topics: Iterable[str] | None = None,
         groups: Iterable[str] | None = None,
         actions: Iterable[str] | None = None,
+        rules: Iterable[AccessRule | str] | None = None,
         expires_in: float | None = None,
         description: str = "",
     ) -> AccessKey:
@@ -50,14 +54,18 @@ class AccessKeys:
             spaces: Names of KV spaces. A name may end with "*".
             topics: Names of topics. A name may end with "*".
             groups: The consumer groups that it may use; by default any. A name may end with "*".
-            actions: Of "read", "list", "write", "delete" and "manage"; by default all but "manage".
+            actions: Of "read", "list", "write" and "delete", which are the default, and "manage",
+                "create", "delete-current" and "audit".
+            rules: Instead of the above: the key permits whatever one of these rules does.
             expires_in: Seconds after which the key stops working; by default never.
             description: Up to 256 characters that say what the key is for.
         """
         check_text("description", description)
         lists = {"volumes": volumes, "prefixes": prefixes, "spaces": spaces, "actions": actions}
         lists |= {"topics": topics, "groups": groups}
-        scope = ns.AccessScope(**{what: _texts(what, names) for what, names in lists.items()})
+        if rules is not None and any(names is not None for names in lists.values()):
+            raise InvalidArgument("pass either rules, or actions and names: put those in a rule")
+        scope = _scope(**lists) if rules is None else _scope_of_rules(rules)
         request = ns.AccessKeyRequest(description=description, scope=scope)
         if expires_in is not None:
             request.lifetime_ms = _lifetime_ms(expires_in)
@@ -85,8 +93,7 @@ class AccessKeys:
             inherit_reads: Also let it get and stat, but not list or change, the other files of
                 the volume that the caller may read.
         """
-        lists = {"volumes": [volume], "prefixes": [prefix], "actions": actions}
-        scope = ns.AccessScope(**{what: _texts(what, names) for what, names in lists.items()})
+        scope = _scope(volumes=[volume], prefixes=[prefix], actions=actions)
         request = ns.AccessKeyRequest(scope=scope, inherit_reads=bool(inherit_reads))
         reply = self._namespace.call(methods.DERIVE_ACCESS_KEY, request)
         return _key_of(reply.key, reply.secret)
@@ -115,30 +122,44 @@ def _lifetime_ms(seconds: object) -> int:
     return max(1, round(seconds * 1000))
 
 
-def _texts(what: str, names: Iterable[str] | None) -> list[str]:
-    if names is None:
-        return []
-    texts = [names] if isinstance(names, str) else list(names)
-    if not texts:  # it would permit everything, which is the opposite of what it seems to say
-        raise InvalidArgument(f"{what} is empty: name at least one, or leave the argument out")
-    for text in texts:
-        check_text(what, text)
-    return texts
+def _scope(**lists: Iterable[str] | None) -> ns.AccessScope:
+    scope = ns.AccessScope()
+    for what, names in lists.items():
+        getattr(scope, what).extend(checked_texts(what, names))
+    return scope
+
+
+def _scope_of_rules(rules: Iterable[AccessRule | str]) -> ns.AccessScope:
+    scope = ns.AccessScope(actions=[RULES_MARKER])
+    for each in [rules] if isinstance(rules, AccessRule | str) else rules:
+        rule = AccessRule.parse(each) if isinstance(each, str) else each
+        if not isinstance(rule, AccessRule):
+            raise InvalidArgument(f"a rule is an AccessRule or a str, not {type(rule).__name__}")
+        scope.rules.add(**asdict(rule))
+    if not scope.rules:
+        raise InvalidArgument("rules is empty: name at least one, or leave the argument out")
+    return scope
 
 
 def _key_of(info: ns.AccessKeyInfo, secret: str = "") -> AccessKey:
-    scope = info.scope
+    scopes = list(info.scope.rules) or [info.scope]
+    only = scopes[0] if len(scopes) == 1 else ns.AccessScope()
     return AccessKey(
         info.id,
         info.description,
-        tuple(scope.volumes),
-        tuple(scope.prefixes),
-        tuple(scope.spaces),
-        tuple(scope.actions),
+        tuple(only.volumes),
+        tuple(only.prefixes),
+        tuple(only.spaces),
+        tuple(only.actions),
         info.created_at_ms,
         info.expires_at_ms,
         secret,
         token_of(info.id, secret) if secret else "",
-        tuple(scope.topics),
-        tuple(scope.groups),
+        tuple(only.topics),
+        tuple(only.groups),
+        tuple(
+            AccessRule(scope.actions, **{name: getattr(scope, name) or None for name in _NAMES})
+            for scope in scopes
+        ),
+        info.last_used_at_ms,
     )

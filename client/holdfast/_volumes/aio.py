@@ -44,6 +44,7 @@ class VolumeAio:
         self.rename = self._awaitable(volume.rename)
         self.copy = self._awaitable(volume.copy)
         self.delete = self._awaitable(volume.delete)
+        self.undelete = self._awaitable(volume.undelete)
         self.list_page = self._awaitable(volume.list_page)
         self.changes_page = self._awaitable(volume.changes_page)
         self.put_many = self._awaitable(volume.batch.put)

@@ -291,6 +291,7 @@ class Files:
         Args:
             path: What to delete.
             recursive: Delete a directory with all that it holds, atomically and in constant time.
+                With versioning, `Volume.undelete` brings it back.
             if_match: Only delete the file that has this ETag.
             missing_ok: Do not raise NotFound.
 

@@ -119,7 +119,7 @@ class WritableFile(io.BufferedIOBase):
             writer.namespace.write(probe)
             self._stream = Stream(writer, put)
         else:
-            with reader.open(put.path) as file:
+            with reader.open(put.path, to_write=True) as file:
                 self.name, self._position = file.entry.path, file.size if access == "a" else 0
 
     def readable(self) -> bool:

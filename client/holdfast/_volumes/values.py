@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
+from holdfast._volumes.access_rules import AccessRule
 from holdfast_proto import namespace_pb2 as ns
 
 POLL_S = 0.1
@@ -222,3 +223,7 @@ class AccessKey:
     """The id and secret in one string, for `connect(key=...)` and as a bearer token."""
     topics: tuple[str, ...] = ()
     groups: tuple[str, ...] = ()
+    rules: tuple[AccessRule, ...] = ()
+    """At least one. If there are several, the key's own lists of names and actions are empty."""
+    last_used_at_ms: int = field(default=0, compare=False)
+    """To within a minute. 0 means that no use is known."""

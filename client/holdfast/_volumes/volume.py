@@ -7,7 +7,7 @@ import builtins
 from collections.abc import Callable, Iterator
 from functools import cached_property, partial
 from threading import Event
-from typing import Any, Unpack
+from typing import Any, Literal, Unpack
 
 from holdfast._kv.space import Space
 from holdfast._memory.region import Region
@@ -23,6 +23,7 @@ from holdfast._volumes.objects.objects import Objects
 from holdfast._volumes.operations import Attributes, write_operation
 from holdfast._volumes.posix.posix import Posix
 from holdfast._volumes.sites.prefetch import Prefetch, PrefetchReport
+from holdfast._volumes.undelete import undelete, unix_ns, wait_for_sweep
 from holdfast._volumes.uploads import Upload, scan_uploads
 from holdfast._volumes.values import (
     POLL_S,
@@ -104,6 +105,18 @@ class Volume(Files):
         """The same files as a mounted file system needs them: inodes, updates and locks."""
         return Posix(self._reader, self._writer)
 
+    def permitted_prefixes(
+        self, action: Literal["read", "list", "create", "write"]
+    ) -> tuple[str, ...]:
+        """Returns what paths must start with for this client's key to have `action` on them.
+
+        The prefix "" stands for every path, and the result is empty if the key has none.
+        """
+        for permitted in self._record.permitted:
+            if action in permitted.actions:
+                return tuple(permitted.prefixes)
+        return ("",)
+
     def allocate(self, nbytes: int) -> Region:
         """Allocates shared memory for `read_into` and `put`. See `Space.allocate`."""
         return self._data_space().allocate(nbytes)
@@ -173,6 +186,27 @@ class Volume(Files):
         result = self._namespace.read(query)
         following = base64.urlsafe_b64encode(result.cursor).decode()
         return ListPage([entry_of(entry) for entry in result.entries], following or None)
+
+    def undelete(self, path: str = "", *, since: float | None = None) -> int:
+        """Brings back what was deleted while versioning was on, and returns the number of paths.
+
+            volume.delete("runs/42", recursive=True)
+            volume.undelete("runs/42")
+
+        It replaces nothing, and needs the actions `list`, and `create` or `write`. It is not
+        atomic: after an error, call it again.
+
+        Args:
+            path: A file or directory; by default the whole volume.
+            since: Undo all deletes from this Unix time on. By default only the last one is undone.
+
+        Raises:
+            NotFound: `since` is not given, and nothing that was deleted there is kept.
+        """
+        encode_prefix(path)
+        since_ns = None if since is None else unix_ns(since)
+        wait_for_sweep(lambda: self.info().is_deleting)
+        return undelete(self._namespace, self._id, path, since_ns)
 
     # ------------------------------------------------------------------------ change log
 

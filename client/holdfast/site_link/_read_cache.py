@@ -158,7 +158,9 @@ def _scope(call: pb.SiteCall) -> bytes:
         for a in (Action.READ, Action.LIST)
         if not call.HasField("key") or a in call.key.scope.actions
     ]
-    return ns.AccessScope(prefixes=call.key.scope.prefixes, actions=actions).SerializeToString()
+    own = call.key.scope  # The prefixes of a key with rules are a digest of those.
+    scope = ns.AccessScope(prefixes=own.prefixes, read_prefixes=own.read_prefixes, actions=actions)
+    return scope.SerializeToString()
 
 
 def _without_client(operation: ns.ReadOperation) -> bytes:

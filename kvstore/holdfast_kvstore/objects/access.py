@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from enum import StrEnum
 
 TOKEN_PREFIX = "hfk_"
@@ -28,9 +29,18 @@ class Action(StrEnum):
     """Create, change and delete volumes, snapshots and spaces."""
     AUDIT = "audit"
     """Read the tenant's audit log."""
+    CREATE = "create"
+    """The part of `write` that adds files, and neither replaces nor changes any."""
+    DELETE_CURRENT = "delete-current"
+    """The part of `delete` that deletes files, and leaves old versions and snapshots."""
 
 
 DEFAULT_ACTIONS = (Action.READ, Action.LIST, Action.WRITE, Action.DELETE)
+PART_OF = {Action.CREATE: Action.WRITE, Action.DELETE_CURRENT: Action.DELETE}
+"""The actions that a wider one includes."""
+RULES_MARKER = "rules"
+"""The only action beside a request's rules. An earlier release, which would overlook the rules and
+permit everything, refuses it."""
 
 
 def token_of(key_id: str, secret: str) -> str:
@@ -44,3 +54,9 @@ def split_token(token: str) -> tuple[str, str] | None:
         return None
     key_id, _, secret = token.removeprefix(TOKEN_PREFIX).partition("_")
     return key_id, secret
+
+
+def link_destination(path: str, target: str) -> str | None:
+    """Returns the path that a symbolic link names, or None if that is not in its volume."""
+    destination = posixpath.normpath(posixpath.join(posixpath.dirname(path), target))
+    return None if destination.split("/")[0] in ("", ".", "..") else destination

@@ -5,18 +5,23 @@ from __future__ import annotations
 import base64
 import hashlib
 import os
+from collections.abc import Sequence
 
 from holdfast_kvstore.errors import InvalidArgument
-from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, Action
+from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, RULES_MARKER, Action
 from holdfast_kvstore.objects.names import check_volume_name, encode_prefix, shortened
 from holdfast_kvstore.secret import Secret
 from holdfast_kvstore.spaces import check_name
 from holdfast_kvstore.streams.limits import check_group_name, check_topic_name
 from holdfast_metanode.auth import api_keys
+from holdfast_metanode.state.rights import grants, has_topics
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 _NAMES_MAX = 32
+_RULES_MAX = 32
+_PLAIN_ACTIONS = frozenset((*DEFAULT_ACTIONS, Action.MANAGE))
+"""Those that every release knows."""
 _DESCRIPTION_CHARACTERS_MAX = 256
 _LIFETIME_MS_MAX = 100 * 365 * 86_400_000
 
@@ -34,7 +39,7 @@ def new_access_key(
     info = ns.AccessKeyInfo(
         id="HF" + base64.b32encode(os.urandom(15)).decode()[:18],
         description=request.description,
-        scope=checked_scope(request.scope),
+        scope=stored_scope(checked_rules(request.scope)),
         created_at_ms=now_ms,
         expires_at_ms=request.lifetime_ms and now_ms + request.lifetime_ms,
     )
@@ -63,13 +68,45 @@ def _derive(secret: Secret, key_id: str, salt: bytes) -> str:
     return base64.b32encode(value.digest()).decode().lower()
 
 
-def checked_scope(scope: ns.AccessScope) -> ns.AccessScope:
-    """Returns the scope with its default actions. Raises InvalidArgument."""
-    lists = scope.volumes, scope.prefixes, scope.spaces, scope.topics, scope.groups
-    if max(map(len, lists)) > _NAMES_MAX:
+def stored_scope(rules: Sequence[ns.AccessScope]) -> ns.AccessScope:
+    """Returns the scope of a key, in the form of earlier releases if they can understand it."""
+    if len(rules) == 1 and _PLAIN_ACTIONS.issuperset(rules[0].actions):
+        return rules[0]
+    # To an earlier release, this key has no action and only a volume that cannot exist. Site
+    # gateways cache reads by the prefixes of a key, so those must differ when the rules do.
+    digest = hashlib.sha256(ns.AccessScope(rules=rules).SerializeToString()).hexdigest()
+    return ns.AccessScope(volumes=["/"], prefixes=[digest], rules=rules)
+
+
+def checked_rules(scope: ns.AccessScope) -> list[ns.AccessScope]:
+    """Returns the rules that a request asks for. Raises InvalidArgument."""
+    if scope.rules and scope != ns.AccessScope(actions=[RULES_MARKER], rules=scope.rules):
+        raise InvalidArgument("an access key has either rules, or actions and names of its own")
+    if len(scope.rules) > _RULES_MAX:
+        raise InvalidArgument(f"an access key can have at most {_RULES_MAX} rules")
+    if any(rule.rules or not rule.actions for rule in scope.rules):
+        raise InvalidArgument("each rule of an access key needs actions, and has no rules itself")
+    rules = list(scope.rules) or [scope]
+    for field in ("volumes", "prefixes", "spaces", "topics", "groups"):
+        if sum(len(getattr(rule, field)) for rule in rules) > _NAMES_MAX:
+            raise InvalidArgument(
+                f"an access key can name at most {_NAMES_MAX} volumes, prefixes, spaces, topics "
+                "and groups each"
+            )
+    rules = [_checked_rule(rule) for rule in rules]
+    # A group spans topics, so it cannot be permitted for only some of those that the key reads.
+    readers = [rule for rule in rules if has_topics(rule) and grants(rule, Action.READ)]
+    if len({frozenset(rule.groups) for rule in readers}) > 1:
+        raise InvalidArgument("all rules that read topics must name the same groups")
+    return rules
+
+
+def _checked_rule(scope: ns.AccessScope) -> ns.AccessScope:
+    names = scope.volumes, scope.prefixes, scope.spaces, scope.topics, scope.groups
+    if Action.AUDIT in scope.actions and any(names):
         raise InvalidArgument(
-            f"an access key can name at most {_NAMES_MAX} volumes, prefixes, spaces, topics and "
-            "groups each"
+            "the action 'audit' reads the log of the whole tenant, and cannot be limited to "
+            "volumes, prefixes, spaces or topics: give it a key or a rule of its own"
         )
     for name in scope.volumes:
         check_volume_name("volume", "a" if name == "*" else name.removesuffix("*"))

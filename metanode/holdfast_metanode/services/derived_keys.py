@@ -10,12 +10,13 @@ import base64
 import hashlib
 
 from holdfast_kvstore.errors import InvalidArgument, PermissionDenied
-from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, Action
+from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, PART_OF, Action
 from holdfast_kvstore.objects.limits import DERIVED_KEY_PERIOD_MS
 from holdfast_kvstore.objects.names import check_volume_name, shortened
 from holdfast_kvstore.secret import Secret
-from holdfast_metanode.auth.access_keys import checked_scope
+from holdfast_metanode.auth.access_keys import checked_rules, stored_scope
 from holdfast_metanode.state.access import Caller, stored_access_key
+from holdfast_metanode.state.rights import grants
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
@@ -31,18 +32,20 @@ def derived_info(
         raise InvalidArgument("a derived key has one volume and one prefix")
     (volume,), (prefix,) = request.scope.volumes, request.scope.prefixes
     check_volume_name("volume", volume)
-    wanted = checked_scope(request.scope).actions
-    actions = [one for one in DEFAULT_ACTIONS if one in wanted and caller.may(Action(one))]
+    (wanted,), rights = checked_rules(request.scope), caller.rights_in(volume)
+    held = [it for it in Action if grants(wanted, it) and rights.allows(it, prefix)]
+    actions = [it for it in DEFAULT_ACTIONS if it in held]
+    actions += [part for part, whole in PART_OF.items() if part in held and whole not in held]
     if caller.key is not None and caller.key.parent:
         raise PermissionDenied("a derived key cannot derive further keys")
     caller.require_volume(volume)
-    if not actions or not caller.covers_path(prefix):
+    if not actions:
         raise PermissionDenied(f"access key {parent} permits nothing on {shortened(prefix)}")
     end_ms = (now_ms // DERIVED_KEY_PERIOD_MS + 2) * DERIVED_KEY_PERIOD_MS
-    scope = ns.AccessScope(volumes=[volume], prefixes=[prefix], actions=actions)
+    scope = stored_scope([ns.AccessScope(volumes=[volume], prefixes=[prefix], actions=actions)])
     description = f"derived from {parent}"
     if request.inherit_reads and Action.READ in actions:
-        scope.read_prefixes.extend((caller.key and caller.key.scope.prefixes) or [""])
+        scope.read_prefixes.extend(rights.prefixes(Action.READ))
         description += ", and reads what that key reads in the volume"
     return ns.AccessKeyInfo(
         parent=parent,

@@ -7,7 +7,7 @@ import os
 from itertools import islice
 from typing import Any
 
-from holdfast_kvstore.errors import HoldfastError, InvalidArgument, StorageFull
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument, StorageFull
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX, PAGE_MAX
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.spaces import SpaceSpec
@@ -24,8 +24,11 @@ from holdfast_metanode.services.derived_keys import derived_id, derived_info
 from holdfast_metanode.services.file_audit import count_denied, read_records
 from holdfast_metanode.services.node_versions import require_ticket_rights
 from holdfast_metanode.services.placement_wait import wait_placed
+from holdfast_metanode.services.redaction import redact_results, redact_volume
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller, access_key_ids, find_access_key
 from holdfast_metanode.state.audit.files import audit_level
+from holdfast_metanode.state.key_history import last_use
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.reads import Reads
@@ -66,6 +69,9 @@ class NamespaceService(NamespaceServicer):
             caller=CALL.get().caller(),
         )
         reply = (await self._propose(records.Command(write_files=batch), caller, request)).batch
+        if caller.key is not None:
+            with self._member.machine.view() as view:
+                redact_results(view.reader, caller, request.operations, reply)
         count_denied(self._member, request.operations, reply)
         return reply
 
@@ -127,7 +133,7 @@ class NamespaceService(NamespaceServicer):
             volume.is_deleting = any(value for _, value in orphans)
             volume.settings.CopyFrom(settings_of(view.reader, volume))
             volume.audit = audit_level(view.reader, volume)
-            return volume
+            return redact_volume(caller, volume)
 
     @not_audited
     async def ListVolumes(self, request: ns.VolumeQuery, context: Any) -> ns.VolumePage:
@@ -145,7 +151,7 @@ class NamespaceService(NamespaceServicer):
             for volume in page:
                 volume.audit = audit_level(view.reader, volume)
         return ns.VolumePage(
-            volumes=[volume for volume in page if caller.covers_volume(volume.name)],
+            volumes=[redact_volume(caller, it) for it in page if caller.covers_volume(it.name)],
             next=page[-1].name if len(page) == PAGE_MAX else "",
         )
 
@@ -181,7 +187,7 @@ class NamespaceService(NamespaceServicer):
             principal=caller.principal, request=request, chunk_bytes_max=chunk_bytes_max
         )
         getattr(command, operation).CopyFrom(arguments)
-        return (await self._propose(command, caller, request)).volume
+        return redact_volume(caller, (await self._propose(command, caller, request)).volume)
 
     # ------------------------------------------------------------------------ access keys
 
@@ -195,6 +201,7 @@ class NamespaceService(NamespaceServicer):
         self._check_store()
         secret, now_ms = self._member.secret, self._member.clock.unix_ms()
         key = access_keys.new_access_key(secret, tenant.number, request, now_ms)
+        require_known(self._member, key.info)
         result = await self._propose(records.Command(create_access_key=key), caller, request)
         # After a retry, the stored key is that of the first attempt.
         stored = result.access_key
@@ -215,6 +222,7 @@ class NamespaceService(NamespaceServicer):
             key = find_access_key(view.reader, info.id)
         if key is None:
             require_ticket_rights(member, "an access key")
+            require_known(member, info)
             self._check_store()
             info.created_at_ms = now_ms
             new = access_keys.record_of(secret, tenant.number, info)
@@ -227,11 +235,11 @@ class NamespaceService(NamespaceServicer):
         await self._member.proposer.read_point()
         with self._member.machine.view() as view:
             _, caller = authenticate(self._member, view)
-            if caller.key is not None:
-                return ns.AccessKeyList(keys=[caller.key])
             ids = access_key_ids(view.reader, caller.tenant_number, request.id)
             valid = (key.info for key_id in ids if (key := find_access_key(view.reader, key_id)))
-            keys = list(islice(valid, PAGE_MAX))
+            keys = list(islice(valid, PAGE_MAX)) if caller.key is None else [caller.key]
+            for info in keys:
+                info.last_used_at_ms = last_use(view.reader, caller.tenant_number, info.id)
         return ns.AccessKeyList(keys=keys, more=len(keys) == PAGE_MAX)
 
     @audited("id")
@@ -261,6 +269,15 @@ class NamespaceService(NamespaceServicer):
     def _check_store(self) -> None:
         if self._member.is_store_full():
             raise StorageFull(STORE_FULL)
+
+
+def require_known(member: MemberContext, key: ns.AccessKeyInfo) -> None:
+    """Raises FailedPrecondition while some members may not understand a key."""
+    if key.scope.rules and not member.has_level(levels.RECOVERY):
+        raise FailedPrecondition(
+            "a key with several rules, or with the actions create, delete-current or audit, needs "
+            f"feature level {levels.RECOVERY}: upgrade all metadata nodes"
+        )
 
 
 def _check_batch(operations: int) -> None:

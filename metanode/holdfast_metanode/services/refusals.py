@@ -11,7 +11,8 @@ from holdfast_kvstore.errors import InvalidArgument, NotFound, PermissionDenied,
 from holdfast_kvstore.policies import LIMITS
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.audit.text import cleaned
-from holdfast_metanode.state.access import find_access_key
+from holdfast_metanode.state.access import stored_access_key
+from holdfast_metanode.state.key_history import former_tenant
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import audit_pb2 as audit
 
@@ -73,8 +74,9 @@ def count_reported(
 
 def _find_tenant(view: StateView, record: audit.AuditRecord) -> None:
     number = record.tenant_number
-    if not number and (key := find_access_key(view.reader, record.key)) is not None:
-        number = key.tenant_number
+    if not number and _KEY_ID.fullmatch(record.key):
+        key = stored_access_key(view.reader, record.key)
+        number = former_tenant(view.reader, record.key) if key is None else key.tenant_number
     if not number and record.tenant:
         number = view.tenant_number(record.tenant) or 0
     record.tenant_number, record.tenant = 0, ""

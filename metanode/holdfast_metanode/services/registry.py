@@ -22,6 +22,7 @@ from holdfast_metanode.services.audit import (
 from holdfast_metanode.services.backups import BackupsService
 from holdfast_metanode.services.clocks import ClocksService
 from holdfast_metanode.services.gateway import GatewayService
+from holdfast_metanode.services.key_uses import MemberKeysService
 from holdfast_metanode.services.membership import MembershipService
 from holdfast_metanode.services.namespace import NamespaceService
 from holdfast_metanode.services.raft import RaftService
@@ -60,6 +61,7 @@ _SERVICERS: dict[str, tuple[Callable[[MemberContext], object], Callable[[Any, An
     "Backups": (BackupsService, recovery_pb2_grpc.add_BackupsServicer_to_server),
     "Clocks": (ClocksService, clock_pb2_grpc.add_ClocksServicer_to_server),
     "Namespace": (NamespaceService, namespace_pb2_grpc.add_NamespaceServicer_to_server),
+    "MemberKeys": (MemberKeysService, namespace_pb2_grpc.add_MemberKeysServicer_to_server),
     "Streams": (StreamsService, streams_pb2_grpc.add_StreamsServicer_to_server),
     "Triggers": (TriggersService, triggers_pb2_grpc.add_TriggersServicer_to_server),
     "Sites": (SitesService, sites_pb2_grpc.add_SitesServicer_to_server),

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 
 from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
 from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, Action
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.sites import moved
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import key_history, rights, tables
 from holdfast_metanode.state.namespace.catalog import volume_of_id
+from holdfast_metanode.state.rights import Rule, VolumeRights, covers_everything, grants, matches
 from holdfast_metanode.state.sites.diverged import check_readable
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
+
+_TENANT_RULES = (Rule(actions=list(Action)),)
+_ON_FILES: dict[Action | None, Action] = {Action.WRITE: Action.CREATE}
 
 
 def api_key_id(stored: records.KeyHash) -> str:
@@ -64,10 +68,15 @@ def delete_access_key(writer: Writer, tenant_number: int, key_id: str) -> None:
     """Removes an access key."""
     writer.delete(tables.ACCESS_KEYS + key_id.encode())
     writer.delete(tables.u32_key(tables.TENANT_ACCESS_KEYS, tenant_number) + key_id.encode())
+    key_history.forget_use(writer, tenant_number, key_id)
 
 
 class Caller:
-    """An authenticated holder of a tenant's own API key (`key` is None) or of an access key."""
+    """An authenticated holder of a tenant's own API key (`key` is None) or of an access key.
+
+    A key has rules, each of which permits its own actions on what it covers. No method therefore
+    tells whether a key has an action without naming what the action is for.
+    """
 
     def __init__(
         self, tenant_number: int, key: ns.AccessKeyInfo | None, site: str = "", volume: str = ""
@@ -78,6 +87,10 @@ class Caller:
         """The site that has authenticated the caller, unless it is this one."""
         self._site_volume = volume
         """The only volume that a call from another site may use."""
+        self._rules: Sequence[Rule] = _TENANT_RULES
+        if key is not None:
+            self._rules = list(key.scope.rules) or [key.scope]
+        self._rights: dict[int, VolumeRights] = {}
 
     @classmethod
     def of(cls, reader: Reader, principal: records.Principal, now_ms: int) -> Caller:
@@ -107,19 +120,21 @@ class Caller:
         key_id = self.key.id if self.key else ""
         return records.Principal(tenant_number=self.tenant_number, access_key=key_id)
 
-    def may(self, action: Action) -> bool:
-        """Returns whether the key permits `action` on what it covers."""
-        return self.key is None or action in self.key.scope.actions
-
     @property
     def reads_everything(self) -> bool:
         """Whether the key may read every volume, space and topic of its tenant."""
-        return self.may(Action.READ) and self._covers_everything
+        return any(map(covers_everything, self._granting(Action.READ)))
 
-    @property
-    def _covers_everything(self) -> bool:
-        scope = self.key.scope if self.key else ns.AccessScope()
-        return not (scope.volumes or scope.prefixes or scope.spaces or scope.topics)
+    def may_move_chunks(self, action: Action | None = None) -> bool:
+        """Returns whether the key needs `action` on the chunks of any volume or topic."""
+        return any(
+            (rights.has_volumes(rule) and grants(rule, _ON_FILES.get(action, action)))
+            or (rights.has_topics(rule) and grants(rule, action))
+            for rule in self._rules
+        )
+
+    def _granting(self, action: Action | None) -> Iterator[Rule]:
+        return (rule for rule in self._rules if grants(rule, action))
 
     def require_tenant_key(self, what: str) -> None:
         """Raises PermissionDenied for an access key."""
@@ -128,18 +143,20 @@ class Caller:
 
     def require_audit_reader(self) -> None:
         """Raises PermissionDenied unless the key may read the tenant's audit log."""
-        if self.site or not self.may(Action.AUDIT):
+        if self.site or not list(self._granting(Action.AUDIT)):
             raise self._denied("read the audit log")
 
     # ------------------------------------------------------------------------ spaces
 
-    def covers_space(self, name: str) -> bool:
-        """Returns whether the key is valid for a space."""
-        return self.key is None or _matches(name, self.key.scope.spaces) or self._covers_everything
+    def covers_space(self, name: str, action: Action | None = None) -> bool:
+        """Returns whether the key is valid for a space, and permits `action` on it."""
+        return any(
+            matches(name, rule.spaces) or covers_everything(rule) for rule in self._granting(action)
+        )
 
     def require_space(self, name: str, action: Action | None = None) -> None:
-        """Raises PermissionDenied unless the key covers a space and permits `action`."""
-        if not self.covers_space(name) or (action and not self.may(action)):
+        """Raises PermissionDenied unless the key covers a space and permits `action` on it."""
+        if not self.covers_space(name, action):
             raise self._denied(f"{action or 'use'} space {shortened(name)}")
 
     # ------------------------------------------------------------------------ topics
@@ -147,26 +164,28 @@ class Caller:
     @property
     def has_topics(self) -> bool:
         """Whether the key is valid for any topic. Topics are not shared with other sites."""
-        if self.site:
-            return False
-        return self.key is None or bool(self.key.scope.topics) or self._covers_everything
+        return not self.site and any(map(rights.has_topics, self._rules))
 
-    def covers_topic(self, name: str) -> bool:
-        """Returns whether the key is valid for a topic."""
-        if self.site:
-            return False
-        return self.key is None or _matches(name, self.key.scope.topics) or self._covers_everything
+    def covers_topic(self, name: str, action: Action | None = None) -> bool:
+        """Returns whether the key is valid for a topic, and permits `action` on it."""
+        return not self.site and any(
+            matches(name, rule.topics) or covers_everything(rule) for rule in self._granting(action)
+        )
 
     def require_topic(self, name: str, action: Action | None = None) -> None:
-        """Raises PermissionDenied unless the key covers a topic and permits `action`."""
-        if not self.covers_topic(name) or (action and not self.may(action)):
+        """Raises PermissionDenied unless the key covers a topic and permits `action` on it."""
+        if not self.covers_topic(name, action):
             raise self._denied(f"{action or 'use'} topic {shortened(name)}")
 
     def covers_group(self, name: str) -> bool:
-        """Returns whether the key may use a consumer group's offsets, in the topics it covers."""
-        groups = self.key.scope.groups if self.key else ()
-        may_consume = self.has_topics and self.may(Action.READ)
-        return may_consume and (not groups or _matches(name, groups))
+        """Returns whether the key may use a consumer group's offsets, in the topics it may read.
+
+        All of a key's rules that read topics name the same groups.
+        """
+        return not self.site and any(
+            rights.has_topics(rule) and (not rule.groups or matches(name, rule.groups))
+            for rule in self._granting(Action.READ)
+        )
 
     def require_group(self, name: str) -> None:
         """Raises PermissionDenied unless the key may use a consumer group."""
@@ -175,47 +194,50 @@ class Caller:
 
     # ------------------------------------------------------------------------ volumes
 
-    @property
-    def has_volumes(self) -> bool:
-        """Whether the key is valid for any volume."""
-        scope = self.key.scope if self.key else None
-        return scope is None or bool(scope.volumes or scope.prefixes) or self._covers_everything
+    def _rules_on(self, volume: str) -> list[Rule]:
+        if self.site and volume != self._site_volume:
+            return []
+        return [
+            rule
+            for rule in self._rules
+            if (matches(volume, rule.volumes) if rule.volumes else rights.has_volumes(rule))
+        ]
 
     def covers_volume(self, name: str) -> bool:
         """Returns whether the key is valid for a volume and its snapshots."""
-        if self.site and name != self._site_volume:
-            return False
-        if self.key is not None and self.key.scope.volumes:
-            return _matches(name, self.key.scope.volumes)
-        return self.has_volumes
+        return bool(self._rules_on(name))
 
-    def covers_path(self, path: str) -> bool:
-        """Returns whether `path` starts with one of the key's prefixes, if it has any."""
-        prefixes = self.key.scope.prefixes if self.key else ()
-        return not prefixes or any(map(path.startswith, prefixes))
+    def rights_in(self, name: str) -> VolumeRights:
+        """Returns what the key may do in a volume or snapshot."""
+        return self._rights_of(self._rules_on(name.partition("@")[0]))
 
-    def inherits_read(self, path: str) -> bool:
-        """Returns whether a derived key may stat and open `path` because its parent may.
+    def rights_in_id(self, reader: Reader, volume_id: int) -> VolumeRights:
+        """As `rights_in`, for a volume that the caller goes on to open. Raises NotFound."""
+        found = self._rights.get(volume_id)
+        if found is None:
+            if self.key is None or not self.key.scope.rules:
+                # Opening checks the volume. Members of an earlier release refuse in this order.
+                found = self._rights_of(self._rules)
+            else:
+                found = self.rights_in(self._own_volume(reader, volume_id).name)
+            self._rights[volume_id] = found
+        return found
 
-        Commands must not ask this, because members of an earlier release would decide otherwise.
-        """
-        return self.key is not None and any(map(path.startswith, self.key.scope.read_prefixes))
+    def _rights_of(self, rules: Sequence[Rule]) -> VolumeRights:
+        inherited = self.key.scope.read_prefixes if self.key and rules else ()
+        return VolumeRights(rules, inherited, self._denied)
 
     def require_volume(self, name: str, action: Action | None = None) -> None:
         """Raises PermissionDenied unless the key covers a volume, and permits `action` on all of
         its paths."""
         name = name.partition("@")[0]
-        if not self.covers_volume(name) or (
-            action and not (self.may(action) and self.covers_path(""))
-        ):
+        if not (self.rights_in(name).allows(action, "") if action else self.covers_volume(name)):
             raise self._denied(f"{action or 'use'} volume {shortened(name)}")
 
     def open_volume(self, reader: Reader, volume_id: int) -> ns.VolumeRecord:
         """Returns a volume or snapshot that the key covers. Raises NotFound, PermissionDenied,
         and `moved` if its home is another site."""
-        volume = volume_of_id(reader, volume_id) or _owner_of_moved_snapshot(reader, volume_id)
-        if volume is None or volume.tenant_number != self.tenant_number:
-            raise NotFound("the volume or snapshot was deleted", gone="volume")
+        volume = self._own_volume(reader, volume_id)
         if not self.covers_volume(volume.name):
             raise self._denied("use this volume")
         if volume.is_away:
@@ -223,22 +245,11 @@ class Caller:
         check_readable(reader, volume)
         return volume
 
-    def require_path(self, path: str, *actions: Action, exact: bool = False) -> str:
-        """Returns `path` if the key permits all `actions` on it. Raises PermissionDenied.
-
-        For a key with the prefix "a/", the path "a" can only mean the directory, so "a/" is
-        returned, unless `exact` is set.
-        """
-        if self.key is None:
-            return path
-        for action in actions:
-            if not self.may(action):
-                raise self._denied(f"{action} {shortened(path)}")
-        if self.covers_path(path):
-            return path
-        if path and not exact and self.covers_path(path + "/"):
-            return path + "/"
-        raise self._denied(f"{actions[0]} {shortened(path)}")
+    def _own_volume(self, reader: Reader, volume_id: int) -> ns.VolumeRecord:
+        volume = volume_of_id(reader, volume_id) or _owner_of_moved_snapshot(reader, volume_id)
+        if volume is None or volume.tenant_number != self.tenant_number:
+            raise NotFound("the volume or snapshot was deleted", gone="volume")
+        return volume
 
     def _denied(self, what: str, **details: str) -> PermissionDenied:
         if self.key is None:
@@ -254,10 +265,3 @@ def _owner_of_moved_snapshot(reader: Reader, snapshot_id: int) -> ns.VolumeRecor
     number = reader.get(tables.u64_key(tables.MOVED_SNAPSHOTS, snapshot_id))
     owner = None if number is None else volume_of_id(reader, int.from_bytes(number, "big"))
     return owner if owner is not None and owner.is_away else None
-
-
-def _matches(name: str, patterns: Iterable[str]) -> bool:
-    return any(
-        name.startswith(pattern[:-1]) if pattern.endswith("*") else name == pattern
-        for pattern in patterns
-    )

@@ -110,7 +110,7 @@ def require_rights(caller: Caller, spec: TriggerSpec) -> None:
     caller.require_topic(spec.topic, Action.WRITE)
     if spec.volume:
         caller.require_volume(spec.volume)
-        caller.require_path(spec.prefix, Action.LIST, exact=True)
+        caller.rights_in(spec.volume).require(spec.prefix, Action.LIST, exact=True)
 
 
 def owner_of(reader: Reader, trigger: TriggerRecord, now_ms: int) -> Caller:

@@ -185,6 +185,15 @@ def test_an_operator_sets_quotas_and_qos_with_units(served, operator):
     assert (record["gateway"], record["claimed_address"]) == ("127.0.0.1", "")
 
 
+def test_a_key_with_further_rules_reads_the_audit_log(served, tenant, volume):
+    tenant("POST keys/create", 400, actions="read", rules="audit")
+    key = tenant("POST keys/create", actions="list", volumes=volume.name, rules="audit\n")
+    assert [rule["actions"] for rule in key["rules"]] == [["list"], ["audit"]]
+    limited = User(served, key["token"])
+    assert [it["name"] for it in limited("GET volumes")] == [volume.name]
+    assert limited("GET audit")["records"]
+
+
 def test_an_access_key_keeps_its_limits_and_its_session_ends_with_it(served, tenant, volume):
     for path in ("public/a", "private/b"):
         volume.put(path, b"text")

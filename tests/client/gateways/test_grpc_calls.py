@@ -223,6 +223,16 @@ def test_kv_blocks(storage, library):
     assert again.statuses == [Status.STORED]
 
 
+def test_a_key_has_several_rules(storage):
+    rules = [f"read volume={storage.volume}", f"create volume={storage.volume} prefix=out/"]
+    limited = storage.with_key(storage.CreateKey(rules=rules).token)
+    limited.Put(path="out/f", data=b"1")
+    for path in ("out/f", "elsewhere"):
+        with fails("PERMISSION_DENIED", "permission_denied"):
+            limited.Put(path=path)
+    assert [list(each.rules) for each in limited.ListKeys()] == [rules]
+
+
 def test_an_access_key_has_its_limits_until_it_is_revoked(storage, served):
     name = storage.volume
     storage.OpenSpace(space=name, create=True, block_bytes=4096)

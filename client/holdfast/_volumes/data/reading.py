@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import posixpath
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -15,8 +14,9 @@ from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import Lease, now_s
 from holdfast._volumes.namespace import Namespace
-from holdfast.errors import HoldfastError, InvalidArgument, IsADirectory, NotFound
+from holdfast.errors import HoldfastError, InvalidArgument, IsADirectory, NotFound, PermissionDenied
 from holdfast_kvstore.objects import extents as layout
+from holdfast_kvstore.objects.access import link_destination
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key
@@ -81,16 +81,22 @@ class Reader:
         self._volume = volume
         self.volume_id = volume.id
 
-    def open_all(self, paths: Sequence[str]) -> list[Layout | HoldfastError]:
-        """Returns the layout of each file, following symbolic links, or why there is none."""
+    def open_all(
+        self, paths: Sequence[str], *, to_write: bool = False
+    ) -> list[Layout | HoldfastError]:
+        """Returns the layout of each file, following symbolic links, or why there is none.
+
+        `to_write` says that the caller will change the files that the links lead to.
+        """
         kind, began_s = ns.ReadOperation.OPEN, now_s()
         operations = [ns.ReadOperation(kind=kind, volume=self._volume.id, path=p) for p in paths]
         outcomes = self._namespace.read_all(operations)
-        return [self._layout(*pair, began_s) for pair in zip(operations, outcomes, strict=True)]
+        pairs = zip(operations, outcomes, strict=True)
+        return [self._layout(*pair, began_s, to_write) for pair in pairs]
 
-    def open(self, path: str) -> Layout:
+    def open(self, path: str, *, to_write: bool = False) -> Layout:
         """Returns the layout of a file, or raises why there is none."""
-        found = self.open_all([path])[0]
+        found = self.open_all([path], to_write=to_write)[0]
         if isinstance(found, HoldfastError):
             raise found
         return found
@@ -111,9 +117,10 @@ class Reader:
         return Layout(entry, extents, leases.hold(slices, began_s) if slices else None)
 
     def _layout(
-        self, operation: ns.ReadOperation, outcome: Outcome, began_s: float
+        self, operation: ns.ReadOperation, outcome: Outcome, began_s: float, to_write: bool
     ) -> Layout | HoldfastError:
         path = operation.path
+        limits: list[tuple[str, ...]] = []  # A link's limit also binds the links that it leads to.
         for _ in range(_SYMLINKS_MAX + 1):
             if isinstance(outcome, HoldfastError):
                 return outcome
@@ -122,12 +129,21 @@ class Reader:
                 return IsADirectory(f"{shortened(path)} is a directory")
             if entry.inode.kind == ns.INODE_KIND_FILE:
                 return self.layout_of(entry, began_s)
-            target = posixpath.join(posixpath.dirname(entry.path), entry.inode.target)
-            operation.path = posixpath.normpath(target)
-            if operation.path.split("/")[0] in ("", ".", ".."):
+            destination = link_destination(entry.path, entry.inode.target)
+            if destination is None:
                 return NotFound(
                     f"symbolic link {shortened(entry.path)} points to no file in the volume"
                 )
+            if entry.inode.HasField("link_limit"):
+                limit = entry.inode.link_limit
+                limits += [tuple(limit.readable), *[tuple(limit.writable)] * to_write]
+            # A file "a" is not within the prefix "a/", and the directory cannot be opened.
+            if not all(map(destination.startswith, limits)):
+                return PermissionDenied(
+                    f"symbolic link {shortened(path)} leads outside the prefixes of the access key "
+                    "that made or moved it"
+                )
+            operation.path = destination
             outcome = self._namespace.read_all([operation])[0]
         return InvalidArgument(f"{shortened(path)} leads through too many symbolic links")
 
@@ -173,6 +189,8 @@ class Reader:
         A retry takes a miss as final, because the first attempt has waited for a newer map.
         """
         for each in ranges:
+            if each.file.entry.inode.is_withheld:
+                raise PermissionDenied(f"the key may not read {shortened(each.file.entry.path)}")
             _fill_gaps(each, memory.view)
         leases = [each.file.lease for each in ranges if each.file.lease is not None]
         if not leases:

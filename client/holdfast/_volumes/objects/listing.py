@@ -64,9 +64,11 @@ def _common_prefix(key: str, prefix: str, delimiter: str) -> str | None:
     return None if at < 0 else key[: at + len(delimiter)]
 
 
-def archived_versions(namespace: Namespace, volume: int) -> Iterator[ns.NamedInode]:
+def archived_versions(
+    namespace: Namespace, volume: int, prefix: str = ""
+) -> Iterator[ns.NamedInode]:
     """Yields all versions that are not in the tree, and all delete markers."""
-    query = ns.ReadOperation(kind=ns.ReadOperation.VERSIONS, volume=volume)
+    query = ns.ReadOperation(kind=ns.ReadOperation.VERSIONS, volume=volume, path=prefix)
     while True:
         result = namespace.read(query)
         yield from (entry for entry in result.entries if entry.inode.archived_at_ms)

@@ -7,6 +7,9 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple, Self
 
 from holdfast._volumes.leases import Lease
+from holdfast.errors import PermissionDenied
+from holdfast_kvstore.objects.access import link_destination
+from holdfast_kvstore.objects.names import shortened
 from holdfast_proto import namespace_pb2 as ns
 
 _TYPES = {
@@ -44,11 +47,34 @@ class FileStat(NamedTuple):
     """Whether it is a directory that disappears when its last object is deleted."""
     previous_etag: str = ""
     """After an update: of the content that it was applied to, unless another has followed it."""
+    link_limits: tuple[tuple[str, ...], ...] = ()
+    """Of a link that a narrower key made or moved: the prefixes that it read, and that it wrote."""
 
     @property
     def is_dir(self) -> bool:
         """Whether it is a directory."""
         return stat.S_ISDIR(self.mode)
+
+    def checked_target(self, root: str) -> str:
+        """Returns the target of a link from `Posix.stat`, for a kernel to follow in a mount or a
+        copy of the directory `root`. Raises PermissionDenied if it may lead beyond its limits."""
+        if not self.link_limits:
+            return self.target
+        steps = [step for step in self.target.split("/") if step not in ("", ".")]
+        ups = steps.count("..")
+        destination = link_destination(self.path, self.target)
+        # The kernel follows other links before a "..", and starts at any of a link's names.
+        is_plain = ".." not in steps[ups:] and self.links == 1
+        is_within_root = ups <= self.path.count("/") - root.count("/")
+        if destination and is_plain and is_within_root:
+            # A target without a name of its own can only be a directory.
+            destination += "/" * (ups == len(steps))
+            if all(map(destination.startswith, self.link_limits)):
+                return self.target
+        raise PermissionDenied(
+            f"symbolic link {shortened(self.path)} may lead outside the prefixes of the access key "
+            "that made or moved it: use a key with the same prefixes"
+        )
 
 
 def stat_of(named: ns.NamedInode) -> FileStat:
@@ -72,7 +98,13 @@ def stat_of(named: ns.NamedInode) -> FileStat:
         dict(inode.xattrs),
         inode.hole_bytes,
         inode.implicit,
+        link_limits=_link_limits(inode) if inode.target else (),
     )
+
+
+def _link_limits(inode: ns.Inode) -> tuple[tuple[str, ...], ...]:
+    limit = inode.link_limit
+    return (tuple(limit.readable), tuple(limit.writable)) if inode.HasField("link_limit") else ()
 
 
 class FileRef(NamedTuple):

@@ -21,7 +21,7 @@ from holdfast.errors import NotFound
 from holdfast.gateways.s3.config import DEFAULT_REGION
 from holdfast.local_cluster.daemon_configs import loopback
 from holdfast.local_cluster.gateway_kinds import GATEWAYS
-from holdfast_kvstore.objects.access import Action, split_token
+from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, Action, split_token
 from holdfast_kvstore.secret import load_api_key
 
 _AWS_VARIABLES = {
@@ -90,7 +90,9 @@ def _access_key(cluster: Cluster, path: Path) -> tuple[str, str]:
         kept = split_token(file.read().strip())
         if kept is not None and any(key.id == kept[0] for key in cluster.keys.list()):
             return kept
-        key = cluster.keys.create(actions=list(Action), description="holdfast env")
+        key = cluster.keys.create(
+            actions=[*DEFAULT_ACTIONS, Action.MANAGE], description="holdfast env"
+        )
         file.seek(0)
         file.truncate()
         file.write(f"{key.token}\n")

@@ -1,9 +1,10 @@
-"""`holdfast ls`, `cat`, `du` and `rm`: inspect and delete the files of volumes."""
+"""`holdfast ls`, `cat`, `du`, `rm` and `undelete`: inspect, delete and restore files."""
 
 from __future__ import annotations
 
 import stat
 import sys
+import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict
@@ -17,8 +18,8 @@ from holdfast.cli.connection import connection_of
 from holdfast.cli.files.failures import Failures
 from holdfast.cli.files.store import CHUNK_BYTES
 from holdfast.cli.files.urls import SCHEME, parse_url, url_of
-from holdfast.cli.options import AsJson, Recursive, Yes, size
-from holdfast.cli.output.console import human_bytes, human_time, out, print_json, table
+from holdfast.cli.options import AsJson, Recursive, Yes, duration, size
+from holdfast.cli.output.console import human_bytes, human_time, out, print_json, say, table
 from holdfast.cli.output.streaming import print_json_array, print_row, until_pipe_closes
 from holdfast.errors import IsADirectory, NotEmpty
 from holdfast_kvstore.text import printable
@@ -170,7 +171,8 @@ def rm(
 ) -> None:
     """Delete files and directories of volumes.
 
-    A directory disappears atomically. Emptying a whole volume asks for confirmation.
+    A directory disappears atomically. Emptying a whole volume asks for confirmation. With
+    versioning, `holdfast undelete` brings the files back.
 
     Example: [bold]holdfast rm -r holdfast://datasets/tmp[/]
     """
@@ -183,6 +185,32 @@ def rm(
             with failures.catching(text):
                 _remove(cluster.volume(name), path, recursive, force)
     failures.exit_if_any()
+
+
+def undelete(
+    context: typer.Context,
+    url: Annotated[str, typer.Argument(help="A holdfast:// URL.", metavar="URL")],
+    since: Annotated[
+        float | None,
+        typer.Option(
+            help="Undo all deletes of this last stretch of time, such as 10m.",
+            show_default="only the last delete",
+            parser=duration(0.001),
+            metavar="TIME",
+        ),
+    ] = None,
+) -> None:
+    """Bring back a file or directory that was deleted while versioning was on.
+
+    Files that exist are never replaced.
+
+    Example: [bold]holdfast undelete holdfast://datasets/tmp[/]
+    """
+    name, path = parse_url(url)
+    start = None if since is None else max(0.0, time.time() - since)
+    with connection_of(context).cluster() as cluster:
+        count = cluster.volume(name).undelete(path, since=start)
+    say(f"restored {count} {'path' if count == 1 else 'paths'}")
 
 
 def _remove(volume: Volume, path: str, recursive: bool, missing_ok: bool) -> None:

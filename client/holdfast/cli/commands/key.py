@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from holdfast import AccessKey
+from holdfast import AccessKey, AccessRule
 from holdfast.cli.connection import connection_of
 from holdfast.cli.key_file import IssuedKey, KeyFile, issue_key
 from holdfast.cli.options import AsJson, Overwrite, Yes, duration
@@ -28,6 +28,7 @@ _COLUMNS = (
     "topics",
     "groups",
     "expires",
+    "last used",
     "description",
 )
 Volumes = Annotated[
@@ -60,9 +61,19 @@ Actions = Annotated[
     typer.Option(
         "--actions",
         "--action",
-        help="Any of read, list, write, delete and manage, comma-separated.",
-        show_default="all but manage",
+        help="Any of read, list, write, delete, manage, create, delete-current and audit, "
+        "comma-separated.",
+        show_default="read,list,write,delete",
         metavar="LIST",
+    ),
+]
+Rules = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--rule",
+        help="Instead of the options above: actions and what they are for, such as 'read,list "
+        "volume=work prefix=datasets/'. Repeatable.",
+        metavar="RULE",
     ),
 ]
 Lifetime = Annotated[
@@ -85,6 +96,7 @@ def create(
     topics: Topics = None,
     groups: Groups = None,
     actions: Actions = None,
+    rules: Rules = None,
     expires_in: Lifetime = None,
     description: Annotated[str, typer.Option(help="What the key is for.")] = "",
     key_file: KeyFile = None,
@@ -112,6 +124,7 @@ def create(
                 topics=topics or None,
                 groups=groups or None,
                 actions=[a.strip() for a in ",".join(actions).split(",")] if actions else None,
+                rules=rules or None,
                 expires_in=expires_in,
                 description=description,
             )
@@ -124,7 +137,7 @@ def create(
 
 @app.command("list")
 def list_keys(context: typer.Context, as_json: AsJson = False) -> None:
-    """List the access keys, without their secrets.
+    """List the access keys, without their secrets. A key has a line for each rule.
 
     Example: [bold]holdfast key list[/]
     """
@@ -133,7 +146,7 @@ def list_keys(context: typer.Context, as_json: AsJson = False) -> None:
     if as_json:
         print_json([_public_values(key) for key in keys])
     else:
-        table(_COLUMNS, [_cells(key) for key in keys])
+        table(_COLUMNS, [_cells(key, rule) for key in keys for rule in key.rules])
 
 
 @app.command("revoke")
@@ -165,16 +178,18 @@ def _public_values(key: AccessKey) -> dict[str, object]:
     return {name: value for name, value in asdict(key).items() if name not in ("secret", "token")}
 
 
-def _cells(key: AccessKey) -> tuple[object, ...]:
-    covers_all = not (key.volumes or key.prefixes or key.spaces or key.topics)
+def _cells(key: AccessKey, rule: AccessRule) -> tuple[object, ...]:
+    is_limited = rule.volumes or rule.prefixes or rule.spaces or rule.topics
+    covers_all = not is_limited and rule.actions != ("audit",)
     return (
         key.id,
-        ",".join(key.actions),
-        ",".join(key.volumes) or ("*" if covers_all or key.prefixes else "-"),
-        ",".join(key.prefixes) or "-",
-        ",".join(key.spaces) or ("*" if covers_all else "-"),
-        ",".join(key.topics) or ("*" if covers_all else "-"),
-        ",".join(key.groups) or ("*" if covers_all or key.topics else "-"),
+        ",".join(rule.actions),
+        ",".join(rule.volumes) or ("*" if covers_all or rule.prefixes else "-"),
+        ",".join(rule.prefixes) or "-",
+        ",".join(rule.spaces) or ("*" if covers_all else "-"),
+        ",".join(rule.topics) or ("*" if covers_all else "-"),
+        ",".join(rule.groups) or ("*" if covers_all or rule.topics else "-"),
         human_time(key.expires_at_ms) if key.expires_at_ms else "never",
+        human_time(key.last_used_at_ms) if key.last_used_at_ms else "-",
         key.description,
     )

@@ -129,8 +129,10 @@ class Transfer:
                 destination.copy_from(source, item.path, copy.result, overwrite=self.overwrite)
                 self._advance(0, item.size)
             else:
-                chunks = self.counting(source.read(item.path))
-                destination.write(copy.result, chunks, overwrite=self.overwrite)
+                result, chunks = copy.result, self.counting(source.read(item.path))
+                if isinstance(source, VolumeStore) and item.kind == "symlink":
+                    result = replace(result, target=source.checked_target(item.path))
+                destination.write(result, chunks, overwrite=self.overwrite)
             self._copied([copy])
 
     def _copy_batch(self, batch: list[Copy]) -> None:

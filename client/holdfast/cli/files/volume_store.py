@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import cast
 
-from holdfast import Attributes, Entry, ReadableFile, Volume
+from holdfast import Attributes, Entry, FileRef, ReadableFile, Volume
 from holdfast.cli.files.store import CHUNK_BYTES, FileError, Item, OnError
 from holdfast.cli.files.urls import url_of
 from holdfast.errors import AlreadyExists, HoldfastError, InvalidArgument, IsADirectory
@@ -30,6 +30,10 @@ class VolumeStore:
                 linked = cast(ReadableFile, file).entry
                 return replace(_item(path, linked), linked_path=linked.path)
         return _item(entry.path[len(self.root) :], entry)
+
+    def checked_target(self, path: str) -> str:
+        """Returns a link's target, if a kernel may follow it in a copy of this directory."""
+        return self.volume.posix.stat(FileRef(self.root + path)).checked_target(self.root)
 
     def walk(self, on_error: OnError) -> Iterator[Item]:
         previous = ""

@@ -135,10 +135,13 @@ class Attributes:
 
     def readlink(self, request: FuseRequest, node: Node) -> bytes:
         """Checks that the link still has its name, so that an open follows the present one."""
-        is_known = node.is_deleted or self._mount.retries.pinning(request, node)
-        if not is_known and not self._mount.volume.is_snapshot:
-            self._mount.resolver.call(node, self._mount.posix.stat, request)
-        return node.entry.target.encode()
+        mount, entry = self._mount, node.entry
+        retry = mount.retries.pinning(request, node)
+        if retry is not None and (pinned := retry.pinned) is not None:
+            entry = pinned.info
+        elif not node.is_deleted:
+            entry = mount.resolver.call(node, mount.posix.stat, request)
+        return entry.checked_target(mount.tree.prefix).encode()
 
     def statfs(self, _: FuseRequest, __: Node) -> tuple[int, int, int, int, int, int]:
         """The size of the file system is the volume's quota."""

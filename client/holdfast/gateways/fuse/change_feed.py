@@ -37,8 +37,10 @@ class ChangeFeed:
         self._lock = Lock()
         self._read_at_s = float("-inf")
         """Everything that was committed before this time has been applied."""
-        self.is_readable = True
-        """False if the key lacks the action `list`. Nothing may be cached for long then."""
+        self.is_readable = volume.is_snapshot or tree.prefix.startswith(
+            volume.permitted_prefixes("list")
+        )
+        """False if the key may not list the root. Nothing may be cached for long then."""
         self.catch_up()
 
     def catch_up(self, within_s: float = 0.0) -> None:

@@ -60,7 +60,7 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
     position, root = volume.info().position, _root(volume, config.prefix)
     read_only = config.read_only or volume.is_snapshot or not _may_write(volume, config.prefix)
     if root.is_implicit and not read_only:
-        with contextlib.suppress(StorageFull, QuotaExceeded):
+        with contextlib.suppress(StorageFull, QuotaExceeded, PermissionDenied):
             volume.mkdir(
                 config.prefix, exist_ok=True
             )  # so that it stays when its last object is deleted
@@ -105,6 +105,8 @@ def _root(volume: Volume, prefix: str) -> FileStat:
 
 def _may_write(volume: Volume, prefix: str) -> bool:
     """Tries a change that its guard refuses, unless the key's permissions do so first."""
+    if any(it != prefix and it.startswith(prefix) for it in volume.permitted_prefixes("create")):
+        return True
     try:
         volume.posix.set_attributes(FileRef(prefix, _NO_INODE))
     except PermissionDenied:

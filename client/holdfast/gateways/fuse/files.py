@@ -57,7 +57,10 @@ class Files:
 
     def open(self, request: FuseRequest, node: Node, flags: int) -> tuple[int, int]:
         """Always asks the cluster, which gives close-to-open consistency."""
-        mount = self._mount
+        mount, path = self._mount, self._mount.tree.path(node)
+        is_writer = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
+        if is_writer and path and not path.startswith(mount.volume.permitted_prefixes("write")):
+            raise failure(errno.EACCES)  # The cluster's refusal would only come with the close.
         pinned, since = mount.retries.take(request, node)
         try:
             if pinned is None:

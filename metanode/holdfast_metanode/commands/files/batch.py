@@ -18,6 +18,7 @@ from holdfast_metanode.commands.files import (
     locks,
     mkdir,
     multipart,
+    permissions,
     put,
     rename,
     set_attributes,
@@ -30,6 +31,7 @@ from holdfast_metanode.commands.files.sharing import SharingGate
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
@@ -55,6 +57,7 @@ FILE_OPERATIONS = {
         rename.rename,
         copy.copy,
         delete.delete,
+        delete.undelete,
         multipart.create_upload,
         multipart.put_part,
         multipart.complete_upload,
@@ -121,18 +124,14 @@ def _apply_one(
     batch: Batch, gate: SharingGate | None, operation: ns.WriteOperation, result: ns.OperationResult
 ) -> None:
     declared = FILE_OPERATIONS.get(operation.kind)
-    if declared is None:
+    is_new = declared is delete.undelete
+    if declared is None or (is_new and not has_level(batch.writer, levels.RECOVERY)):
         raise InvalidArgument(f"file operation {operation.kind} is not known")
     if declared.grows:
         batch.check_room()
-    caller = batch.caller
-    if caller.key is not None and declared.needs:
-        exact = operation.as_object
-        if operation.by_number:
-            caller.require_path("", *declared.needs)
-        operation.path = caller.require_path(operation.path, *declared.needs, exact=exact)
-        if source_needs := declared.source_needs:
-            operation.source = caller.require_path(operation.source, *source_needs, exact=exact)
+    key = batch.caller.key if declared.needs else None
+    if key is not None:
+        permissions.check_paths(batch, declared, operation)
     if gate is not None:
         if gate.allocate_at_former_home(operation, result):
             return
@@ -142,6 +141,8 @@ def _apply_one(
     if operation.parent and declared.needs:
         tree = batch.editor(operation.volume).tree
         tree.check_parent(encode_literal(operation.path), operation.parent)
+    if key is not None and key.scope.rules:
+        permissions.check_effects(batch, declared, operation)
     batch.origin, batch.hops = operation.origin, operation.hops
     declared.handler(batch, operation, result)
 

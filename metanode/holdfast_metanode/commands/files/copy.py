@@ -7,14 +7,17 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal, shortened
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
+from holdfast_metanode.commands.files.permissions import link_limit
+from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.objects import as_file
+from holdfast_metanode.state.namespace.tree import SYMLINK
 from holdfast_metanode.state.namespace.versions import find_version
 from holdfast_metanode.state.sites.residency import check_copy
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ns.WriteOperation.COPY, needs=(Action.WRITE,), source_needs=(Action.READ,))
+@declare(ns.WriteOperation.COPY, needs=(Action.CREATE,), source_needs=(Action.READ,))
 def copy(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """The copy of an object has only the attributes that the operation gives it."""
     editor, source = batch.editor(operation.volume), find_source(batch, operation)
@@ -27,7 +30,12 @@ def copy(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult)
         for field in ("metadata", "tags", "xattrs"):
             getattr(inode, field).update(getattr(source, field))
     rules.set_attributes(inode, operation.attributes)
-    rules.store_file(editor, operation, inode, replaced, result)
+    limits = []
+    if source.kind == SYMLINK and editor.confines_links:
+        tree = batch.tree(operation.source_volume or operation.volume)
+        link = tree.find_file(operation.source.encode())
+        limits = [links.limit_of(tree, link), link_limit(batch, operation)]
+    links.confine(editor, rules.store_file(editor, operation, inode, replaced, result), *limits)
 
 
 def find_source(batch: Batch, operation: ns.WriteOperation) -> ns.Inode:

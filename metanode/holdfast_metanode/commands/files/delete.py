@@ -1,23 +1,24 @@
-"""Deletes a file, a directory, a whole tree, or a version of an object."""
+"""Deletes a file, a directory, a whole tree, or a version of an object, and undoes a delete."""
 
 from __future__ import annotations
 
 from holdfast_kvstore.errors import ConditionFailed, InvalidArgument, IsADirectory, NotEmpty
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.names import encode_literal
+from holdfast_kvstore.objects.names import encode_literal, shortened
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
-from holdfast_metanode.state.namespace import objects, versions
+from holdfast_metanode.commands.files.permissions import link_limit
+from holdfast_metanode.state.namespace import links, objects, orphans, versions
 from holdfast_metanode.state.namespace.editor import Editor, bytes_freed
-from holdfast_metanode.state.namespace.tree import DIRECTORY, Node
+from holdfast_metanode.state.namespace.tree import DIRECTORY, SYMLINK, Node
 from holdfast_proto import namespace_pb2 as ns
 
 _SWEPT_AT_ONCE = 1000
 
 
-@declare(ns.WriteOperation.DELETE, needs=(Action.DELETE,), grows=False)
+@declare(ns.WriteOperation.DELETE, needs=(Action.DELETE_CURRENT,), grows=False)
 def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
-    """A tree disappears at once. Garbage collection then removes the rows of a large one."""
+    """A tree disappears at once. Garbage collection then removes or archives a large one."""
     editor, path = batch.editor(operation.volume), encode_literal(operation.path)
     if not path:
         raise InvalidArgument("the root directory cannot be deleted: delete the volume instead")
@@ -33,7 +34,8 @@ def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
     is_tree = inode.kind == DIRECTORY and inode.size > 0
     if is_tree and not operation.recursive:
         raise NotEmpty(f"directory {node.quoted} is not empty: delete it recursively")
-    if editor.volume.versioning and inode.etag:
+    is_kept = operation.recursive and editor.keeps_trees
+    if (editor.volume.versioning and inode.etag) or (is_kept and not inode.implicit):
         versions.add_delete_marker(editor, node.path, node)
     editor.count(-bytes_freed(inode), -(not inode.implicit))
     editor.detach(node.path, keep_parent=operation.parent != 0)
@@ -45,7 +47,32 @@ def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
         result.entry.inode.ctime_ns = batch.now_ms * 1_000_000
     result.entry.inode.links = remaining
     if is_tree:
-        batch.other_work += editor.sweep_orphans(_SWEPT_AT_ONCE)
+        if is_kept:
+            orphans.keep_versions(editor, node)
+        batch.other_work += orphans.sweep_orphans(editor, _SWEPT_AT_ONCE)
+
+
+@declare(ns.WriteOperation.UNDELETE, needs=(Action.CREATE,))
+def undelete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+    """Removes a key's current delete marker, and makes the version below it current again."""
+    editor, key = batch.editor(operation.volume), encode_literal(operation.path)
+    marker = versions.find_archived(editor.tree, key, operation.version)
+    is_marker = marker is not None and marker.node.inode.delete_marker
+    if marker is None or not (is_marker and versions.is_latest(editor.tree, marker.node)):
+        raise ConditionFailed(f"this is not the delete marker of {shortened(operation.path)}")
+    deleted = next(versions.archived_versions(editor.tree, key, marker.rank - 1), None)
+    versions.drop_archived(editor, marker)
+    node = versions.restore_newest(editor, key, with_links=True)
+    if node is None or deleted is None:
+        return
+    if node.inode.kind == DIRECTORY:
+        for field in ("mode", "uid", "gid"):
+            setattr(node.inode, field, getattr(deleted.node.inode, field))
+        editor.update(node.number, node.inode)
+    elif node.inode.kind == SYMLINK:
+        links.confine(editor, node, links.limit_of(editor.tree, node), link_limit(batch, operation))
+    editor.log.append("mkdir" if node.inode.kind == DIRECTORY else "put", node)
+    node.describe(result.entry)
 
 
 def _delete_object(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:

@@ -18,7 +18,7 @@ ALLOCATED_MAX = 16_385
 _RENEWED_MAX = 4096
 
 
-@declare(ns.WriteOperation.ALLOCATE, needs=(Action.WRITE,), audited=False)
+@declare(ns.WriteOperation.ALLOCATE, needs=(Action.CREATE,), audited=False)
 def allocate(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Leases new slices, and returns their write secrets.
 

@@ -8,13 +8,15 @@ from holdfast_kvstore.objects.limits import LINKS_MAX, TARGET_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
+from holdfast_metanode.commands.files.permissions import creator_of, link_limit
+from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.tree import SYMLINK, Node
 from holdfast_proto import namespace_pb2 as ns
 
 
 # The new name can be read and written, so the key must be allowed both at the old one.
-@declare(ns.WriteOperation.LINK, needs=(Action.WRITE,), source_needs=(Action.READ, Action.WRITE))
+@declare(ns.WriteOperation.LINK, needs=(Action.CREATE,), source_needs=(Action.READ, Action.WRITE))
 def link(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Gives a file another name."""
     editor = batch.editor(operation.volume)
@@ -34,13 +36,16 @@ def link(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult)
     editor.attach(path, source.number)
     editor.tree.lookups += len(inode.extents) >> 12
     node = Node(path, source.number, inode)
+    if inode.kind == SYMLINK and editor.confines_links:
+        limits = links.limit_of(editor.tree, source), link_limit(batch, operation)
+        links.confine(editor, node, *limits)
     node.describe(result.entry)
     editor.log.append("put", node)
 
 
-@declare(ns.WriteOperation.SYMLINK, needs=(Action.WRITE,))
+@declare(ns.WriteOperation.SYMLINK, needs=(Action.CREATE,))
 def symlink(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
-    """The target is only text. Whoever follows the link needs access to the target."""
+    """The target is only text. Whoever follows the link needs access to it, as its maker does."""
     editor = batch.editor(operation.volume)
     rules.free_path(editor, operation)
     target = operation.source.encode()
@@ -51,4 +56,7 @@ def symlink(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResu
     inode = new_inode(SYMLINK, batch.now_ms)
     inode.target, inode.size = operation.source, len(target)
     rules.set_attributes(inode, operation.attributes)
-    rules.store_file(editor, operation, inode, None, result)
+    inode.creator = creator_of(batch, operation)
+    node = rules.store_file(editor, operation, inode, None, result)
+    if editor.confines_links:
+        links.confine(editor, node, link_limit(batch, operation))

@@ -6,6 +6,7 @@ from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
+from holdfast_metanode.commands.files.permissions import rights_of
 from holdfast_metanode.state.namespace.tree import inode_key
 from holdfast_proto import namespace_pb2 as ns
 
@@ -43,7 +44,10 @@ def lock(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult)
         locks.set(operation.inode, wanted)
         return
     if wanted.mode == ns.FileLock.EXCLUSIVE and not wanted.test_only:
-        batch.caller.require_path(operation.path, Action.WRITE)
+        rights = rights_of(batch, operation.volume)
+        rights.require(operation.path, Action.WRITE)
+        if operation.by_number:
+            rights.require("", Action.WRITE)
     tree, number = batch.editor(operation.volume).tree, operation.inode
     if not 0 < number <= tree.volume.inode_last or tree.rows.get(inode_key(number)):
         node = rules.find_target(tree, operation)

@@ -7,12 +7,13 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
+from holdfast_metanode.commands.files.permissions import creator_of
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.tree import DIRECTORY, is_directory_path, split
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ns.WriteOperation.MKDIR, needs=(Action.WRITE,))
+@declare(ns.WriteOperation.MKDIR, needs=(Action.CREATE,))
 def mkdir(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Without `if_absent`, an existing directory is accepted, and stops being implicit.
 
@@ -28,6 +29,7 @@ def mkdir(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult
     rules.check_conditions(operation, node)
     if node is None:
         inode = new_inode(DIRECTORY, batch.now_ms)
+        inode.creator = creator_of(batch, operation)
         rules.set_attributes(inode, operation.attributes)
         existing, _ = editor.tree.deepest_directory(path)
         editor.charge(0, path.count(b"/", len(existing)))

@@ -19,7 +19,7 @@ _UPLOAD_BYTES_MAX = 48 << 10
 _PART_XATTR_BYTES_MAX = 512
 
 
-@declare(ns.WriteOperation.CREATE_UPLOAD, needs=(Action.WRITE,))
+@declare(ns.WriteOperation.CREATE_UPLOAD, needs=(Action.CREATE,))
 def create_upload(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Starts an upload, and notes the attributes of the future file."""
     uploads = batch.uploads(operation.volume)
@@ -42,7 +42,7 @@ def create_upload(batch: Batch, operation: ns.WriteOperation, result: ns.Operati
     result.uploads.append(upload)
 
 
-@declare(ns.WriteOperation.PUT_PART, needs=(Action.WRITE,))
+@declare(ns.WriteOperation.PUT_PART, needs=(Action.CREATE,))
 def put_part(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Adds a part, or replaces the one of the same number."""
     batch.uploads(operation.volume).get(operation.upload, operation.path)
@@ -50,7 +50,7 @@ def put_part(batch: Batch, operation: ns.WriteOperation, result: ns.OperationRes
     _store_part(batch, operation, extents, extents[-1].end if extents else 0, result)
 
 
-@declare(ns.WriteOperation.COPY_PART, needs=(Action.WRITE,), source_needs=(Action.READ,))
+@declare(ns.WriteOperation.COPY_PART, needs=(Action.CREATE,), source_needs=(Action.READ,))
 def copy_part(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """As `put_part`, with a range of another file, whose data is shared."""
     source, start = find_source(batch, operation), operation.offset
@@ -84,7 +84,7 @@ def _store_part(
     Node(upload.path.encode(), operation.part, part).describe(result.entry)
 
 
-@declare(ns.WriteOperation.COMPLETE_UPLOAD, needs=(Action.WRITE,))
+@declare(ns.WriteOperation.COMPLETE_UPLOAD, needs=(Action.CREATE,))
 def complete_upload(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Joins the named parts, or all of them if none is named. The others are dropped."""
     editor, uploads = batch.editor(operation.volume), batch.uploads(operation.volume)
@@ -122,7 +122,7 @@ def _chosen(operation: ns.WriteOperation, stored: dict[int, ns.Inode]) -> list[n
     return [stored[wanted.number] for wanted in operation.parts] or list(stored.values())
 
 
-@declare(ns.WriteOperation.ABORT_UPLOAD, needs=(Action.WRITE,), grows=False)
+@declare(ns.WriteOperation.ABORT_UPLOAD, needs=(Action.CREATE,), grows=False)
 def abort_upload(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """Drops an upload and its parts."""
     uploads = batch.uploads(operation.volume)

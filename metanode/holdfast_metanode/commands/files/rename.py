@@ -7,13 +7,15 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_file_path, encode_literal
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
+from holdfast_metanode.commands.files.permissions import link_limit
+from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.editor import bytes_freed
-from holdfast_metanode.state.namespace.tree import DIRECTORY, Node, Tree
+from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, Node, Tree
 from holdfast_metanode.state.namespace.versions import begin_version
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ns.WriteOperation.RENAME, needs=(Action.WRITE,), source_needs=(Action.DELETE,))
+@declare(ns.WriteOperation.RENAME, needs=(Action.CREATE,), source_needs=(Action.DELETE_CURRENT,))
 def rename(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     """A file replaces a file, and a directory replaces an empty directory."""
     editor = batch.editor(operation.volume)
@@ -38,9 +40,13 @@ def rename(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
         if replaced.inode.etag:
             begin_version(editor, path, replaced)
         editor.count(-bytes_freed(replaced.inode), -1)
+    limits = []
+    if source.inode.kind != FILE and editor.confines_links:
+        limits = [links.limit_of(editor.tree, source), link_limit(batch, operation)]
     editor.attach(path, source.number, replaced)
     editor.detach(source.path, keep_parent=is_posix)
     node = Node(path, source.number, editor.tree.inode(source.number))
+    links.confine(editor, node, *limits)
     if is_posix:
         node.inode.ctime_ns = batch.now_ms * 1_000_000
         editor.update(node.number, node.inode)

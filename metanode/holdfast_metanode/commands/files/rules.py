@@ -202,7 +202,7 @@ def store_file(
     replaced: Node | None,
     result: ns.OperationResult,
     counted_bytes: int = 0,
-) -> None:
+) -> Node:
     """Creates or replaces the file at the operation's path. Raises before it changes anything.
 
     `counted_bytes` are part of the usage now, and the caller is about to release them.
@@ -214,6 +214,7 @@ def store_file(
     node = objects.set_object(editor, path, inode, replaced)
     describe(editor.tree, operation, node, result)
     editor.log.append("put", node)
+    return node
 
 
 def store_content(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, QuotaExceeded
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.recovery.resume import resume
+from holdfast_metanode.commands.tenants.revoke_access_key import retire
 from holdfast_metanode.state import access, backups, flash_marks, levels, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
@@ -77,6 +78,5 @@ def _revoke_keys(change: Change) -> None:
         for key_id in list(access.access_key_ids(change.reader, tenant.number)):
             key = access.find_access_key(change.reader, key_id)
             if key and not key.info.parent and key.is_restored:
-                access.delete_access_key(change.writer, tenant.number, key_id)
-                tenant.access_keys -= 1
+                retire(change, tenant, key_id, is_revoked=True)
         change.put_tenant(tenant)

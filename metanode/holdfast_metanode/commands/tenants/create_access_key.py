@@ -7,6 +7,7 @@ from itertools import islice
 from holdfast_kvstore.errors import AlreadyExists, QuotaExceeded
 from holdfast_kvstore.objects.limits import ACCESS_KEYS_MAX, DERIVED_KEY_PERIOD_MS, DERIVED_KEYS_MAX
 from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.tenants.revoke_access_key import retire
 from holdfast_metanode.state import access, levels
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
@@ -29,8 +30,7 @@ def apply(change: Change, key: records.AccessKeyRecord) -> records.Result:
     for key_id in list(islice(ids, _SEARCHED_FOR_EXPIRY)):
         other = access.stored_access_key(writer, key_id)
         if other is not None and 0 < other.info.expires_at_ms <= change.now_ms:
-            access.delete_access_key(writer, tenant.number, key_id)
-            tenant.access_keys -= 1
+            retire(change, tenant, key_id, is_revoked=False)
     if tenant.access_keys >= ACCESS_KEYS_MAX:
         raise QuotaExceeded(
             f"tenant {tenant.name!r} has {ACCESS_KEYS_MAX} access keys, which is the limit: revoke "

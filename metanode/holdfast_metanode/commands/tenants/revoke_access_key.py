@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import NotFound
 from holdfast_kvstore.objects.names import shortened
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import access, levels
+from holdfast_metanode.state import access, key_history, levels
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 
@@ -21,7 +21,14 @@ def apply(change: Change, operation: records.RevokeAccessKeyCommand) -> records.
         key.is_revoked = True
         access.put_access_key(change.writer, key)
         return records.Result(access_key=key)
-    access.delete_access_key(change.writer, tenant.number, operation.id)
-    tenant.access_keys -= 1
+    retire(change, tenant, operation.id, is_revoked=True)
     change.put_tenant(tenant)
     return records.Result(access_key=key)
+
+
+def retire(change: Change, tenant: records.TenantRecord, key_id: str, *, is_revoked: bool) -> None:
+    """Removes a revoked or expired key, and leaves a tombstone. The caller stores `tenant`."""
+    access.delete_access_key(change.writer, tenant.number, key_id)
+    tenant.access_keys -= 1
+    if change.cluster().level >= levels.RECOVERY:
+        key_history.remember_key(change.writer, tenant.number, key_id, is_revoked=is_revoked)

@@ -127,7 +127,8 @@ def _require_control(change: Change, caller: Caller, trigger: TriggerRecord) -> 
     """Raises PermissionDenied unless the caller may change or delete the trigger."""
     triggers.require_rights(caller, trigger.spec)
     is_owner = caller.principal.access_key == trigger.access_key
-    if not (is_owner or caller.may(Action.MANAGE)) and _has_owner(change, trigger):
+    is_manager = caller.covers_topic(trigger.spec.topic, Action.MANAGE)
+    if not (is_owner or is_manager) and _has_owner(change, trigger):
         raise PermissionDenied(
             f"trigger {trigger.name!r} belongs to another key: changing it needs the action manage"
         )

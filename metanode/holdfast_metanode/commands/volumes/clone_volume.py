@@ -7,7 +7,6 @@ from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
 from holdfast_metanode.commands.volumes.requests import caller_of, draft_volume, store_volume
 from holdfast_metanode.state import levels
-from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.editor import queue_orphans
@@ -25,7 +24,8 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     source = catalog.get_volume(writer, caller.tenant_number, request.name, request.id)
     check_served(writer, source, change.now_ms)
     check_may_spread(writer, source)
-    clone = draft_volume(change, caller, request.target, request, audit_level(writer, source))
+    live = catalog.find_volume(writer, caller.tenant_number, source.name)
+    clone = draft_volume(change, caller, request.target, request, live)
     usage = catalog.usage_of(writer, caller.tenant_number)
     catalog.check_quotas(clone, usage, source.used_bytes, source.files)
     frozen = layers.freeze(writer, source)

@@ -7,8 +7,8 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.copies import forget_sharing
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
-from holdfast_metanode.commands.volumes.requests import caller_of
-from holdfast_metanode.state import levels, tables, triggers
+from holdfast_metanode.commands.volumes.requests import caller_of, is_bound, require_history_right
+from holdfast_metanode.state import key_history, levels, tables, triggers
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.rows import Rows
@@ -27,6 +27,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     """A volume with files or snapshots needs `force`. Its clones are not affected."""
     caller, request, writer = caller_of(change, command), command.request, change.writer
     caller.require_volume(request.name, Action.MANAGE)
+    require_history_right(caller, request.name, "delete a volume or snapshot")
     tenant_number = caller.tenant_number
     volume = catalog.get_volume(writer, tenant_number, request.name)
     if volume.snapshot:
@@ -46,6 +47,10 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     if volume.home:
         _end_sharing(change, volume)
     diverged.forget(writer, volume)
+    if caller.key is None:
+        key_history.forget_limits(writer, volume)
+    elif is_bound(change, caller) and caller.key.id != volume.creator:
+        key_history.remember_limits(writer, volume)
     for snapshot in list(catalog.scan_volumes(writer, tenant_number, volume.name)):
         _remove(writer, snapshot)
     _remove(writer, volume)

@@ -7,6 +7,7 @@ from holdfast_kvstore.errors import AlreadyExists, InvalidArgument, QuotaExceede
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import CHANGES_KEPT_DEFAULT, CHANGES_KEPT_MAX, VOLUMES_MAX
 from holdfast_kvstore.objects.names import check_volume_name
+from holdfast_metanode.state import key_history, levels
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
@@ -16,6 +17,8 @@ from holdfast_metanode.state.recovery import first_position
 from holdfast_metanode.state.sites.gate import before_change
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
+
+_QUOTAS = ("quota_bytes", "quota_files")
 
 
 def caller_of(change: Change, command: records.VolumeCommand) -> Caller:
@@ -34,18 +37,37 @@ def managed_volume(change: Change, command: records.VolumeCommand) -> ns.VolumeR
     return volume
 
 
-def apply_settings(volume: ns.VolumeRecord, request: ns.VolumeRequest) -> None:
-    """Copies the settings that the request has. Raises InvalidArgument."""
+def is_bound(change: Change, caller: Caller) -> bool:
+    """Returns whether the caller can shed no quota or audit level. Earlier releases let it."""
+    return caller.key is not None and change.cluster().level >= levels.RECOVERY
+
+
+def require_history_right(caller: Caller, name: str, what: str) -> None:
+    """Raises PermissionDenied if the key must not destroy a volume's versions or snapshots."""
+    rights = caller.rights_in(name)
+    if rights.must_keep_history():
+        raise rights.refusal(f"{what} without the action 'delete', which covers old versions")
+
+
+def apply_settings(
+    change: Change, caller: Caller, volume: ns.VolumeRecord, request: ns.VolumeRequest
+) -> None:
+    """Copies the settings that the request has. Raises InvalidArgument, PermissionDenied."""
     if request.changes_kept > CHANGES_KEPT_MAX:
         raise InvalidArgument(
             f"changes_kept is {request.changes_kept}, and the limit is {CHANGES_KEPT_MAX}"
         )
     for field in ("quota_bytes", "quota_files", "changes_kept"):
-        if request.HasField(field):
-            setattr(volume, field, getattr(request, field))
+        if not request.HasField(field):
+            continue
+        old, new = getattr(volume, field), getattr(request, field)
+        if field in _QUOTAS and old and not 0 < new <= old and is_bound(change, caller):
+            caller.require_tenant_key(f"raising {field} of volume {volume.name!r} above {old}")
+        setattr(volume, field, new)
+    _set_audit_level(change, caller, volume, request)
 
 
-def set_audit_level(
+def _set_audit_level(
     change: Change, caller: Caller, volume: ns.VolumeRecord, request: ns.VolumeRequest
 ) -> None:
     """Copies the level if the request has one. Raises InvalidArgument, PermissionDenied."""
@@ -60,9 +82,18 @@ def set_audit_level(
 
 
 def draft_volume(
-    change: Change, caller: Caller, name: str, request: ns.VolumeRequest, audit: str = ""
+    change: Change,
+    caller: Caller,
+    name: str,
+    request: ns.VolumeRequest,
+    source: ns.VolumeRecord | None = None,
 ) -> ns.VolumeRecord:
-    """Returns the record of a new volume, without storing anything. It inherits `audit`."""
+    """Returns the record of a new volume, without storing it. A clone inherits the audit level of
+    its `source`.
+
+    One that an access key makes also inherits the quotas of `source`, and the quotas and audit
+    level of a volume of its name that an access key has deleted.
+    """
     check_volume_name("volume", name)
     caller.require_volume(name, Action.MANAGE)
     if catalog.find_volume(change.reader, caller.tenant_number, name) is not None:
@@ -75,11 +106,21 @@ def draft_volume(
         name=name,
         created_at_ms=change.now_ms,
         changes_kept=CHANGES_KEPT_DEFAULT,
-        audit=max(audit, default, key=lambda level: AUDIT_LEVELS.index(level or "off")),
+        audit=max(source.audit if source else "", default, key=_strictness),
     )
-    apply_settings(volume, request)
-    set_audit_level(change, caller, volume, request)
+    if caller.key is not None and is_bound(change, caller):
+        former = key_history.former_limits(change.reader, volume)
+        volume.creator = "" if former.ByteSize() else caller.key.id
+        volume.audit = max(volume.audit, former.audit, key=_strictness)
+        for field in _QUOTAS:
+            quotas = [getattr(it, field) for it in (former, source) if it is not None]
+            setattr(volume, field, min(filter(None, quotas), default=0))
+    apply_settings(change, caller, volume, request)
     return volume
+
+
+def _strictness(level: str) -> int:
+    return AUDIT_LEVELS.index(level or "off")
 
 
 def store_volume(change: Change, volume: ns.VolumeRecord, parent_layer: int) -> None:

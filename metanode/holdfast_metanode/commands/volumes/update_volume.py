@@ -8,7 +8,7 @@ from holdfast_metanode.commands.volumes.requests import (
     apply_settings,
     caller_of,
     managed_volume,
-    set_audit_level,
+    require_history_right,
 )
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
@@ -21,13 +21,19 @@ from holdfast_proto import namespace_pb2 as ns
 @declare("update_volume", level=levels.VOLUMES)
 def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     """A quota below the present usage is accepted, and then refuses growth."""
-    volume = managed_volume(change, command)
-    apply_settings(volume, command.request)
-    set_audit_level(change, caller_of(change, command), volume, command.request)
-    if versioning := command.request.versioning:
+    volume, request = managed_volume(change, command), command.request
+    caller = caller_of(change, command)
+    if request.versioning == ns.VERSIONING_SUSPENDED:
+        require_history_right(caller, volume.name, "suspend versioning")
+    if request.set_lifecycle:
+        require_history_right(caller, volume.name, "change lifecycle rules")
+    apply_settings(change, caller, volume, request)
+    if caller.key is None or caller.key.id != volume.creator:
+        volume.creator = ""
+    if versioning := request.versioning:
         if versioning not in ns.Versioning.values():
             raise InvalidArgument(f"versioning state {versioning} is not known")
         volume.versioning = versioning
-    update_settings(change.writer, volume, command.request)
+    update_settings(change.writer, volume, request)
     catalog.put_volume(change.writer, volume)
     return records.Result(volume=volume)

@@ -31,7 +31,7 @@ def check_transfer(caller: Caller, call: pb.SiteCall, size_classes: int) -> None
     kind = call.WhichOneof("call")
     if kind not in ("fetch", "push", "adopt"):
         return
-    if not caller.may(action := Action.READ if kind == "fetch" else Action.WRITE):
+    if not caller.may_move_chunks(action := Action.READ if kind == "fetch" else Action.WRITE):
         raise PermissionDenied(f"the access key does not permit the action '{action}'")
     if kind == "adopt":
         return

@@ -11,6 +11,7 @@ from holdfast_kvstore.sites import moved
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.callers import authenticate, authenticate_writer
+from holdfast_metanode.services.redaction import redact_volume
 from holdfast_metanode.services.sites import replica_reads
 from holdfast_metanode.services.sites.calls import (
     CHANGES,
@@ -84,6 +85,9 @@ class SitesService(SitesServicer):
         translate_call(call, lambda number: records.wire_id(local, number))
         reply = await self._ask_gateway(local, call, caller, volume)
         translate_reply(reply, lambda number: records.stored_id(local, number))
+        for record in (reply.volume, *reply.page.volumes):
+            if record.id:
+                redact_volume(caller, record)
         return reply
 
     async def _ask_gateway(

@@ -16,7 +16,7 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.sites import exports, leases
 from holdfast_metanode.services.admission import schedule_calls
 from holdfast_metanode.services.callers import SITE_CALLER
-from holdfast_metanode.services.namespace import NamespaceService
+from holdfast_metanode.services.namespace import NamespaceService, require_known
 from holdfast_metanode.services.sites import calls
 from holdfast_metanode.services.sites.admission import find_admitted
 from holdfast_metanode.state.access import Caller
@@ -46,6 +46,7 @@ class VolumeCalls:
     async def serve(self, call: pb.SiteCall, peer: pb.PeerRecord, context: Any) -> pb.SiteReply:
         """The state must be as new as the call. Raises PermissionDenied unless it is admitted."""
         kind, site, present = call.WhichOneof("call"), peer.info.name, CALL.get()
+        require_known(self._member, call.key)
         with self._member.machine.view() as view:
             number = view.tenant_number(call.tenant[:128])
             if number is None or number not in peer.tenants:
@@ -79,8 +80,8 @@ class VolumeCalls:
         SITE_CALLER.set((tenant, caller))
         calls.translate_call(call, lambda each: records.stored_id(local, each))
         # A site's cache gives a result to all keys with the same prefixes.
-        paths = (it.path for it in call.read.operations)
-        is_inherited = any(caller.inherits_read(it) and not caller.covers_path(it) for it in paths)
+        paths, rights = (it.path for it in call.read.operations), caller.rights_in(volume.name)
+        is_inherited = any(rights.inherits_read(it) and not rights.may_stat(it) for it in paths)
         reply = pb.SiteReply(
             may_cache=not (volume.audit == "all" or site in shared.sharing.uncached or is_inherited)
         )

@@ -6,12 +6,12 @@ quota first, and only then edits, so that a refused operation changes nothing.
 
 from __future__ import annotations
 
-from itertools import islice
+from functools import cached_property
 
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.change_log import ChangeLog
-from holdfast_metanode.state.namespace.entries import delete_entry, put_entry, scan_entries
+from holdfast_metanode.state.namespace.entries import delete_entry, put_entry
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.rows import ORPHAN, WritableRows
 from holdfast_metanode.state.namespace.slices import Slices
@@ -24,7 +24,8 @@ from holdfast_metanode.state.namespace.tree import (
     size_of,
     split,
 )
-from holdfast_metanode.store.interface import Writer
+from holdfast_metanode.store.interface import Reader, Writer
+from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 
@@ -45,6 +46,11 @@ def bytes_freed(inode: ns.Inode) -> int:
     return size_of(inode) if inode.links == 1 else 0
 
 
+def has_level(reader: Reader, level: int) -> bool:
+    """Returns whether the cluster has reached a feature level."""
+    return records.ClusterRecord.FromString(reader.get(tables.CLUSTER) or b"").level >= level
+
+
 class Editor:
     """One volume within one command. `save` must be called at the end."""
 
@@ -56,14 +62,24 @@ class Editor:
         slices: Slices,
         now_ms: int,
     ) -> None:
-        self._writer = writer
-        self._slices = slices
+        self.writer = writer
+        self.slices = slices
         self.rows = WritableRows(writer, stack_of(writer, volume.layer), slices)
         self.volume = volume
         self.usage = usage
         self.now_ms = now_ms
         self.tree = Tree(self.rows, volume)
         self.log = ChangeLog(writer, volume, now_ms)
+
+    @cached_property
+    def confines_links(self) -> bool:
+        """Whether all members store the limits of symbolic links."""
+        return has_level(self.writer, levels.RECOVERY)
+
+    @cached_property
+    def keeps_trees(self) -> bool:
+        """Whether a deleted tree stays as versions, with its directories and links."""
+        return bool(self.volume.versioning) and has_level(self.writer, levels.RECOVERY)
 
     def charge(self, nbytes: int, files: int) -> None:
         """Adds to the usage of the volume and its tenant, or raises QuotaExceeded."""
@@ -87,7 +103,7 @@ class Editor:
                 self.rows.put(inode_key(number), inode.SerializeToString(deterministic=True))
         self.tree.unsaved.clear()
         self.log.trim(_TRIMMED_CHANGES_MAX)
-        catalog.put_volume(self._writer, self.volume)
+        catalog.put_volume(self.writer, self.volume)
 
     # ------------------------------------------------------------------------ inodes
 
@@ -117,7 +133,7 @@ class Editor:
         self.rows.delete(inode_key(number))
         if inode.kind == DIRECTORY and inode.size:
             self.rows.put(ORPHAN + number.to_bytes(8, "big"), b"/")
-            queue_orphans(self._writer, self.volume)
+            queue_orphans(self.writer, self.volume)
 
     # ------------------------------------------------------------------------ names
 
@@ -173,48 +189,6 @@ class Editor:
             inode.subdirectories += change
         inode.mtime_ns = inode.ctime_ns = self.now_ms * 1_000_000
         return inode
-
-    # ------------------------------------------------------------------------ orphans
-
-    def sweep_orphans(self, budget: int) -> int:
-        """Deletes some of what lies in deleted directories, and returns the work done.
-
-        The row of an orphan holds the name to continue at. Finished orphans may leave whiteouts,
-        so the volume's row in the queue holds the orphan to continue at.
-        """
-        queue_key = tables.u64_key(tables.ORPHAN_QUEUE, self.volume.id)
-        weight = 2 + self.rows.depth // 8
-        done, touched = 0, self._slices.touched
-        while done + self._slices.touched - touched < budget:
-            start = self._writer.get(queue_key)
-            if start is None:
-                break
-            key, value = next(self.rows.scan(ORPHAN, start), (b"", b""))
-            done += self.rows.depth
-            if not key:
-                self._writer.delete(queue_key)
-            elif not value:
-                self._writer.put(queue_key, key + b"\0")
-            else:
-                count = max(1, (budget - done) // weight)
-                done += weight * self._sweep_directory(key, value[1:], count)
-        return done
-
-    def _sweep_directory(self, key: bytes, start: bytes, count: int) -> int:
-        directory = int.from_bytes(key, "big")
-        entries = list(islice(scan_entries(self.rows, directory, start), count + 1))
-        touched_max = self._slices.touched + 4 * count
-        for done, (name, number) in enumerate(entries):
-            if done == count or self._slices.touched > touched_max:
-                self.rows.put(ORPHAN + key, b"/" + name)
-                return done
-            if number:
-                inode = self.tree.inode(number)
-                self.charge(-bytes_freed(inode), -(not inode.implicit))
-                delete_entry(self.rows, directory, name)
-                self.unlink(number, inode)
-        self.rows.delete(ORPHAN + key)
-        return len(entries)
 
 
 def queue_orphans(writer: Writer, volume: ns.VolumeRecord) -> None:

@@ -11,6 +11,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import PAGE_MAX, PARTS_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.change_log import (
     changes_after,
     count_changes,
@@ -20,9 +21,10 @@ from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import describe_object, list_page
 from holdfast_metanode.state.namespace.rows import Rows
 from holdfast_metanode.state.namespace.slices import find_slice
-from holdfast_metanode.state.namespace.tree import Node, Tree
+from holdfast_metanode.state.namespace.tree import SYMLINK, Node, Tree
 from holdfast_metanode.state.namespace.uploads import Uploads
 from holdfast_metanode.state.namespace.versions import find_version
+from holdfast_metanode.state.rights import VolumeRights
 from holdfast_metanode.state.sites.gate import check_served
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
@@ -40,6 +42,7 @@ class Reads:
         self._reader = reader
         self._caller = caller
         self._trees: dict[int, Tree] = {}
+        self._volume_rights: dict[int, VolumeRights] = {}
         self._handlers: dict[int, _Handler] = {
             ns.ReadOperation.STAT: self._stat,
             ns.ReadOperation.OPEN: self._open,
@@ -81,23 +84,26 @@ class Reads:
         if volume.id not in self._trees:
             rows = Rows(self._reader, stack_of(self._reader, volume.layer))
             self._trees[volume.id] = Tree(rows, volume)
+            self._volume_rights[volume.id] = self._caller.rights_in(volume.name)
         return self._trees[volume.id]
+
+    def _rights(self, operation: ns.ReadOperation) -> VolumeRights:
+        return self._volume_rights[operation.volume]
 
     def _describe(
         self,
         tree: Tree,
         operation: ns.ReadOperation,
         entry: ns.NamedInode,
-        action: Action,
         *,
         with_content: bool,
     ) -> None:
-        caller = self._caller
+        rights, permitted = self._rights(operation), operation.path
+        action = Action.READ if with_content else _action_for_stat(rights, permitted)
         if operation.by_number:
-            caller.require_path("", action)
-        permitted = operation.path
-        if not caller.inherits_read(permitted):
-            permitted = caller.require_path(permitted, action, exact=operation.as_object)
+            rights.require("", action)
+        if not rights.inherits_read(permitted):
+            permitted = rights.require(permitted, action, exact=operation.as_object)
         path = encode_literal(permitted)
         if operation.as_object:
             version = operation.version if operation.HasField("version") else None
@@ -107,14 +113,15 @@ class Reads:
             tree.check_parent(path, operation.parent)
             node = tree.find_guarded(path, operation.inode, operation.by_number)
             node.describe(entry, with_content=with_content)
+            if node.inode.kind == SYMLINK:
+                links.describe_limit(tree, node, rights.reach(), entry.inode)
         tree.lookups += len(node.inode.extents) >> 14
 
     def _stat(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        action = Action.LIST if self._caller.may(Action.LIST) else Action.READ
-        self._describe(tree, operation, result.entry, action, with_content=False)
+        self._describe(tree, operation, result.entry, with_content=False)
 
     def _open(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        self._describe(tree, operation, result.entry, Action.READ, with_content=True)
+        self._describe(tree, operation, result.entry, with_content=True)
 
     def _verify(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         self._open(tree, operation, result)
@@ -132,7 +139,7 @@ class Reads:
             raise Corrupt(f"data lies beyond the file's size of {inode.size} bytes")
 
     def _list(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        operation.path = self._caller.require_path(operation.path, Action.LIST)
+        operation.path = self._rights(operation).require(operation.path, Action.LIST)
         encode_literal(operation.path)
         list_page(tree, operation, _limit(operation), result)
         if operation.inode:
@@ -140,8 +147,8 @@ class Reads:
 
     def _changes(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         """A key with prefixes sees only its own paths."""
-        caller, volume = self._caller, tree.volume
-        if not caller.may(Action.LIST):
+        listable, volume = self._rights(operation).prefixes(Action.LIST), tree.volume
+        if not listable:
             raise PermissionDenied("reading the change log needs the action 'list'")
         if volume.snapshot:
             raise FailedPrecondition("a snapshot has no change log: read that of its volume")
@@ -151,9 +158,9 @@ class Reads:
         for change in islice(changes, _limit(operation)):
             tree.lookups += 1
             result.position = change.position
-            if change.kind == "rename" and not caller.covers_path(change.source):
+            if change.kind == "rename" and not change.source.startswith(listable):
                 change.source = ""
-            if caller.covers_path(change.path) or change.kind == "rollback":
+            if change.path.startswith(listable) or change.kind == "rollback":
                 result.changes.append(change)
             elif change.kind == "rename" and change.source:
                 result.changes.add(
@@ -167,7 +174,7 @@ class Reads:
         result.restored_position = volume.gaps[-1].until if volume.gaps else 0
 
     def _uploads(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        prefix = self._caller.require_path(operation.path, Action.LIST)
+        prefix = self._rights(operation).require(operation.path, Action.LIST)
         limit = min(_limit(operation), _UPLOADS_PAGE_MAX)
         page = list(islice(Uploads(self._reader, tree.volume).scan(operation.cursor), limit))
         tree.lookups += len(page)
@@ -176,7 +183,7 @@ class Reads:
             result.cursor = page[-1].id.encode()
 
     def _parts(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
-        path = self._caller.require_path(operation.path, Action.WRITE)
+        path = self._rights(operation).require(operation.path, Action.CREATE)
         uploads = Uploads(self._reader, tree.volume)
         first = min(operation.position, PARTS_MAX) + 1
         result.uploads.append(uploads.get(operation.upload, path))
@@ -190,6 +197,15 @@ class Reads:
             if nbytes > _PAGE_BYTES_MAX:
                 break
         result.more = next(parts, None) is not None
+
+
+def _action_for_stat(rights: VolumeRights, path: str) -> Action:
+    """Either action permits a stat, of the path or else of the directory of that name."""
+    for candidate in (path, path + "/"):
+        for action in (Action.LIST, Action.READ):
+            if rights.allows(action, candidate):
+                return action
+    return Action.LIST if rights.prefixes(Action.LIST) else Action.READ
 
 
 def _limit(operation: ns.ReadOperation) -> int:

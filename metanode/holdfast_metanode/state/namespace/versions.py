@@ -20,7 +20,7 @@ from holdfast_metanode.state.namespace.entries import (
     scan_entries,
 )
 from holdfast_metanode.state.namespace.objects import as_file, find_object, set_object
-from holdfast_metanode.state.namespace.tree import FILE, Node, Tree, inode_key
+from holdfast_metanode.state.namespace.tree import FILE, SYMLINK, Node, Tree, inode_key
 from holdfast_proto import namespace_pb2 as ns
 
 ARCHIVE = 0
@@ -60,9 +60,9 @@ def find_archived(tree: Tree, key: bytes, version: int) -> Archived | None:
     return Archived(rank, Node(key, number, inode))
 
 
-def archived_versions(tree: Tree, key: bytes) -> Iterator[Archived]:
+def archived_versions(tree: Tree, key: bytes, rank_max: int = _RANK_MAX) -> Iterator[Archived]:
     """Yields the archived versions of a key, the newest first."""
-    for name, number in scan_archive(tree, key + b"\0"):
+    for name, number in scan_archive(tree, archive_name(key, rank_max)):
         tree.lookups += 1
         if not name.startswith(key + b"\0"):
             return
@@ -116,7 +116,7 @@ def begin_version(editor: Editor, key: bytes, replaced: Node | None) -> int:
     if not editor.volume.versioning:
         return 0
     if replaced is not None and is_retained(editor, replaced):
-        _archive(editor, key, as_file(replaced.inode))
+        _archive(editor, key, _as_version(editor, replaced.inode))
     if editor.volume.versioning == ns.VERSIONING_ENABLED:
         return editor.next_number()
     if (null := find_archived(editor.tree, key, 0)) is not None:
@@ -131,6 +131,20 @@ def add_delete_marker(editor: Editor, key: bytes, replaced: Node | None) -> Node
     return _archive(editor, key, marker)
 
 
+def archive_deleted(editor: Editor, node: Node, version: int, deleted_at_ns: int) -> None:
+    """Archives a file of a tree that was deleted earlier, below a delete marker of `version`.
+
+    The number before `version` is reserved too.
+    """
+    file, marker = _as_version(editor, node.inode), new_inode(FILE, deleted_at_ns // 1_000_000)
+    marker.delete_marker, marker.version = True, version
+    older = next(archived_versions(editor.tree, node.path, version), None)
+    if file.version <= (older.rank if older else 0):
+        file.version = version - 1
+    for inode in (file, marker):
+        _store(editor, Node(node.path, editor.next_number(), inode))
+
+
 def drop_archived(editor: Editor, archived: Archived) -> None:
     """Removes an archived version and its usage."""
     key, number, inode = archived.node
@@ -141,17 +155,25 @@ def drop_archived(editor: Editor, archived: Archived) -> None:
     editor.unlink(number, inode)
 
 
-def restore_newest(editor: Editor, key: bytes) -> Node | None:
+def restore_newest(editor: Editor, key: bytes, *, with_links: bool = False) -> Node | None:
     """Makes the newest archived version of a key without an object current, unless it is a
-    delete marker."""
+    delete marker. `with_links` makes a link of what was one, and not a file with its target."""
     archived = next(archived_versions(editor.tree, key), None)
     if archived is None or archived.node.inode.delete_marker:
         return None
     file = as_file(archived.node.inode)
     file.archived_at_ms, file.edited = 0, False
+    if with_links and file.was_symlink:
+        file.kind, file.target, file.inline = SYMLINK, file.inline.decode(), b""
     node = set_object(editor, key, file, None)
     drop_archived(editor, archived)
     return node
+
+
+def _as_version(editor: Editor, inode: ns.Inode) -> ns.Inode:
+    file = as_file(inode)
+    file.was_symlink = inode.kind == SYMLINK and editor.keeps_trees
+    return file
 
 
 def _archive(editor: Editor, key: bytes, file: ns.Inode) -> Node:
@@ -160,6 +182,11 @@ def _archive(editor: Editor, key: bytes, file: ns.Inode) -> Node:
     # A rename can bring a version to a key that has newer ones, or a null version already.
     if newest and (file.version <= newest.rank if file.version else rank_of(tree, key, 0)):
         file.version = number
+    return _store(editor, Node(key, number, file))
+
+
+def _store(editor: Editor, node: Node) -> Node:
+    key, number, file = node
     rank = file.version or number
     file.archived_at_ms = max(editor.now_ms, 1)
     editor.rows.put_inode(inode_key(number), file, is_new=True)
@@ -167,4 +194,4 @@ def _archive(editor: Editor, key: bytes, file: ns.Inode) -> Node:
     if not file.version:
         put_entry(editor.rows, _NULL_RANKS, key, rank, True)
     editor.count(file.size, 1)
-    return Node(key, number, file)
+    return node

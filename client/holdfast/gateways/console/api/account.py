@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from holdfast import AdminClient
+from holdfast import AccessRule, AdminClient
 from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast.gateways.console.api.call import Call, plain
 from holdfast.gateways.console.sessions import Role, Session
@@ -39,14 +39,17 @@ def create_key(call: Call) -> object:
     """Creates an access key, and returns it with its secret."""
     arguments = call.arguments
     actions = arguments.lines("actions")
-    if actions is None:
+    names = {name: arguments.lines(name) for name in ("volumes", "prefixes", "spaces", "topics")}
+    further = [AccessRule.parse(text) for text in arguments.lines("rules") or ()]
+    if actions is None and (not further or any(names.values())):
         raise InvalidArgument("choose at least one action")
+    if further and actions and not any(names.values()):
+        raise InvalidArgument(
+            "the chosen actions would cover everything, beside the further rules: name what they "
+            "are for, or choose none"
+        )
     key = call.cluster.keys.create(
-        volumes=arguments.lines("volumes"),
-        prefixes=arguments.lines("prefixes"),
-        spaces=arguments.lines("spaces"),
-        topics=arguments.lines("topics"),
-        actions=actions,
+        rules=[AccessRule(actions, **names), *further] if actions else further,
         expires_in=arguments.seconds("expires_in") if arguments.text("expires_in") else None,
         description=arguments.text("description"),
     )

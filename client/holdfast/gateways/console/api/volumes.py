@@ -25,7 +25,7 @@ def list_all(call: Call) -> object:
 def create(call: Call) -> None:
     """Creates a volume."""
     name, quota_bytes = call.arguments.text("name").strip(), call.arguments.size("quota_bytes")
-    call.cluster.volume(name, create=True, exist_ok=False, quota_bytes=quota_bytes)
+    call.cluster.volume(name, create=True, exist_ok=False, quota_bytes=quota_bytes or None)
 
 
 def describe(call: Call) -> object:

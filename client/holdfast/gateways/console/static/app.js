@@ -92,7 +92,9 @@ function enter(identity) {
 function navigate() {
   if (!session) return;
   clearTimeout(view?.timer);
-  const pages = PAGES[session.role];
+  const rules = session.access_key?.rules ?? [];
+  const readsAudit = rules.some((rule) => rule.actions.includes("audit"));
+  const pages = { ...PAGES[session.role], ...(readsAudit && { audit }) };
   const [, wanted, search] = location.hash.match(/^#\/([^?]*)\??(.*)$/s) ?? [];
   const name = Object.hasOwn(pages, wanted) ? wanted : Object.keys(pages)[0];
   const page = pages[name];

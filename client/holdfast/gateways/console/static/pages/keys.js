@@ -4,7 +4,7 @@ import { h } from "../dom.js";
 import { dateTime } from "../format.js";
 import { badge, button, empty, heading, muted, table } from "../widgets.js";
 
-const ACTIONS = ["read", "list", "write", "delete", "manage"];
+const ACTIONS = ["read", "list", "write", "delete", "manage", "create", "delete-current", "audit"];
 const LIFETIMES = [
   ["1h", "In 1 hour"],
   ["1d", "In 1 day"],
@@ -28,12 +28,18 @@ export const keys = {
           h("small.muted", h("code", it.id)),
         ],
       },
-      { name: "Permits", style: "name", cell: scope },
+      { name: "Permits", style: "name", cell: (it) => it.rules.map((rule) => h("div", scope(rule))) },
       {
         name: "Created",
         style: "optional",
         sort: (it) => it.created_at_ms,
         cell: (it) => dateTime(it.created_at_ms),
+      },
+      {
+        name: "Last used",
+        style: "optional",
+        sort: (it) => it.last_used_at_ms,
+        cell: (it) => (it.last_used_at_ms ? dateTime(it.last_used_at_ms) : muted("Not yet")),
       },
       {
         name: "Expires",
@@ -59,20 +65,21 @@ export const keys = {
             columns,
             key: (it) => it.id,
             rows: rows.toSorted((a, b) => b.created_at_ms - a.created_at_ms),
-            search: (it) =>
-              [it.id, it.description, it.volumes, it.prefixes, it.spaces, it.topics].join(" "),
+            search: (it) => [it.id, it.description, it.rules.map(Object.values)].join(" "),
           })
         : empty("No access keys yet", "Give each program its own key, limited to what it needs."),
     ];
   },
 };
 
-function scope(key) {
-  const limits = ["volumes", "prefixes", "spaces", "topics"].filter((name) => key[name].length);
-  const lines = limits.map((name) => `${name}: ${key[name].join(", ")}`);
+function scope(rule) {
+  const limits = ["volumes", "prefixes", "spaces", "topics"].filter((name) => rule[name].length);
+  const lines = limits.map((name) => `${name}: ${rule[name].join(", ")}`);
+  const actions = rule.actions.join(", ");
+  if (actions === "audit") lines.push("only the audit log");
   if (!lines.length) lines.push("all volumes, spaces and topics");
-  if (key.groups.length) lines.push(`groups: ${key.groups.join(", ")}`);
-  return [key.actions.join(", "), lines.map((line) => h("small.muted", line))];
+  if (rule.groups.length) lines.push(`groups: ${rule.groups.join(", ")}`);
+  return [actions, lines.map((line) => h("small.muted", line))];
 }
 
 function expiry({ expires_at_ms: at }) {
@@ -102,6 +109,7 @@ function create() {
       list("Path prefixes", "prefixes"),
       list("KV spaces", "spaces"),
       list("Topics", "topics", "If all four lists are empty, the key covers everything."),
+      list("Further rules", "rules", "One on each line: read,list volume=work prefix=datasets/"),
       field("Expires", "expires_in", { tag: "select", options: LIFETIMES, value: "30d" }),
     ],
     submit: (values) => post("keys/create", values),

@@ -22,7 +22,7 @@ import {
 const NAME_HINT = "Letters, digits, '.', '_' or '-'.";
 
 function mayManage({ access_key: key }) {
-  return !key || (key.actions.includes("manage") && !key.prefixes.length);
+  return !key || key.rules.some((it) => it.actions.includes("manage") && !it.prefixes.length);
 }
 
 export const volumes = {
@@ -193,10 +193,15 @@ function versions(shown, prefix, snapshots) {
 }
 
 function denied({ info, denied: reason }, { access_key: key }) {
-  if (!key.prefixes.length || !key.actions.includes("list")) return empty("No permission", reason);
+  const name = info.name.split("@")[0];
+  const matches = (it) => (it.endsWith("*") ? name.startsWith(it.slice(0, -1)) : name === it);
+  const prefixes = key.rules
+    .filter((it) => it.actions.includes("list") && (!it.volumes.length || it.volumes.some(matches)))
+    .flatMap((it) => it.prefixes);
+  if (!prefixes.length) return empty("No permission", reason);
   return empty(
     "This key is limited to some paths",
-    key.prefixes.map((prefix) =>
+    [...new Set(prefixes)].map((prefix) =>
       h("span.choice", link(prefix, "volume", { volume: info.name, prefix })),
     ),
   );

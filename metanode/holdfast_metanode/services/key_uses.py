@@ -1,0 +1,131 @@
+"""Notes when access keys are used, and has the leader store that, many keys to a command."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from itertools import islice
+from typing import Any
+
+import grpc
+import grpc.aio
+import structlog
+
+from holdfast_kvstore.errors import HoldfastError, NotLeader
+from holdfast_metanode.audit.call import CALL
+from holdfast_metanode.audit.rules import not_audited
+from holdfast_metanode.clock import Clock
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.state import levels
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import meta_pb2 as meta
+from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.namespace_pb2_grpc import MemberKeysServicer, MemberKeysStub
+
+_LOG = structlog.get_logger("services")
+_PREFIX = "/holdfast.v1."
+_NOTE = f"{_PREFIX}MemberKeys/NoteKeyUses"
+_RESOLUTION_MS = 60_000
+"""A member notes each key at most once in this time."""
+_INTERVAL_S = 1.0
+_CALL_DEADLINE_S = 5.0
+_BATCH_MAX = 2000
+_KEYS_MAX = 100_000
+
+
+class KeyUses(grpc.aio.ServerInterceptor):  # type: ignore[misc,unused-ignore]
+    """Must come before the interceptor that authenticates. For one event loop."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._noted_ms: OrderedDict[str, int] = OrderedDict()
+        """Monotonic times, the oldest first."""
+        self._waiting: dict[str, int] = {}
+
+    async def intercept_service(
+        self,
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable[Any]],
+        handler_call_details: grpc.HandlerCallDetails,
+    ) -> Any:
+        """Wraps the unary handlers of this project's services; gRPC calls it."""
+        handler = await continuation(handler_call_details)
+        method = str(handler_call_details.method)
+        if handler is None or handler.unary_unary is None or not method.startswith(_PREFIX):
+            return handler
+
+        async def noted(body: bytes, context: Any) -> Any:
+            try:
+                return await handler.unary_unary(body, context)
+            finally:
+                call = CALL.get(None)
+                is_access_key = call is not None and call.actor == f"key:{call.key}"
+                if call and is_access_key and not (call.is_from_gateway and _renews(method, body)):
+                    self._note(call.key)
+
+        return grpc.unary_unary_rpc_method_handler(
+            noted, handler.request_deserializer, handler.response_serializer
+        )
+
+    def _note(self, key_id: str) -> None:
+        now_ms, noted = self._clock.monotonic_ms(), self._noted_ms
+        if key_id in noted and now_ms - noted[key_id] < _RESOLUTION_MS:
+            return
+        if key_id in self._waiting or len(self._waiting) < _KEYS_MAX:
+            self._waiting[key_id], noted[key_id] = self._clock.unix_ms(), now_ms
+            noted.move_to_end(key_id)
+            if len(noted) > _KEYS_MAX:
+                noted.popitem(last=False)
+
+    async def run(self, member: MemberContext, channels: Channels) -> None:
+        """Stores what was noted, until it is cancelled."""
+        while True:
+            await asyncio.sleep(_INTERVAL_S)
+            batch = dict(islice(self._waiting.items(), _BATCH_MAX))
+            try:
+                if not batch or not member.has_level(levels.RECOVERY):
+                    continue
+                await _store(member, channels, ns.KeyUses(used_at_ms=batch))
+            except HoldfastError as error:
+                _LOG.debug("failed to store the use of keys; retrying", error=error.message)
+                continue
+            for key_id, at_ms in batch.items():
+                if self._waiting[key_id] == at_ms:
+                    del self._waiting[key_id]
+
+
+def _renews(method: str, body: bytes) -> bool:
+    """Returns whether a gateway makes this call also for a client that it has only cached."""
+    if method.endswith("Tenancy/OpenSpace"):
+        return bool(meta.OpenSpaceRequest.FromString(body).number)
+    return method.endswith(("Tenancy/Authenticate", "Tenancy/GetMap"))
+
+
+async def _store(member: MemberContext, channels: Channels, uses: ns.KeyUses) -> None:
+    if member.host.role_status.leads:
+        await member.proposer.propose(records.Command(note_key_uses=uses))
+        return
+    if (address := member.leader_address()) is None:
+        raise NotLeader(None)
+    metadata = channels.signed(_NOTE, uses.SerializeToString())
+    async with channels.open_async(address) as channel:
+        try:
+            await MemberKeysStub(channel).NoteKeyUses(
+                uses, metadata=metadata, timeout=_CALL_DEADLINE_S
+            )
+        except grpc.aio.AioRpcError as error:
+            raise error_of(error) from error
+
+
+class MemberKeysService(MemberKeysServicer):
+    """The leader stores the uses that followers have noted."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+
+    @not_audited
+    async def NoteKeyUses(self, request: ns.KeyUses, context: Any) -> ns.KeyUses:
+        self._member.require_leader()
+        await self._member.proposer.propose(records.Command(note_key_uses=request))
+        return ns.KeyUses()

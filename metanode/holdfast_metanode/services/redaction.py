@@ -1,0 +1,76 @@
+"""Takes out of responses what the caller's access key may not see."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from holdfast_kvstore.errors import ConditionFailed
+from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.objects.names import shortened
+from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.namespace.catalog import volume_of_id
+from holdfast_metanode.state.rights import VolumeRights
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto import namespace_pb2 as ns
+
+_Kind = ns.WriteOperation
+_OWN_RESULTS = {_Kind.PUT, _Kind.CREATE, _Kind.SYMLINK, _Kind.COPY}
+_OWN_RESULTS |= {_Kind.PUT_PART, _Kind.COPY_PART, _Kind.COMPLETE_UPLOAD}
+"""They describe only what the caller has sent, or may read at its source."""
+_ON_PATHS = (Action.READ, Action.LIST, Action.CREATE, Action.WRITE)
+
+
+def redact_volume(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
+    """Changes and returns the record of a volume, and adds what the key may do in it.
+
+    Another site caches the record for all its keys, and redacts it for each.
+    """
+    if caller.key is None or caller.site:
+        return volume
+    rights = caller.rights_in(volume.name)
+    del volume.permitted[:]
+    for action in _ON_PATHS:
+        volume.permitted.add(actions=[action], prefixes=rights.prefixes(action))
+    if not caller.covers_volume(volume.origin.partition("@")[0]):
+        volume.origin = ""
+    rules = volume.settings.lifecycle
+    for index in reversed(range(len(rules))):
+        if not rights.allows_some(None, rules[index].prefix):
+            del rules[index]
+    return volume
+
+
+def redact_results(
+    reader: Reader, caller: Caller, operations: Sequence[_Kind], reply: ns.BatchResults
+) -> None:
+    """Changes the results of a batch of changes."""
+    by_volume: dict[int, VolumeRights] = {}
+    for operation, result in zip(operations, reply.results, strict=False):
+        has_entry = result.HasField("entry") and operation.kind not in _OWN_RESULTS
+        if not has_entry and result.error.code != ConditionFailed.code:
+            continue
+        if operation.volume not in by_volume:
+            volume = volume_of_id(reader, operation.volume)
+            by_volume[operation.volume] = caller.rights_in(volume.name if volume else "")
+        rights, inode = by_volume[operation.volume], result.entry.inode
+        path = "" if operation.by_number else result.entry.path or operation.path
+        if (inode.inline or inode.extents) and not rights.allows(Action.READ, path):
+            inode.inline, inode.extents, inode.is_withheld = b"", b"", True
+        if not rights.may_stat(path):
+            _redact_attributes(operation, result)
+
+
+def _redact_attributes(operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+    if not result.HasField("entry"):
+        # S3 tells a missing object from a changed one by whether there is an ETag.
+        if result.error.details.get("etag") and result.error.details.get("reason") != "source":
+            result.error.details["etag"] = "*"
+            result.error.message = f"{shortened(operation.path)} does not meet the condition"
+        return
+    inode = result.entry.inode
+    shown = ns.Inode(kind=inode.kind, version=inode.version, delete_marker=inode.delete_marker)
+    has_data = operation.inline or operation.pieces
+    if has_data or operation.kind in (_Kind.TRUNCATE, _Kind.UPDATE):
+        shown.size, shown.etag, shown.is_withheld = inode.size, inode.etag, inode.is_withheld
+    inode.CopyFrom(shown)
+    result.previous_etag = ""

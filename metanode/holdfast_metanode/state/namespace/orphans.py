@@ -1,0 +1,90 @@
+"""Empties deleted directories, in steps of bounded work.
+
+With versioning, the directory's inode gives way to a note of its deletion, and its files become
+archived versions. The note reserves their place among the versions of their keys, so whatever is
+written to those keys before the sweep reaches them is newer.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.namespace import versions
+from holdfast_metanode.state.namespace.editor import Editor, bytes_freed, new_inode
+from holdfast_metanode.state.namespace.entries import delete_entry, scan_entries
+from holdfast_metanode.state.namespace.rows import ORPHAN
+from holdfast_metanode.state.namespace.tree import DIRECTORY, Node, inode_key
+from holdfast_proto import namespace_pb2 as ns
+
+_ARCHIVING_WEIGHT = 4
+_ROW_NAME_BYTES = 448
+
+
+def keep_versions(editor: Editor, directory: Node) -> None:
+    """Makes the sweep archive what lies in a directory that has just been deleted."""
+    note = new_inode(DIRECTORY, editor.now_ms)
+    editor.next_number()  # for a file whose own version number does not fit its key
+    note.version, note.target = editor.next_number(), directory.path.decode()
+    note.edited = editor.volume.versioning == ns.VERSIONING_SUSPENDED
+    editor.update(directory.number, note)
+
+
+def sweep_orphans(editor: Editor, budget: int) -> int:
+    """Deletes some of what lies in deleted directories, and returns the work done.
+
+    The row of an orphan holds the name to continue at. Finished orphans may leave whiteouts,
+    so the volume's row in the queue holds the orphan to continue at.
+    """
+    queue_key = tables.u64_key(tables.ORPHAN_QUEUE, editor.volume.id)
+    rows, writer = editor.rows, editor.writer
+    done, touched = 0, editor.slices.touched
+    while done + editor.slices.touched - touched < budget:
+        start = writer.get(queue_key)
+        if start is None:
+            break
+        key, value = next(rows.scan(ORPHAN, start), (b"", b""))
+        done += rows.depth
+        if not key:
+            writer.delete(queue_key)
+        elif not value:
+            writer.put(queue_key, key + b"\0")
+        else:
+            stored = rows.get(inode_key(int.from_bytes(key, "big")))
+            note = ns.Inode.FromString(stored) if stored else None
+            weight = 2 + rows.depth // 8
+            if note is not None:
+                weight *= _ARCHIVING_WEIGHT * (1 + len(note.target) // _ROW_NAME_BYTES)
+            count = max(1, (budget - done) // weight)
+            done += weight * _sweep_directory(editor, key, value[1:], count, note)
+    return done
+
+
+def _sweep_directory(
+    editor: Editor, key: bytes, start: bytes, count: int, note: ns.Inode | None
+) -> int:
+    rows, directory = editor.rows, int.from_bytes(key, "big")
+    entries = list(islice(scan_entries(rows, directory, start), count + 1))
+    touched_max = editor.slices.touched + 4 * count
+    for done, (name, number) in enumerate(entries):
+        if done == count or editor.slices.touched > touched_max:
+            rows.put(ORPHAN + key, b"/" + name)
+            return done
+        if not number:
+            continue
+        inode = editor.tree.inode(number)
+        node = Node(note.target.encode() + name if note else b"", number, inode)
+        # While versioning is suspended, null versions are not kept.
+        if note is not None and not inode.implicit and (inode.version or not note.edited):
+            versions.archive_deleted(editor, node, note.version, note.mtime_ns)
+        editor.charge(-bytes_freed(inode), -(not inode.implicit))
+        delete_entry(rows, directory, name)
+        editor.unlink(number, inode)
+        if note is not None and inode.kind == DIRECTORY and inode.size:
+            inode.CopyFrom(note)
+            inode.target = node.path.decode()
+            editor.update(number, inode)
+    rows.delete(ORPHAN + key)
+    if note is not None:
+        rows.delete(inode_key(directory))
+    return len(entries)

@@ -1,0 +1,126 @@
+"""The rules of an access key, and what they permit within one volume."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from holdfast_kvstore.errors import PermissionDenied
+from holdfast_kvstore.objects.access import PART_OF, Action
+from holdfast_kvstore.objects.names import shortened
+from holdfast_proto import namespace_pb2 as ns
+
+Rule = ns.AccessScope
+EVERY_PATH = ("",)
+
+
+def grants(rule: Rule, action: Action | None) -> bool:
+    """Returns whether a rule permits `action` on what it covers. None asks for no action."""
+    if action is None or action in rule.actions:
+        return True
+    return action in PART_OF and PART_OF[action] in rule.actions
+
+
+def covers_everything(rule: Rule) -> bool:
+    """Returns whether a rule covers all volumes, spaces and topics."""
+    is_limited = rule.volumes or rule.prefixes or rule.spaces or rule.topics
+    return not is_limited and rule.actions != [Action.AUDIT]
+
+
+def has_volumes(rule: Rule) -> bool:
+    """Returns whether a rule covers any volume."""
+    return bool(rule.volumes or rule.prefixes) or covers_everything(rule)
+
+
+def has_topics(rule: Rule) -> bool:
+    """Returns whether a rule covers any topic."""
+    return bool(rule.topics) or covers_everything(rule)
+
+
+def matches(name: str, patterns: Iterable[str]) -> bool:
+    """Returns whether `name` is one of `patterns`, which may end with "*"."""
+    return any(
+        name.startswith(pattern[:-1]) if pattern.endswith("*") else name == pattern
+        for pattern in patterns
+    )
+
+
+class VolumeRights:
+    """What one key may do in one volume. Every question names both the action and the path.
+
+    Args:
+        rules: Those of the key's rules that cover the volume.
+        inherited: The further prefixes that a derived key may read.
+        denied: Returns the error for what the key may not do.
+    """
+
+    def __init__(
+        self,
+        rules: Sequence[Rule],
+        inherited: Iterable[str],
+        denied: Callable[[str], PermissionDenied],
+    ) -> None:
+        self._rules = rules
+        self._inherited = tuple(inherited)
+        self._denied = denied
+        self._prefixes: dict[Action | None, tuple[str, ...]] = {}
+
+    def prefixes(self, action: Action | None) -> tuple[str, ...]:
+        """Returns what a path must start with for `action`, or with None for any action."""
+        found = self._prefixes.get(action)
+        if found is None:
+            rules = [rule for rule in self._rules if grants(rule, action)]
+            named = {prefix for rule in rules for prefix in rule.prefixes or EVERY_PATH}
+            found = self._prefixes[action] = EVERY_PATH if "" in named else tuple(sorted(named))
+        return found
+
+    def allows(self, action: Action, path: str) -> bool:
+        """Returns whether `action` is permitted on `path`, and so on all that starts with it."""
+        return path.startswith(self.prefixes(action))
+
+    def allows_some(self, action: Action | None, prefix: str) -> bool:
+        """Returns whether `action` is permitted on any path that starts with `prefix`."""
+        return any(it.startswith(prefix) or prefix.startswith(it) for it in self.prefixes(action))
+
+    def may_stat(self, path: str) -> bool:
+        """Returns whether the key may see the attributes of `path`."""
+        return self.allows(Action.READ, path) or self.allows(Action.LIST, path)
+
+    def inherits_read(self, path: str) -> bool:
+        """Returns whether a derived key may stat and open `path` because its parent may.
+
+        Commands must not ask this, because members of an earlier release would decide otherwise.
+        """
+        return path.startswith(self._inherited)
+
+    def require(self, path: str, *actions: Action, exact: bool = False) -> str:
+        """Returns `path` if all `actions` are permitted on it. Raises PermissionDenied.
+
+        For a key with the prefix "a/", the path "a" can only mean the directory, so "a/" is
+        returned, unless `exact` is set.
+        """
+        for candidate in (path,) if exact or not path else (path, path + "/"):
+            if all(self.allows(action, candidate) for action in actions):
+                return candidate
+        lacking = next((action for action in actions if not self.prefixes(action)), actions[0])
+        raise self._denied(f"{PART_OF.get(lacking, lacking)} {shortened(path)}")
+
+    def refusal(self, what: str) -> PermissionDenied:
+        """Returns the error that says that the key may not do `what`."""
+        return self._denied(what)
+
+    def must_keep_history(self, path: str = "") -> bool:
+        """Returns whether nothing that the key does may destroy old versions of `path`, or with ""
+        snapshots. `manage` and `write` may, unless the key has a partial action here."""
+        is_partial = any(action in rule.actions for rule in self._rules for action in PART_OF)
+        return is_partial and not self.allows(Action.DELETE, path)
+
+    def reach(self) -> ns.LinkLimit | None:
+        """Returns the paths that the key reads and writes, or None if no prefix limits it."""
+        if not any(rule.prefixes for rule in self._rules):
+            return None
+        # A key that cannot read uploads trees with links in them, and those must work.
+        actions = (None, None) if len(self._rules) == 1 else (Action.READ, Action.CREATE)
+        readable, writable = map(self.prefixes, actions)
+        if readable == writable == EVERY_PATH:
+            return None
+        return ns.LinkLimit(readable=readable + self._inherited, writable=writable)
