@@ -4,6 +4,7 @@ import io
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from threading import Timer
 
 import pytest
@@ -188,6 +189,28 @@ def test_the_scope_of_a_key_holds_at_the_other_site(sites, shared, clients):
         pytest.raises(holdfast.PermissionDenied),
     ):
         limited.volume(shared.name)
+
+
+def test_the_rules_of_a_key_hold_at_the_other_site(sites, shared, clients):
+    shared.home.batch.put({"a/old": DATA[:5000], "b/old": DATA[:6000]})
+    rules = [holdfast.LifecycleRule(id=it, prefix=f"{it}/", expire_after_ms=10**12) for it in "ab"]
+    shared.home.objects.configure(lifecycle=rules)
+    for own, other in ("ab", "ba"):
+        key = clients["us"].keys.create(rules=[f"read prefix={own}/", f"create prefix={own}/new"])
+        with connect_as(sites.clusters["us"], key.token) as limited:
+            volume = limited.volume(shared.name)
+            volume.put(f"{own}/new", DATA[:5000])
+            volume.symlink(f"../{other}/old", f"{own}/new-link")
+            wait_for_lease(sites, partial(volume.get, f"{own}/old"))
+            assert [rule.id for rule in volume.objects.settings().lifecycle] == [own]
+            for refused in (
+                partial(volume.get, f"{other}/old"),
+                partial(volume.put, f"{own}/new", b""),
+                partial(shared.away.get, f"{own}/new-link"),
+            ):
+                with pytest.raises(holdfast.PermissionDenied):
+                    refused()
+    assert len(shared.away.objects.settings().lifecycle) == 2
 
 
 def test_an_inherited_read_is_not_cached_for_keys_with_the_same_prefix(sites, shared, clients):

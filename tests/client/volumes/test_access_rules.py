@@ -98,7 +98,9 @@ def test_rules_hold_for_spaces_and_topics(client, volume_name, limited):
         assert space.put([b"key"], space.register(bytearray(DATA)).blocks()).kept == kept
     assert space.get([b"key"], space.register(bytearray(DATA)).blocks()).hits == 0
     cluster.topic(second).produce(b"value")
-    denied(lambda: cluster.topic(first).produce(b"value"), lambda: cluster.topic(second).read(0, 0))
+    denied(
+        lambda: cluster.topic(first).produce(b"value"), lambda: list(cluster.topic(second).read(0))
+    )
     assert cluster.volumes() == []
 
 
@@ -304,7 +306,7 @@ def test_a_download_leaves_out_links_that_may_escape(volume, under, run, tmp_pat
         mine.symlink(target, f"agent/tree/{name}")
     source = f"holdfast://{volume.name}/agent/tree"
     done = run("cp", "-r", source, str(tmp_path / "copy"), expect=ExitCode.REFUSED)
-    assert sorted(os.listdir(tmp_path / "copy")) == ["a", "inside"]
+    assert sorted(it.name for it in (tmp_path / "copy").iterdir()) == ["a", "inside"]
     assert "may lead outside" in done.stderr
 
 

@@ -5,10 +5,12 @@ import base64
 import contextlib
 import dataclasses
 import datetime as dt
+import io
 import time
 
 import grpc
 import pytest
+from boto3.s3.transfer import TransferConfig
 
 import holdfast
 from holdfast.gateways._server.client_cache import ClientCache
@@ -113,6 +115,32 @@ def test_the_cluster_enforces_a_keys_limits_and_revocation(library, bucket, buck
     url = limited.url("get_object", "public/a")
     library.keys.revoke(key.id)
     assert [send("GET", url).code for _ in range(2)] == ["InvalidAccessKeyId"] * 2
+
+
+def test_a_key_that_only_creates_replaces_no_object(library, bucket, bucket_as):
+    bucket.versioned()
+    bucket.put("in/a", b"1")
+    rules = ["read,list prefix=in/", "create,delete-current prefix=out/"]
+    limited = bucket_as(library.keys.create(rules=rules))
+    config = TransferConfig(multipart_threshold=1)
+    calls = (
+        lambda: limited.put("out/put", b"2"),
+        lambda: limited.copy_object(Key="out/copy", CopySource=f"{bucket.name}/in/a"),
+        lambda: limited.upload_fileobj(io.BytesIO(b"3"), Key="out/parts", Config=config),
+    )
+    for call in calls:
+        call()
+    marker = limited.delete_object(Key="out/gone")["VersionId"]
+    for call in (
+        *calls,
+        lambda: limited.put("in/b"),
+        lambda: limited.keys(Prefix="out/"),
+        lambda: limited.delete_object(Key="out/gone", VersionId=marker),
+    ):
+        with fails("AccessDenied"):
+            call()
+    assert limited.keys(Prefix="in/") == ["in/a"]
+    assert [bucket.get(f"out/{it}") for it in ("put", "copy", "parts")] == [b"2", b"1", b"3"]
 
 
 def test_each_tenant_has_its_own_buckets(served, bucket, bucket_as):

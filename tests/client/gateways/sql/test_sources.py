@@ -59,6 +59,8 @@ def test_the_catalog_of_files_shows_what_the_key_may_list(sql, volume, limited):
     client = limited(volumes=[volume.name], prefixes=["pub/", "pub/a"])
     assert sql("SELECT path FROM system.files", client=client) == [("pub/a",)]
     assert sql("SELECT path FROM system.files WHERE path = 'private/b'", client=client) == []
+    client = limited(rules=[f"list volume={volume.name} prefix=private/", "read,write"])
+    assert sql("SELECT path FROM system.files", client=client) == [("private/b",)]
 
 
 def test_the_audit_log_shows_queries_and_can_be_queried(sql, library):
