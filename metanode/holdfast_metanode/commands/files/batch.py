@@ -129,6 +129,8 @@ def _apply_one(
         raise InvalidArgument(f"file operation {operation.kind} is not known")
     if declared.grows:
         batch.check_room()
+    else:
+        batch.check_margin(operation)
     key = batch.caller.key if declared.needs else None
     if key is not None:
         permissions.check_paths(batch, declared, operation)
