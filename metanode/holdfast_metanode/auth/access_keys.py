@@ -14,7 +14,6 @@ from holdfast_kvstore.secret import Secret
 from holdfast_kvstore.spaces import check_name
 from holdfast_kvstore.streams.limits import check_group_name, check_topic_name
 from holdfast_metanode.auth import api_keys
-from holdfast_metanode.state.rights import grants, has_topics
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
@@ -95,7 +94,8 @@ def checked_rules(scope: ns.AccessScope) -> list[ns.AccessScope]:
             )
     rules = [_checked_rule(rule) for rule in rules]
     # A group spans topics, so it cannot be permitted for only some of those that the key reads.
-    readers = [rule for rule in rules if has_topics(rule) and grants(rule, Action.READ)]
+    on_topics = [it for it in rules if it.topics or not (it.volumes or it.prefixes or it.spaces)]
+    readers = [rule for rule in on_topics if Action.READ in rule.actions]
     if len({frozenset(rule.groups) for rule in readers}) > 1:
         raise InvalidArgument("all rules that read topics must name the same groups")
     return rules
