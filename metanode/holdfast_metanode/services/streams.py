@@ -23,6 +23,7 @@ from holdfast_metanode.services.node_versions import require_ticket_rights
 from holdfast_metanode.services.placement_wait import wait_placed
 from holdfast_metanode.services.refusals import count_event
 from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.audit.topics import fetch_records
 from holdfast_metanode.state.streams import memberships, offsets, topics
 from holdfast_metanode.state.streams.fetch import FetchPass
 from holdfast_metanode.store.interface import Reader
@@ -119,10 +120,8 @@ class StreamsService(StreamsServicer):
             if request.group:
                 limits.check_group_name(request.group)
                 caller.require_group(request.group)
-            elif not caller.may(Action.READ):
-                return page
             work = 0
-            for topic in _covered(view.reader, caller, request):
+            for topic in _covered(view.reader, caller, request, Action.READ):
                 if request.group:
                     page.offsets.extend(offsets.committed(view.reader, topic, request.group))
                 else:
@@ -159,8 +158,17 @@ class StreamsService(StreamsServicer):
             partitions = {(fetch.topics[item.topic].id, item.partition) for item in request.items}
             if await self._member.appends.appended(partitions, left_ms / 1000):
                 fetch = self._pass(request)
+        await self._record(request, fetch)
         fetch.reply.grace_ms = self._grace_ms
         return fetch.reply
+
+    async def _record(self, request: pb.FetchRequest, fetch: FetchPass) -> None:
+        if not any(topic.audit == "all" for topic in fetch.topics.values()):
+            return
+        if found := list(fetch_records(CALL.get().record(), fetch.topics, request, fetch.reply)):
+            self._member.require_leader()
+            append = records.AppendAudit(records=found)
+            await self._member.proposer.propose(records.Command(append_audit=append))
 
     async def _pass_at_read_point(self, request: pb.FetchRequest, context: Any) -> FetchPass:
         await self._member.proposer.read_point()
@@ -177,14 +185,16 @@ class StreamsService(StreamsServicer):
                     if result.error.code == PermissionDenied.code
                 }
                 for name, error in denied.items():
-                    record = CALL.get().caller()
+                    record = CALL.get().record()
                     record.action, record.path = "Fetch", cleaned(name)
                     record.code, record.detail = error.code, error.message
                     count_event(self._member.refusals, view, record)
         return fetch
 
 
-def _covered(reader: Reader, caller: Caller, query: pb.TopicQuery) -> Iterator[pb.TopicRecord]:
+def _covered(
+    reader: Reader, caller: Caller, query: pb.TopicQuery, action: Action | None = None
+) -> Iterator[pb.TopicRecord]:
     """Yields the topics of a query that exist and that the caller's key covers, by name."""
     if len(query.topics) > limits.TOPICS_MAX:
         raise InvalidArgument(f"a query can name at most {limits.TOPICS_MAX} topics")
@@ -194,7 +204,7 @@ def _covered(reader: Reader, caller: Caller, query: pb.TopicQuery) -> Iterator[p
         if query.topics
         else topics.topic_names(reader, caller.tenant_number, query.start_after)
     ):
-        if caller.covers_topic(name) and (
+        if caller.covers_topic(name, action) and (
             topic := topics.find_topic(reader, caller.tenant_number, name)
         ):
             yield topic

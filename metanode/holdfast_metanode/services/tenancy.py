@@ -25,11 +25,10 @@ from holdfast_metanode.services.capacity_checks import check_block_fits, reporte
 from holdfast_metanode.services.new_space import check_new_space
 from holdfast_metanode.services.placement_wait import wait_placed
 from holdfast_metanode.services.survivals import survival_info
-from holdfast_metanode.services.usage import add_space_usage, add_usage
+from holdfast_metanode.services.usage import add_space_usage, add_usage, described
 from holdfast_metanode.state.access import Caller
-from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.recovery import check_resumed
-from holdfast_metanode.state.view import space_info, tenant_info
+from holdfast_metanode.state.view import space_info
 from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import gateway_pb2 as gateway
@@ -72,9 +71,8 @@ class TenancyService(TenancyServicer):
     ) -> meta.TenantInfo:
         tenant, caller = await authenticate_writer(self._member)
         caller.require_tenant_key("describing the tenant")
-        info = tenant_info(tenant)
         with self._member.machine.view() as view:
-            info.volumes.CopyFrom(catalog.usage_of(view.reader, info.number))
+            info = described(self._member, view, tenant)
             add_usage(self._member, view.map(), [info])
         return info
 
@@ -267,16 +265,15 @@ class TenancyService(TenancyServicer):
 
 def _rights(caller: Caller, space: records.SpaceRecord, name: str) -> Rights:
     """Returns what the caller's ticket for a space permits. Raises PermissionDenied."""
-    rights = Rights.NONE
-    for action, right in _RIGHTS.items():
-        if caller.may(action):
-            rights |= right
     if not space.hidden:
         caller.require_space(name)
-        return rights
-    if not (caller.has_volumes or caller.has_topics):
-        raise PermissionDenied(
-            "this access key is limited to spaces, and cannot use volumes or topics"
-        )
-    # Reading a chunk takes its unguessable key, and putting it a write key. The leader deletes it.
-    return rights & ~Rights.DELETE
+        actions = [action for action in _RIGHTS if caller.covers_space(name, action)]
+    elif caller.may_move_chunks():
+        # Reading a chunk takes its unguessable key, and putting it a write key. The leader deletes.
+        actions = list(filter(caller.may_move_chunks, (Action.READ, Action.WRITE)))
+    else:
+        raise PermissionDenied("this access key cannot use volumes or topics")
+    rights = Rights.NONE
+    for action in actions:
+        rights |= _RIGHTS[action]
+    return rights

@@ -44,7 +44,8 @@ def vended_key(
     actions = ["read", "list"] if io.volume.is_snapshot else None
     prefix = f"{io.path_of(state.metadata.location.rstrip('/'))}/"
     inherit_reads = may_have_outside_files(state.metadata) or (
-        actions is None and (not is_access_key or "write" in cluster.keys.list()[0].actions)
+        actions is None
+        and (not is_access_key or prefix.startswith(io.volume.permitted_prefixes("create")))
     )
     key = cluster.keys.derive(io.bucket, prefix, actions=actions, inherit_reads=inherit_reads)
     properties = {

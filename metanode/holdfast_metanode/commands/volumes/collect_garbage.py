@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.tenants.delete_tenant import due_tenant, sweep_tenants
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
 from holdfast_metanode.state import backups, levels, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.editor import Editor
 from holdfast_metanode.state.namespace.layer_sweep import drop_if_hidden, sweep_layer
+from holdfast_metanode.state.namespace.orphans import sweep_orphans
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.state.namespace.uploads import WritableUploads, first_expired_upload
 from holdfast_metanode.state.streams.sweep import has_stream_garbage, sweep_streams
@@ -26,6 +28,7 @@ def has_work(reader: Reader, now_ms: int) -> bool:
     is_queued = any(_first(reader, queue) for queue in queues)
     is_queued = is_queued or has_stream_garbage(reader, now_ms)
     is_queued = is_queued or backups.first_ended(backups.backup_table(reader), now_ms) is not None
+    is_queued = is_queued or due_tenant(reader, now_ms) is not None
     return is_queued or first_expired_upload(reader, now_ms) is not None
 
 
@@ -52,6 +55,7 @@ def apply(change: Change, command: records.CollectGarbage) -> records.Result:
         touched_max -= 4
     sweep_streams(change, slices)
     slices.sweep_backup(_BUDGET)
+    sweep_tenants(change)
     return records.Result()
 
 
@@ -79,7 +83,7 @@ def _sweep_orphans(writer: Writer, slices: Slices, volume_id: int, now_ms: int, 
         return 0
     usage = catalog.usage_of(writer, volume.tenant_number)
     editor, touched = Editor(writer, volume, usage, slices, now_ms), slices.touched
-    done = editor.sweep_orphans(budget)
+    done = sweep_orphans(editor, budget)
     editor.save()
     catalog.put_usage(writer, volume.tenant_number, usage)
     return done + slices.touched - touched

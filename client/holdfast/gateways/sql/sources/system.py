@@ -14,6 +14,7 @@ from holdfast import AuditRecord
 from holdfast.errors import InvalidArgument
 from holdfast.gateways.sql.sources.scope import Scope
 from holdfast.gateways.sql.sources.source import Bound, Source, batches_of, streamed
+from holdfast_kvstore.audit import Category
 from holdfast_kvstore.objects.access import split_token
 
 Rows = Iterable[dict[str, Any]]
@@ -75,11 +76,15 @@ def _only(bounds: Sequence[Bound], column: str) -> Any:
 def file_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
     """Yields every file that the key may list."""
     wanted = _only(bounds, "path") or max(_values(bounds, "path", "prefix"), key=len, default="")
-    own = scope.cluster.keys.list()[0].prefixes if split_token(scope.job.key) else ()
-    prefixes = {max(it, wanted) for it in own or [""] if it[: len(wanted)] == wanted[: len(it)]}
-    outermost = sorted(it for it in prefixes if not it.startswith(tuple(prefixes - {it})))
+    key = scope.cluster.keys.list()[0] if split_token(scope.job.key) else None
     for volume in scope.cluster.volumes():
-        for prefix in outermost if allowed(bounds, "volume", volume) else ():
+        if not allowed(bounds, "volume", volume):
+            continue
+        own = (key and key.prefixes) or ("",)
+        if key and len(key.rules) > 1:
+            own = scope.volume(volume).permitted_prefixes("list")
+        prefixes = {max(it, wanted) for it in own if it[: len(wanted)] == wanted[: len(it)]}
+        for prefix in sorted(it for it in prefixes if not it.startswith(tuple(prefixes - {it}))):
             for entry in scope.volume(volume).list(prefix, recursive=True):
                 if not entry.is_dir:
                     times = {it: getattr(entry, f"{it}_ns") for it in ("mtime", "ctime", "atime")}
@@ -88,11 +93,17 @@ def file_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
 
 
 def audit_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
-    """Yields the tenant's audit records, which only its own API key may read."""
+    """Yields the tenant's audit records, if the key may read them."""
     since = max(_values(bounds, "time", ">", ">="), default=None)
+    until = min(_values(bounds, "time", "<", "<="), default=None)
+    category = _only(bounds, "category")
     for record in scope.cluster.audit.records(
-        key=_only(bounds, "key") or None,
+        key=_only(bounds, "key"),
+        actor=_only(bounds, "actor"),
+        volume=_only(bounds, "volume"),
+        category=category if category in tuple(Category) else None,
         since_ms=max(0, int(since.timestamp()) * 1000) if since else None,
+        until_ms=max(1, int(until.timestamp()) * 1000 + 1000) if until else None,
     ):
         row = {name: getattr(record, field.name) for name, field in _AUDIT_COLUMNS.items()}
         yield row | {name: row[name] or None for name in ("first_seen", "last_seen")}
