@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
+from holdfast._meta.credentials import Headers
 from holdfast._meta.gateway_client import GatewayInfo
 from holdfast._meta.tls import Tls
 from holdfast._session import Target
@@ -134,6 +135,7 @@ class SqlClient(ABC):
             time.sleep(_LOOK_S)
             listed = self.gateways("sql")
         urls = [url_of(it.address, it.tls) for it in listed if it.tls or is_local]
+        call.add_headers(target.credential.client_headers())
         return call.run(urls, statement, parameters)
 
 
@@ -155,7 +157,7 @@ class _Call:
             check_text("volume or namespace", value)
             if not (value.isascii() and value.isprintable()):
                 raise InvalidArgument(f"the volume or namespace {value!r} is not ASCII text")
-        self._headers = (
+        self._headers: Headers = (
             (AUTHORIZATION, f"Bearer {key}"),
             (NO_SCHEMA_HEADER, "1"),
             *defaults.items(),
@@ -166,6 +168,10 @@ class _Call:
         message_bytes = -1 if max_bytes is None else min(max_bytes + _MESSAGE_BYTES, 2**31 - 1)
         self._options = (("grpc.max_receive_message_length", message_bytes), *_OPTIONS)
         self._channels: list[grpc.Channel] = []
+
+    def add_headers(self, headers: Headers) -> None:
+        """Only for gateways that the cluster lists, because they can hold a gateway token."""
+        self._headers += headers
 
     def run(self, gateways: list[str], sql: str, parameters: Sequence[Any]) -> pa.Table:
         """Returns the result, through the first of the gateways' URLs that responds."""

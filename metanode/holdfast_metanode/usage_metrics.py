@@ -14,6 +14,7 @@ from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.state.view import StateView
+from holdfast_proto import accounts_pb2
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.command_pb2 import TenantRecord
 
@@ -132,7 +133,7 @@ def _tenants(
             "files": usage.files,
             "quota_bytes": usage.quota_bytes,
             "quota_files": usage.quota_files,
-            "suspended": int(tenant.state != meta.TENANT_STATE_ACTIVE),
+            "suspended": int(tenant.state != accounts_pb2.TENANT_STATE_ACTIVE),
             **limited,
         }
         near = _is_near(usage.used_bytes, usage.quota_bytes, usage.files, usage.quota_files)

@@ -25,7 +25,7 @@ from holdfast_kvstore.checks import check_integer, check_lookup_name, check_text
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.qos import check_qos
 from holdfast_kvstore.secret import Secret, load_secret, naming_origin
-from holdfast_proto import activity_pb2, clock_pb2
+from holdfast_proto import accounts_pb2, activity_pb2, clock_pb2
 from holdfast_proto import meta_pb2 as pb
 
 DEADLINE_S = TIMES.metadata_deadline_ms / 1000
@@ -180,7 +180,9 @@ class AdminClient:
 
     def _update_tenant(self, name: str, **settings: Any) -> pb.TenantReply:
         check_lookup_name("name of a tenant", name)
-        return self._call(methods.UPDATE_TENANT, pb.UpdateTenantRequest(name=name, **settings))
+        return self._call(
+            methods.UPDATE_TENANT, accounts_pb2.UpdateTenantRequest(name=name, **settings)
+        )
 
     def list_tenants(self) -> list[pb.TenantInfo]:
         """Returns every tenant. Only the leader knows `usage`; without one it is unset."""

@@ -98,6 +98,10 @@ class TenantCredential:
         """The same for every call, apart from the client that it is made for."""
         return self._headers + _client_address(self._gateway_token)
 
+    def client_headers(self) -> Headers:
+        """Those that name the client that a call is made for, and vouch for it."""
+        return _client_address(self._gateway_token)
+
     def __repr__(self) -> str:
         return f"TenantCredential({self._headers[0][1]!r}, ***)"
 

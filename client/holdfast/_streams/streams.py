@@ -189,16 +189,21 @@ class Streams:
         """Returns the sorted names of the groups with committed offsets, in one topic or in any."""
         return sorted({offset.group for offset in self._offsets("", topic)})
 
-    def check_group(self, group: str) -> None:
-        """Raises PermissionDenied unless this client's key may consume as a member of the group."""
+    def check_group(self, group: str) -> tuple[str, ...]:
+        """Raises PermissionDenied unless this client's key may consume as a member of the group.
+
+        Returns the names of the topics that the key may read. A name may end with "*".
+        """
         check_group_name(group)
         behind_all_topics = pb.TopicQuery(group=group, start_after="~")
-        self._namespace.call(methods.LIST_OFFSETS, behind_all_topics)
+        page = self._namespace.call(methods.LIST_OFFSETS, behind_all_topics)
+        return tuple(page.readable) or ("*",)  # An earlier release does not say.
 
     def store_membership(self, group: str, data: bytes) -> None:
         """Keeps a coordinator's description of a group's members for five minutes.
 
-        It can have 512 KiB, and empty data deletes it. Raises QuotaExceeded.
+        It can have 512 KiB, and empty data deletes it. A key can store, replace and read only
+        descriptions of members whose topics it may read. Raises QuotaExceeded.
         """
         check_membership(group, data)
         kind = ns.WriteOperation.STORE_MEMBERSHIP

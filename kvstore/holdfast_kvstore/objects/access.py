@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posixpath
+from collections.abc import Iterable
 from enum import StrEnum
 
 TOKEN_PREFIX = "hfk_"
@@ -41,6 +42,14 @@ PART_OF = {Action.CREATE: Action.WRITE, Action.DELETE_CURRENT: Action.DELETE}
 RULES_MARKER = "rules"
 """The only action beside a request's rules. An earlier release, which would overlook the rules and
 permit everything, refuses it."""
+
+
+def matches(name: str, patterns: Iterable[str]) -> bool:
+    """Returns whether `name` is one of `patterns`, which may end with "*"."""
+    return any(
+        name.startswith(pattern[:-1]) if pattern.endswith("*") else name == pattern
+        for pattern in patterns
+    )
 
 
 def token_of(key_id: str, secret: str) -> str:

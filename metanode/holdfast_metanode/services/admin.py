@@ -27,6 +27,7 @@ from holdfast_metanode.state.durable_demand import DurableDemand, DurableDemandC
 from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import space_info, tenant_info
+from holdfast_proto import accounts_pb2
 from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -156,7 +157,7 @@ class AdminService(AdminServicer):
 
     @audited("name")
     async def UpdateTenant(
-        self, request: meta.UpdateTenantRequest, context: Any
+        self, request: accounts_pb2.UpdateTenantRequest, context: Any
     ) -> meta.TenantReply:
         result = await self._propose(records.Command(update_tenant=request), request)
         with self._member.machine.view() as view:

@@ -14,8 +14,8 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.interceptor import TENANT_CALLER
 from holdfast_metanode.state.access import Caller, api_key_id, find_access_key
 from holdfast_metanode.state.view import StateView
+from holdfast_proto import accounts_pb2
 from holdfast_proto import command_pb2 as records
-from holdfast_proto import meta_pb2 as meta
 
 SITE_GATEWAY = "site-gateway"
 """The actor of the site gateway's own calls, with which it moves a tenant's chunks."""
@@ -32,8 +32,8 @@ def authenticate(member: MemberContext, view: StateView) -> tuple[records.Tenant
     wrong name and a wrong key, and PermissionDenied for a tenant that is suspended."""
     tenant, caller = SITE_CALLER.get() or _by_key(member, view)
     # The site gateway goes on replicating the data of a suspended tenant.
-    if tenant.state != meta.TENANT_STATE_ACTIVE and CALL.get().actor != SITE_GATEWAY:
-        is_suspended = tenant.state == meta.TENANT_STATE_SUSPENDED
+    if tenant.state != accounts_pb2.TENANT_STATE_ACTIVE and CALL.get().actor != SITE_GATEWAY:
+        is_suspended = tenant.state == accounts_pb2.TENANT_STATE_SUSPENDED
         raise PermissionDenied(
             f"tenant {tenant.name!r} is {'suspended' if is_suspended else 'being deleted'}: ask "
             "an operator",

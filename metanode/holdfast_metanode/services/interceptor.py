@@ -25,7 +25,7 @@ from holdfast_kvstore.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, split_token
+from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.secret import ReplayCache, Secret, body_digest, signed_time_s, verify
 from holdfast_kvstore.sites import LINK_TOKEN
 from holdfast_kvstore.spaces import check_name_length
@@ -188,7 +188,8 @@ class _Call:
                     target = act.target
                 answer = await behaviour(request, context)
                 if target is not None:
-                    audit.succeeded(self._actor, self.method, target, context.peer())
+                    actor = self._actor(self._audit.caller())
+                    audit.succeeded(actor, self.method, target, context.peer())
                     if self._audit.act is not None and not self._audit.is_in_command:
                         self._interceptor.count(self._audit.record())
                 return answer
@@ -234,7 +235,8 @@ class _Call:
             call.is_from_gateway = self._interceptor.is_gateway(token)
         self._interceptor.check(self, body)
         if self.service not in _TENANT_SERVICES:
-            call.actor, call.key = self._actor, (self.token_holder or "").partition(":")[2]
+            call.actor = self.token_holder or "cluster"
+            call.key = call.actor.partition(":")[2]
 
     def _act(self, rule: AuditRule, request: Any) -> AuditRecord:
         act = AuditRecord(
@@ -251,7 +253,8 @@ class _Call:
             act.tenant, act.volume = request.tenant, cleaned(getattr(request, "volume", ""))
         return act
 
-    def _count_refusal(self, error: HoldfastError) -> None:
+    def _count_refusal(self, error: HoldfastError) -> AuditRecord:
+        """Returns the record, from which all that an unknown caller claims has been removed."""
         record = self._audit.record()
         record.action = record.action or self.method.rpartition("/")[2]
         record.code, record.detail = error.code, error.message
@@ -259,23 +262,23 @@ class _Call:
             key_id, _ = split_token(str(self.key)) or ("", "")
             claim(record, str(self.metadata.get(TENANT, "")), key_id)
         self._interceptor.count(record)
+        return record
 
-    @property
-    def _actor(self) -> str:
-        if self.service in _TENANT_SERVICES:
-            if (token := split_token(str(self.key))) is not None:
-                return f"key:{token[0][:KEY_ID_CHARACTERS]}"
-            return f"tenant:{str(self.metadata.get(TENANT, ''))[:128]}"
-        return self.token_holder or "cluster"
+    def _actor(self, record: AuditRecord) -> str:
+        """Returns who the caller is, or claims to be, for a log line."""
+        if self.service not in _TENANT_SERVICES:
+            return self.token_holder or "cluster"
+        is_access_key = split_token(str(self.key)) is not None
+        return f"key:{record.key}" if is_access_key else f"tenant:{record.tenant}"
 
     async def _refuse(self, context: Any, error: HoldfastError, target: str | None = None) -> None:
         """Ends the call with `error`. `target` is None unless the call is audited."""
         if isinstance(error, Unauthenticated | PermissionDenied):
-            audit.denied(self._actor, self.method, context.peer(), error.message)
-            self._count_refusal(error)
+            record = self._count_refusal(error)
+            audit.denied(self._actor(record), self.method, context.peer(), record.detail)
         elif target is not None and not error.retryable:
-            audit.failed(self._actor, self.method, target, context.peer(), error.code)
-            self._count_refusal(error)
+            actor = self._actor(self._count_refusal(error))
+            audit.failed(actor, self.method, target, context.peer(), error.code)
         await end_with(context, error)
 
     async def _fail(self, context: Any, error: Exception) -> None:

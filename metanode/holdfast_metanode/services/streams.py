@@ -120,6 +120,7 @@ class StreamsService(StreamsServicer):
             if request.group:
                 limits.check_group_name(request.group)
                 caller.require_group(request.group)
+                page.readable.extend(caller.readable_topics)
             work = 0
             for topic in _covered(view.reader, caller, request, Action.READ):
                 if request.group:
@@ -143,7 +144,7 @@ class StreamsService(StreamsServicer):
             caller.require_group(request.group)
             now_ms = self._member.clock.unix_ms()
             data = memberships.read(view.reader, caller.tenant_number, request.group, now_ms)
-        return pb.StoredMembership(data=data)
+        return pb.StoredMembership(data=data if memberships.is_open_to(caller, data) else b"")
 
     @not_audited
     @schedules_itself

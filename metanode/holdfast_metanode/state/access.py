@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
-from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, Action
+from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, Action, matches
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.sites import moved
 from holdfast_metanode.state import key_history, rights, tables
 from holdfast_metanode.state.namespace.catalog import volume_of_id
-from holdfast_metanode.state.rights import Rule, VolumeRights, covers_everything, grants, matches
+from holdfast_metanode.state.rights import Rule, VolumeRights, covers_everything, grants
 from holdfast_metanode.state.sites.diverged import check_readable
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
@@ -171,6 +171,14 @@ class Caller:
         return not self.site and any(
             matches(name, rule.topics) or covers_everything(rule) for rule in self._granting(action)
         )
+
+    @property
+    def readable_topics(self) -> list[str]:
+        """The names of the topics that the key may read. A name may end with "*"."""
+        rules = list(self._granting(Action.READ))
+        if any(map(covers_everything, rules)):
+            return ["*"]
+        return sorted({name for rule in rules for name in rule.topics})
 
     def require_topic(self, name: str, action: Action | None = None) -> None:
         """Raises PermissionDenied unless the key covers a topic and permits `action` on it."""

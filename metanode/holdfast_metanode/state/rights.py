@@ -36,14 +36,6 @@ def has_topics(rule: Rule) -> bool:
     return bool(rule.topics) or covers_everything(rule)
 
 
-def matches(name: str, patterns: Iterable[str]) -> bool:
-    """Returns whether `name` is one of `patterns`, which may end with "*"."""
-    return any(
-        name.startswith(pattern[:-1]) if pattern.endswith("*") else name == pattern
-        for pattern in patterns
-    )
-
-
 class VolumeRights:
     """What one key may do in one volume. Every question names both the action and the path.
 

@@ -49,7 +49,7 @@ def test_a_tenant_sees_only_its_own_records(tenant, admin, audited_cluster, conn
     assert {usage.tenant for usage in tenant.cluster.audit.verify().logs} == {tenant.name}
     assert {"", audited_cluster.tenant} < {record.tenant for record in admin.audit.records()}
     limited = connect(key=tenant.cluster.keys.create(actions=["read", "list", "manage"]).token)
-    with pytest.raises(holdfast.PermissionDenied, match="own API key"):
+    with pytest.raises(holdfast.PermissionDenied, match="may not read the audit log"):
         limited.audit.page()
     with pytest.raises(holdfast.Unsupported, match="only an operator"):
         tenant.cluster.audit.set_retention(max_age_s=86_400)
@@ -150,3 +150,20 @@ def test_secrets_in_the_wrong_place_are_not_recorded(tenant, admin, audited_clus
     cluster_secret = load_secret(f"file:{audited_cluster.secret_path}").reveal().decode()
     for secret in (tenant.key[3:23], key.secret[:20], cluster_secret):
         assert secret not in text
+
+
+def test_a_secret_in_the_place_of_a_name_reaches_no_log(tenant, audited_cluster):
+    key = tenant.cluster.keys.create()
+    for name, token in (
+        (key.secret, key.id),
+        ("*", f"hfk_{key.secret}_{key.id}"),
+        (key.secret, key.token),
+    ):
+        with (
+            pytest.raises(holdfast.Unauthenticated),
+            holdfast.connect(audited_cluster.address, tenant=name, key=token) as cluster,
+        ):
+            cluster.volumes()
+    logs = "".join(path.read_text() for path in audited_cluster.directory.glob("*.log"))
+    assert f"key:{key.id}" in logs
+    assert key.secret[:16] not in logs

@@ -9,8 +9,8 @@ from holdfast.errors import QuotaExceeded
 from holdfast_metanode.commands.tenants import delete_tenant
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.accounting import census, owners
+from holdfast_proto import accounts_pb2
 from holdfast_proto import command_pb2 as records
-from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 from tests.client.volumes.in_process import DictTransfer, InProcess
 from tests.metanode.accounts import check_accounts, stored_accounts
@@ -84,7 +84,7 @@ def test_a_deleted_tenant_leaves_no_row_and_no_chunk_behind(monkeypatch):
     for _ in range(100):
         change_something(cluster, volumes, chance)
     marked = cluster.rig.apply(delete_tenant=records.DeleteTenant(name="t", with_data=True))
-    assert marked.tenant.state == meta.TENANT_STATE_DELETING
+    assert marked.tenant.state == accounts_pb2.TENANT_STATE_DELETING
     cluster.rig.now_ms += 8 * 86_400_000  # The queue of uploads is swept when they expire.
     cluster.collect_all()
     assert not accounts(cluster)
@@ -108,7 +108,9 @@ def test_a_refused_command_changes_nothing():
     cluster = InProcess()
     volume = cluster.volume("v", create=True)
     before = accounts(cluster)
-    limit = meta.UpdateTenantRequest(name="t", metadata_limit_bytes=before[1].metadata_bytes + 50)
+    limit = accounts_pb2.UpdateTenantRequest(
+        name="t", metadata_limit_bytes=before[1].metadata_bytes + 50
+    )
     cluster.rig.apply(update_tenant=limit)
     with pytest.raises(QuotaExceeded, match="share of the metadata"):
         volume.clone("copy")
@@ -119,7 +121,9 @@ def test_a_refused_command_changes_nothing():
 def test_the_results_that_are_kept_for_retries_are_charged_and_bounded():
     cluster = InProcess()
     rig = cluster.rig
-    rig.apply(update_tenant=meta.UpdateTenantRequest(name="t", metadata_limit_bytes=100_000))
+    rig.apply(
+        update_tenant=accounts_pb2.UpdateTenantRequest(name="t", metadata_limit_bytes=100_000)
+    )
     renewal = ns.WriteOperation(kind=ns.WriteOperation.RENEW, slices=[bytes(16)] * 500)
     batch = records.WriteFiles(principal=cluster.principal, operations=[renewal])
     for client in range(100):
@@ -131,3 +135,30 @@ def test_the_results_that_are_kept_for_retries_are_charged_and_bounded():
     for _ in range(10):
         cluster.collect()
     assert not accounts(cluster)
+
+
+@pytest.mark.parametrize("has_versions", [False, True])
+def test_deleting_the_trees_of_clones_adds_rows_only_while_there_is_room(has_versions):
+    cluster = InProcess()
+    volume = cluster.volume("v", create=True)
+    if has_versions:
+        volume.objects.configure(versioning="enabled")
+    volume.batch.put([(f"tree/{'x' * 400}{number}", b"") for number in range(1500)])
+    clones = [volume.clone(f"clone-{number}") for number in range(12)]
+    for clone in clones:
+        if has_versions:
+            clone.objects.configure(versioning="enabled")
+        clone.delete("tree", recursive=True)
+    limit_bytes = accounts(cluster)[1].metadata_bytes
+    update = accounts_pb2.UpdateTenantRequest(name="t", metadata_limit_bytes=limit_bytes)
+    cluster.rig.apply(update_tenant=update)
+    cluster.collect_all()
+    assert accounts(cluster)[1].metadata_bytes < 1.25 * limit_bytes + 1_000_000
+    assert any(clone.info().files for clone in clones)
+    update.metadata_limit_bytes = 0
+    cluster.rig.apply(update_tenant=update)
+    cluster.collect()
+    cluster.collect_all()
+    assert not cluster.rows(tables.PAUSED_ORPHANS)
+    for clone in clones:
+        assert clone.info().files == (3000 if has_versions else 0)

@@ -137,7 +137,8 @@ def test_tenants_that_use_every_feature_to_the_limit_leave_their_neighbor_workin
         use_everything(neighbor)
         account = cluster.describe_tenant().account
         assert account.has_default_share
-        assert account.metadata_limit_bytes <= account.metadata_bytes < 1.25 * STORE_BYTES / 4
+        # The leader has since moved some audit records and topics' records to the data nodes.
+        assert 0.8 * account.metadata_limit_bytes < account.metadata_bytes < 1.25 * STORE_BYTES / 4
     for name in greedy[0].volumes():
         greedy[0].delete_volume(name, force=True)
 

@@ -49,6 +49,8 @@ FORMS: dict[str, type[Message]] = {
     "SliceRecord": records.SliceRecord,
     "PoolRecord": records.PoolRecord,
     "AuditState": records.AuditState,
+    "AuditSegment": audit_pb2.AuditSegment,
+    "CensusRecord": records.CensusRecord,
     "AuditRecord": audit_pb2.AuditRecord,
     "AuditLogHead": audit_pb2.AuditLogHead,
     "VolumeRecord": namespace_pb2.VolumeRecord,

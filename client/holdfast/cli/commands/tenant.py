@@ -15,6 +15,7 @@ from holdfast.errors import InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_lookup_name
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.text import printable
+from holdfast_proto import accounts_pb2
 from holdfast_proto import meta_pb2 as pb
 
 app = typer.Typer(help="Manage tenants, API keys and quotas (operators).", no_args_is_help=True)
@@ -31,7 +32,10 @@ _COLUMNS = (
     "flash used",
 )
 _VOLUME_COLUMNS = ("volumes", "volume size", "files", "stored", "metadata")
-_STATES = {pb.TENANT_STATE_SUSPENDED: "suspended", pb.TENANT_STATE_DELETING: "deleting"}
+_STATES = {
+    accounts_pb2.TENANT_STATE_SUSPENDED: "suspended",
+    accounts_pb2.TENANT_STATE_DELETING: "deleting",
+}
 
 
 @app.command("create")
@@ -271,7 +275,7 @@ def delete(
         typer.confirm(f"Delete tenant {printable(name)}{data}?", abort=True)
     with connection_of(context).admin() as admin:
         tenant = admin.delete_tenant(name, with_data=with_data).tenant
-    if with_data and tenant.state == pb.TENANT_STATE_DELETING:
+    if with_data and tenant.state == accounts_pb2.TENANT_STATE_DELETING:
         say(f"deleting tenant {name}: it is listed until its data is gone and no backup needs it")
     else:
         say(f"deleted tenant {name}")

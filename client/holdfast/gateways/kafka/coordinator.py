@@ -10,9 +10,11 @@ from contextlib import contextmanager
 from kio.schema.errors import ErrorCode
 
 from holdfast.gateways._server.budget import Budget, Reservation
+from holdfast.gateways.kafka.codec import Request
 from holdfast.gateways.kafka.errors import KafkaError
-from holdfast.gateways.kafka.group import MEMBER_BYTES, Group
+from holdfast.gateways.kafka.group import MEMBER_BYTES, Group, Scope, covers
 from holdfast.gateways.kafka.peers import Peers
+from holdfast_kvstore.streams.subscriptions import subscribed
 
 _TICK_S = 0.1
 _LEASE_WAIT_S = 6.0
@@ -24,12 +26,15 @@ class Coordinator:
     """Used from one event loop. A group without members is forgotten; its offsets stay.
 
     It is remembered for as long as the cluster may describe its former members.
+
+    A key must neither see nor hold up the consumers of topics that it may not read. So one name can
+    stand for several `Group`s with disjoint topics, each of which rebalances on its own.
     """
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
         self._budget = Budget(_MEMORY_BYTES)
-        self._groups: dict[tuple[str, str], tuple[Group, Reservation]] = {}
+        self._groups: dict[tuple[str, str], dict[Group, Reservation]] = {}
         self._ticking: asyncio.Task[None] | None = None
 
     async def wait_for_lease(self, tenant: str, name: str) -> None:
@@ -44,41 +49,61 @@ class Coordinator:
         """Returns whether this gateway may act on a group now."""
         return self._peers.is_mine(tenant, name) and self._peers.has_lease()
 
-    def knows(self, tenant: str, name: str) -> bool:
-        """Returns whether a group is in this gateway's memory."""
-        return (tenant, name) in self._groups
-
     def adopt(self, tenant: str, name: str, group: Group) -> None:
         """Takes over a stored group, unless that has happened. Raises KafkaError."""
-        if group.members and not self.knows(tenant, name) and self.coordinates(tenant, name):
+        known = self._groups.get((tenant, name), ())
+        is_known = any(not it.topics or not it.topics.isdisjoint(group.topics) for it in known)
+        if group.members and not is_known and self.coordinates(tenant, name):
             self._keep(tenant, name, group, size := group.size_bytes()).resize(size)
 
-    def find(self, tenant: str, name: str) -> Group:
-        """Returns a group, or an empty one. Raises KafkaError if it is not coordinated here."""
+    def find(self, tenant: str, name: str, scope: Scope) -> list[Group]:
+        """Returns the groups of a name that a key may use, those with members first.
+
+        Raises KafkaError if they are not coordinated here.
+        """
         if not self._peers.is_mine(tenant, name):
             raise KafkaError(ErrorCode.not_coordinator)
         if not self._peers.has_lease():
             raise KafkaError(ErrorCode.coordinator_not_available)
-        entry = self._groups.get((tenant, name))
-        return entry[0] if entry else Group()
+        usable = (it for it in self._groups.get((tenant, name), ()) if covers(scope, it.topics))
+        return sorted(usable, key=lambda it: not it.members)
+
+    def place(self, tenant: str, request: Request, scope: Scope) -> Group:
+        """Returns the group for a JoinGroup request. Raises KafkaError.
+
+        Other groups that share a topic with it are dissolved, so that their members join it too.
+        """
+        topics = subscribed(request.protocol_type, (it.metadata for it in request.protocols))
+        usable = self.find(tenant, request.group_id, scope)
+        known = self._groups.get((tenant, request.group_id), ())
+        sharing = [it for it in known if not it.topics.isdisjoint(topics)]
+        if not covers(scope, topics) or any(it not in usable for it in sharing):
+            message = "the key may not read all topics of the members that it would work with"
+            raise KafkaError(ErrorCode.group_authorization_failed, message)
+        own = [it for it in usable if it.has(request)]
+        group = [*own, *sharing, *(it for it in usable if not it.outsiders(topics)), Group()][0]
+        for other in sharing:
+            if other is not group:
+                other.expel(other.members.values(), time.monotonic())
+        return group
 
     @contextmanager
-    def change(self, tenant: str, name: str, added_bytes: int = 0) -> Iterator[Group]:
-        """As `find`, and keeps the group afterwards. It may grow by `added_bytes`."""
-        group = self.find(tenant, name)
-        if self.knows(tenant, name) and not added_bytes:
-            yield group
+    def change(self, tenant: str, name: str, group: Group, added_bytes: int = 0) -> Iterator[None]:
+        """Keeps a group that is changed in this context. It may grow by `added_bytes`."""
+        if group in self._groups.get((tenant, name), ()) and not added_bytes:
+            yield
             return
         reservation = self._keep(tenant, name, group, added_bytes)
         try:
-            yield group
+            yield
         finally:
             reservation.resize(group.size_bytes())
 
-    def groups_of(self, tenant: str) -> dict[str, Group]:
-        """Returns the tenant's groups that have members."""
-        groups = self._groups.items()
-        return {key[1]: group for key, (group, _) in groups if key[0] == tenant and group.members}
+    def groups_of(self, tenant: str) -> dict[str, list[Group]]:
+        """Returns the tenant's groups that have members, by name."""
+        found = ((key[1], groups) for key, groups in self._groups.items() if key[0] == tenant)
+        active = {name: [it for it in groups if it.members] for name, groups in found}
+        return {name: groups for name, groups in active.items() if groups}
 
     def _keep(self, tenant: str, name: str, group: Group, added_bytes: int) -> Reservation:
         if not self._budget.has_room(tenant, added_bytes + 2 * MEMBER_BYTES):
@@ -86,8 +111,8 @@ class Coordinator:
             raise KafkaError(ErrorCode.group_max_size_reached, message)
         if self._ticking is None or self._ticking.done():
             self._ticking = asyncio.create_task(self._tick())
-        entry = (group, Reservation(self._budget, tenant))
-        return self._groups.setdefault((tenant, name), entry)[1]
+        groups = self._groups.setdefault((tenant, name), {})
+        return groups.setdefault(group, Reservation(self._budget, tenant))
 
     async def _tick(self) -> None:
         instances: set[str] = set()
@@ -95,7 +120,8 @@ class Coordinator:
             await asyncio.sleep(_TICK_S)
             now_s, has_lease = time.monotonic(), self._peers.has_lease()
             previous, instances = instances, self._peers.instances()
-            for key, (group, reservation) in list(self._groups.items()):
+            kept = [(key, *it) for key, groups in self._groups.items() for it in groups.items()]
+            for key, group, reservation in kept:
                 is_lost = instances != previous and not self._peers.is_mine(*key)
                 count = len(group.members)
                 if is_lost:
@@ -108,6 +134,8 @@ class Coordinator:
                 needed_until_s = max(group.not_before_s, group.stored_until_s)
                 if is_lost or (not group.members and now_s > needed_until_s):
                     reservation.resize(0)
-                    del self._groups[key]
+                    del self._groups[key][group]
+                    if not self._groups[key]:
+                        del self._groups[key]
                 elif len(group.members) != count:
                     reservation.resize(group.size_bytes())

@@ -6,6 +6,7 @@ import asyncio
 import math
 import uuid
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -13,6 +14,8 @@ from kio.schema.errors import ErrorCode
 
 from holdfast.gateways.kafka.codec import Request, Response
 from holdfast.gateways.kafka.errors import KafkaError
+from holdfast_kvstore.objects.access import matches
+from holdfast_kvstore.streams.subscriptions import subscribed, topics_of
 
 EMPTY, PREPARING, COMPLETING, STABLE = (
     "Empty",
@@ -26,8 +29,9 @@ _TAKEOVER_S = 3.5
 """How long it waits for members that were not stored: the clients' heartbeat interval."""
 TIMEOUT_S_MAX = 1800.0
 MEMBERS_MAX = 2048
-_TOPICS_MAX = 16_384
 MEMBER_BYTES = 2048
+Scope = tuple[str, ...]
+"""The names of the topics that a key may read. A name may end with "*"."""
 
 
 @dataclass(eq=False, slots=True)
@@ -47,6 +51,8 @@ class Member:
     knows_id: bool = False
     is_confirmed: bool = True
     """False while another coordinator may have replaced it."""
+    scope: Scope = ()
+    """Of its key; empty after a takeover, until it is heard from."""
     waiting: asyncio.Future[Response] | None = None
 
     @property
@@ -91,6 +97,30 @@ class Group:
         self.stored_until_s = -math.inf
         """The cluster may describe members of it until this time."""
         self._deadline_s = math.inf
+        self._topics: set[str] | None = None
+
+    @property
+    def topics(self) -> set[str]:
+        """The topics of all members. Only a key that may read them all can use the group."""
+        if self._topics is None:
+            metadata = {it for member in self.members.values() for it in member.protocols.values()}
+            self._topics = subscribed(self.protocol_type, metadata)
+        return self._topics
+
+    def has(self, request: Request) -> bool:
+        """Returns whether a request names one of its members."""
+        instance_id = getattr(request, "group_instance_id", None)
+        return request.member_id in self.members or self._static(instance_id) is not None
+
+    def outsiders(self, topics: set[str]) -> list[Member]:
+        """Returns the members that are not known to read all of `topics`."""
+        added = topics - self.topics
+        return [it for it in self.members.values() if not covers(it.scope, added)] if added else []
+
+    def expel(self, members: Iterable[Member], now_s: float) -> None:
+        """Removes members, which then try to join again."""
+        for member in list(members):
+            self._remove(member, now_s)
 
     def size_bytes(self) -> int:
         """Returns about how much memory it takes."""
@@ -100,12 +130,14 @@ class Group:
         )
 
     def join(
-        self, request: Request, client_id: str, host: str, now_s: float
+        self, request: Request, client_id: str, host: str, scope: Scope, now_s: float
     ) -> asyncio.Future[Response]:
         """Returns the future response to JoinGroup."""
         protocols = {it.name: it.metadata for it in request.protocols}
         instance_id = getattr(request, "group_instance_id", None)
         member = self._find(request, now_s) if request.member_id else self._static(instance_id)
+        outsiders = self.outsiders(subscribed(request.protocol_type, protocols.values()))
+        self.expel((it for it in outsiders if it is not member), now_s)
         others = [it.protocols for it in self.members.values() if it is not member]
         if not set(protocols).intersection(*others) or (
             others and request.protocol_type != self.protocol_type
@@ -129,7 +161,7 @@ class Group:
         member.session_s = request.session_timeout / 1000
         rebalance_ms = getattr(request, "rebalance_timeout", request.session_timeout)
         member.rebalance_s = min(rebalance_ms / 1000, TIMEOUT_S_MAX)
-        self.protocol_type = request.protocol_type
+        member.scope, self.protocol_type, self._topics = scope, request.protocol_type, None
         if not (is_unchanged and may_skip):
             self._rebalance(now_s)
         waiting = self._wait(member, now_s)
@@ -224,6 +256,7 @@ class Group:
     def _remove(self, member: Member, now_s: float) -> None:
         member.respond({"error_code": ErrorCode.unknown_member_id}, now_s)
         del self.members[member.id]
+        self._topics = None
         if self.members:
             self._rebalance(now_s)
         else:
@@ -270,21 +303,14 @@ class Group:
         }
 
 
+def covers(scope: Scope, topics: Iterable[str]) -> bool:
+    """Returns whether a key may read all of `topics`."""
+    return "*" in scope or all(matches(topic, scope) for topic in topics)
+
+
 def size_of(protocols: dict[str, bytes]) -> int:
     """Returns about how much memory a member's protocols take."""
     return sum(256 + len(name) + len(metadata) for name, metadata in protocols.items())
-
-
-def topics_of(subscription: bytes) -> set[str]:
-    """Returns the topics in a consumer's metadata, as far as it is well formed."""
-    topics, at = set(), 6
-    for _ in range(min(int.from_bytes(subscription[2:6]), _TOPICS_MAX)):
-        end = at + 2 + int.from_bytes(subscription[at : at + 2])
-        if end > len(subscription):
-            break
-        topics.add(subscription[at + 2 : end].decode(errors="replace"))
-        at = end
-    return topics
 
 
 def _topics(protocols: dict[str, bytes]) -> dict[str, set[str]]:

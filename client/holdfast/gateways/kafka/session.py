@@ -21,6 +21,7 @@ from holdfast.gateways.kafka.coordinator import Coordinator
 from holdfast.gateways.kafka.errors import FAILURES, KafkaError, error_fields
 from holdfast.gateways.kafka.fetcher import Fetcher
 from holdfast.gateways.kafka.flusher import Flusher
+from holdfast.gateways.kafka.group import Scope
 from holdfast.gateways.kafka.peers import Peers
 
 _THROTTLE_MS = 250
@@ -54,6 +55,8 @@ class Session:
         self.has_mechanism = False
         self.is_ending = False
         """Whether the connection is closed after the next response."""
+        self.scope: Scope = ()
+        """Known once a group has been checked."""
         self._checked_group = ("", 0.0)
 
     def log_in(self, caller: Caller) -> None:
@@ -62,11 +65,13 @@ class Session:
         self.fetcher = Fetcher(self.broker.backend, caller, self.broker.responses)
         self.flusher = self.broker.flushers.setdefault(caller, Flusher(self.broker.backend, caller))
 
-    async def check_group(self, name: str) -> None:
-        """Raises the cluster's error if the key may not use a group."""
+    async def check_group(self, name: str) -> Scope:
+        """Returns the topics that the key may read. Raises if it may not use the group."""
         if name != self._checked_group[0] or time.monotonic() > self._checked_group[1]:
-            await self.broker.backend.call(self.caller, lambda it: it.streams.check_group(name))
+            backend = self.broker.backend
+            self.scope = await backend.call(self.caller, lambda it: it.streams.check_group(name))
             self._checked_group = (name, time.monotonic() + _RECHECK_S)
+        return self.scope
 
 
 class Call:

@@ -22,6 +22,7 @@ from holdfast.gateways._server.rpc.service import Call, Methods, Service
 from holdfast.gateways.sql.announcer import Announcer
 from holdfast.gateways.sql.pool import WorkerPool
 from holdfast.gateways.sql.protocol import Job, QueryLimits
+from holdfast.gateways.sql.relays import Relays
 from holdfast_kvstore import flight
 from holdfast_kvstore.audit import host_of_peer
 from holdfast_kvstore.bearer import AUTHORIZATION, bearer_token
@@ -77,6 +78,7 @@ class SqlGateway:
         maintenance = maintenance or MaintenanceLimits(memory_bytes=limits.memory_bytes)
         self._maintainer = Maintainer(self._server.upstream, self._server.metrics, maintenance)
         self._pool = WorkerPool(self._server.upstream, limits, self._maintainer)
+        self._relays = Relays(self._server.upstream)
         self._actions = CallSlots(_ACTIONS_MAX)
         self._announcer: Announcer | None = None
         self.metrics = self._server.metrics
@@ -124,7 +126,7 @@ class SqlGateway:
             method,
             call.client.cluster.tenant,
             call.key,
-            host_of_peer(context.peer()),
+            self._relays.client_of(headers, host_of_peer(context.peer())),
             headers.get(flight.VOLUME_HEADER, ""),
             headers.get(flight.NAMESPACE_HEADER, "default"),
             token() if token else "",

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from holdfast_kvstore.errors import HoldfastError, InvalidArgument, NotFound, to_wire
+from holdfast_kvstore.errors import (
+    HoldfastError,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    to_wire,
+)
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
@@ -12,6 +18,7 @@ from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import SUMMARY, Summary, holds_records
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.leases import check_shapes, lease_slices
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.streams import memberships, offsets, producers, topics
 from holdfast_metanode.state.streams.log import TopicLog
 from holdfast_proto import namespace_pb2 as ns
@@ -79,9 +86,17 @@ def commit_offset(batch: Batch, operation: ns.WriteOperation, result: ns.Operati
 def store_membership(
     batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult
 ) -> None:
-    """Stores the members of a group. Whoever may join the group may do so."""
+    """Stores the members of a group. Those of topics that the key may not read are left alone."""
     caller = batch.caller
     caller.require_group(operation.group)
+    if caller.key is not None and batch.change.cluster().level >= levels.RECOVERY:
+        limits.check_membership(operation.group, operation.inline)
+        stored = memberships.read(batch.writer, caller.tenant_number, operation.group, batch.now_ms)
+        batch.other_work += (len(stored) + len(operation.inline)) >> 6
+        if not memberships.is_open_to(caller, operation.inline):
+            raise PermissionDenied("the key may not read all topics of the group's members")
+        if not memberships.is_open_to(caller, stored):
+            return
     memberships.store(
         batch.writer, caller.tenant_number, operation.group, operation.inline, batch.now_ms
     )

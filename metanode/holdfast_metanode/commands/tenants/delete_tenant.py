@@ -17,10 +17,9 @@ from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import records as sites
 from holdfast_metanode.state.streams.topics import topic_names
 from holdfast_metanode.store.interface import Reader
+from holdfast_proto import accounts_pb2, streams_pb2
 from holdfast_proto import command_pb2 as records
-from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
-from holdfast_proto import streams_pb2
 
 _RETRY_MS = 5_000
 _ROWS_PER_STEP = 1000
@@ -52,7 +51,7 @@ def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
                 tenant=tenant.name,
             )
     with change.savepoint():
-        tenant.state = meta.TENANT_STATE_DELETING
+        tenant.state = accounts_pb2.TENANT_STATE_DELETING
         change.put_tenant(tenant)
         if _delete_some(change, tenant.number):
             tenant.ClearField("state")

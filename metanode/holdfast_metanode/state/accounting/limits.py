@@ -5,8 +5,8 @@ from __future__ import annotations
 from holdfast_kvstore.errors import QuotaExceeded
 from holdfast_metanode.state.accounting.ledger import Account, account_of, census_of
 from holdfast_metanode.state.view import StateView
+from holdfast_proto import accounts_pb2
 from holdfast_proto import command_pb2 as records
-from holdfast_proto import meta_pb2 as meta
 
 
 def default_share(state_bytes_max: int, free_bytes: int) -> int:
@@ -57,9 +57,9 @@ class Allowance:
                 reason="storage_limit",
             )
 
-    def describe(self) -> meta.TenantAccount:
+    def describe(self) -> accounts_pb2.TenantAccount:
         """Returns the account as services send it."""
-        return meta.TenantAccount(
+        return accounts_pb2.TenantAccount(
             stored_bytes=self._used.stored_bytes,
             storage_limit_bytes=self._tenant.storage_limit_bytes,
             metadata_bytes=self._used.metadata_bytes,
@@ -70,7 +70,7 @@ class Allowance:
 
 def describe_account(
     view: StateView, tenant: records.TenantRecord, share_bytes: int
-) -> meta.TenantAccount | None:
+) -> accounts_pb2.TenantAccount | None:
     """Returns a tenant's account, or None if the cluster keeps none yet."""
     has_accounts = census_of(view.reader) is not None
     return Allowance(view, tenant, share_bytes).describe() if has_accounts else None

@@ -100,6 +100,7 @@ RULES: dict[bytes, Rule | None] = {
     tables.MERGE_QUEUE: _id_at(10),
     tables.MOVED_SNAPSHOTS: Rule(lambda _, value: int.from_bytes(value), is_by_id=True),
     tables.ORPHAN_QUEUE: _id_at(1),
+    tables.PAUSED_ORPHANS: _tenant_at(1),
     tables.POOLS: _tenant_at(1),
     tables.PRODUCER_QUEUE: _id_at(10),
     tables.READ_LEASES: _id_at(2),

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from itertools import islice
 
+from google.protobuf.message import DecodeError
+
 from holdfast_kvstore.errors import QuotaExceeded
+from holdfast_kvstore.objects.access import matches
 from holdfast_kvstore.streams import limits
+from holdfast_kvstore.streams.subscriptions import subscribed
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.store.interface import Reader, Writer
+from holdfast_proto.streams_pb2 import GroupMembership
 
 _ROW_BYTES = 1024
 """What a membership counts besides its data."""
@@ -18,6 +24,19 @@ def read(reader: Reader, tenant_number: int, group: str, now_ms: int) -> bytes:
     """Returns a group's membership, which is empty if it is absent or has expired."""
     row = reader.get(_key(tenant_number, group.encode())) or b""
     return row[8:] if int.from_bytes(row[:8]) > now_ms else b""
+
+
+def is_open_to(caller: Caller, data: bytes) -> bool:
+    """Returns whether the caller may read every topic to which a membership's members subscribe."""
+    scope = caller.readable_topics
+    if "*" in scope:
+        return True
+    try:
+        record = GroupMembership.FromString(data)
+    except DecodeError:
+        return True  # No gateway takes it for members.
+    metadata = {each for member in record.members for each in member.metadata}
+    return all(matches(topic, scope) for topic in subscribed(record.protocol_type, metadata))
 
 
 def store(writer: Writer, tenant_number: int, group: str, data: bytes, now_ms: int) -> None:

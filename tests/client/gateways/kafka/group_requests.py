@@ -11,7 +11,12 @@ from kio.schema.sync_group.v3.request import SyncGroupRequest, SyncGroupRequestA
 from tests.client.gateways.kafka.clients import WAIT_S, until_served
 
 
-def join(wire, group, instance=None, session_s=600, protocol="range"):
+def subscription(topics):
+    names = b"".join(len(name).to_bytes(2) + name.encode() for name in topics)
+    return bytes(2) + len(topics).to_bytes(4) + names if topics else b""
+
+
+def join(wire, group, instance=None, session_s=600, protocol="range", topics=()):
     request = JoinGroupRequest(
         group_id=group,
         session_timeout=timedelta(seconds=session_s),
@@ -19,7 +24,7 @@ def join(wire, group, instance=None, session_s=600, protocol="range"):
         member_id="",
         group_instance_id=instance,
         protocol_type="consumer",
-        protocols=(JoinGroupRequestProtocol(name=protocol, metadata=b""),),
+        protocols=(JoinGroupRequestProtocol(name=protocol, metadata=subscription(topics)),),
     )
     return until_served(lambda: wire.call(request))
 

@@ -12,31 +12,40 @@ from holdfast.errors import PermissionDenied
 from holdfast.gateways.kafka import membership
 from holdfast.gateways.kafka.codec import Request, Response
 from holdfast.gateways.kafka.errors import FAILURES, NO_TRANSACTIONS, KafkaError
-from holdfast.gateways.kafka.group import EMPTY, PREPARING, Group, size_of
+from holdfast.gateways.kafka.group import EMPTY, PREPARING, Group, covers, size_of
 from holdfast.gateways.kafka.peers import node_of
 from holdfast.gateways.kafka.session import Call
+from holdfast_kvstore.streams.subscriptions import CONSUMER
 
 _SESSION_MS = range(1000, 1_800_001)
 _NAME_MAX = 255
 _PROTOCOLS_MAX = 16
-_CONSUMER = "consumer"
 
 
-async def open_group(call: Call, name: str, *, waits: bool = True) -> Group:
-    """Returns a group, if the key may use it and this gateway coordinates it.
+async def open_groups(call: Call, name: str, *, waits: bool = True) -> list[Group]:
+    """Returns the groups of a name that the key may use, if this gateway coordinates them.
 
     With `waits`, the request is held during a takeover.
     """
     coordinator, tenant = call.broker.coordinator, call.tenant
-    await call.session.check_group(name)
+    scope = await call.session.check_group(name)
     if waits:
         await coordinator.wait_for_lease(tenant, name)
-    group = coordinator.find(tenant, name)
-    if not coordinator.knows(tenant, name):
+    groups = coordinator.find(tenant, name, scope)
+    if not groups:
         coordinator.adopt(tenant, name, await membership.load(call, name))
-    elif not group.storing.locked():
-        await membership.store(call, name, group)
-    return coordinator.find(tenant, name)
+    elif not groups[0].storing.locked():
+        await membership.store(call, name, groups[0])
+    return coordinator.find(tenant, name, scope)
+
+
+def group_of(call: Call, groups: list[Group], request: Request) -> Group:
+    """Returns the group of the member that a request names, or else any, which will refuse it."""
+    for group in groups:
+        if member := group.members.get(request.member_id):
+            member.scope = member.scope or call.session.scope
+            return group
+    return next((it for it in groups if it.has(request)), groups[0] if groups else Group())
 
 
 async def find_coordinator(call: Call, request: Request) -> Response:
@@ -48,7 +57,7 @@ async def find_coordinator(call: Call, request: Request) -> Response:
 
 async def join(call: Call, request: Request) -> Response:
     """Responds when all members have joined."""
-    await open_group(call, request.group_id)
+    await open_groups(call, request.group_id)
     if request.session_timeout not in _SESSION_MS:
         raise KafkaError(ErrorCode.invalid_session_timeout)
     names = [request.protocol_type, getattr(request, "group_instance_id", None) or ""]
@@ -56,16 +65,19 @@ async def join(call: Call, request: Request) -> Response:
     if not is_valid or max(map(len, names)) > _NAME_MAX:
         raise KafkaError(ErrorCode.inconsistent_group_protocol)
     size = 1 + size_of({it.name: it.metadata for it in request.protocols})
-    with call.broker.coordinator.change(call.tenant, request.group_id, size) as group:
-        joined = group.join(request, call.client_id, call.session.caller.host, monotonic())
+    coordinator, session = call.broker.coordinator, call.session
+    group = coordinator.place(call.tenant, request, session.scope)
+    with coordinator.change(call.tenant, request.group_id, group, size):
+        host = session.caller.host
+        joined = group.join(request, call.client_id, host, session.scope, monotonic())
     return await joined
 
 
 async def sync(call: Call, request: Request) -> Response:
     """Responds when the leader has sent the assignment, and it is stored."""
-    await open_group(call, request.group_id)
+    group = group_of(call, await open_groups(call, request.group_id), request)
     size = sum(len(it.assignment) for it in request.assignments)
-    with call.broker.coordinator.change(call.tenant, request.group_id, size) as group:
+    with call.broker.coordinator.change(call.tenant, request.group_id, group, size):
         synced = group.sync(request, monotonic())
     response = await synced
     await membership.store(call, request.group_id, group)
@@ -74,25 +86,25 @@ async def sync(call: Call, request: Request) -> Response:
 
 async def heartbeat(call: Call, request: Request) -> Response:
     """Extends a session, and tells the member of a rebalance."""
-    await open_group(call, request.group_id)
-    with call.broker.coordinator.change(call.tenant, request.group_id) as group:
+    group = group_of(call, await open_groups(call, request.group_id), request)
+    with call.broker.coordinator.change(call.tenant, request.group_id, group):
         group.check(request, request.generation_id, monotonic(), refused_in=PREPARING)
     return {}
 
 
 async def leave(call: Call, request: Request) -> Response:
     """Removes the sender, or from version 3 on the members that it names."""
-    group = await open_group(call, request.group_id)
+    groups, results = await open_groups(call, request.group_id), []
     if not hasattr(request, "members"):
-        group.leave(request, monotonic())
-    results = []
+        group_of(call, groups, request).leave(request, monotonic())
     for member in getattr(request, "members", ()):
         results.append(result := dict(vars(member)))
         try:
-            group.leave(member, monotonic())
+            group_of(call, groups, member).leave(member, monotonic())
         except KafkaError as error:
             result.update(call.failed(error))
-    await membership.store(call, request.group_id, group)
+    for group in groups:
+        await membership.store(call, request.group_id, group)
     return {"members": results}
 
 
@@ -100,15 +112,15 @@ async def describe(call: Call, request: Request) -> Response:
     """A group without members is Empty if it has committed offsets, and otherwise Dead."""
 
     async def describe_one(name: str) -> Response:
-        group = await open_group(call, name, waits=False)
-        if not group.members:
+        groups = await open_groups(call, name, waits=False)
+        if not groups or not (group := groups[0]).members:
             exists = await call.run(lambda cluster: cluster.streams.committed(name))
-            return {"group_state": EMPTY if exists else "Dead", "protocol_type": _CONSUMER}
+            return {"group_state": EMPTY if exists else "Dead", "protocol_type": CONSUMER}
         return {
             "group_state": group.state,
             "protocol_type": group.protocol_type,
             "protocol_data": group.protocol,
-            "members": [member.describe(group.protocol) for member in group.members.values()],
+            "members": [one.describe(it.protocol) for it in groups for one in it.members.values()],
         }
 
     results = []
@@ -123,25 +135,26 @@ async def describe(call: Call, request: Request) -> Response:
 async def list_groups(call: Call, request: Request) -> Response:
     """Lists the groups of this gateway. Clients ask every gateway."""
     active = call.broker.coordinator.groups_of(call.tenant)
+    topics = {name: [(it, it.topics) for it in groups] for name, groups in active.items()}
 
-    def visible(cluster: Cluster) -> set[str]:
-        names = set(cluster.streams.groups())
-        for name in active.keys() - names:
+    def visible(cluster: Cluster) -> dict[str, Group]:
+        found = {name: Group() for name in cluster.streams.groups()}
+        for name, parts in topics.items():
             with suppress(PermissionDenied):
-                cluster.streams.check_group(name)
-                names.add(name)
-        return names
+                scope = cluster.streams.check_group(name)
+                if usable := [group for group, names in parts if covers(scope, names)]:
+                    found[name] = usable[0]
+        return found
 
     states = {state.lower() for state in getattr(request, "states_filter", ())}
     groups = [
         {
             "group_id": name,
-            "protocol_type": group.protocol_type or _CONSUMER,
+            "protocol_type": group.protocol_type or CONSUMER,
             "group_state": group.state,
         }
-        for name in sorted(await call.run(visible))
+        for name, group in sorted((await call.run(visible)).items())
         if call.broker.peers.is_mine(call.tenant, name)
-        for group in [active.get(name) or Group()]
         if not states or group.state.lower() in states
     ]
     return {"groups": groups}
@@ -151,7 +164,7 @@ async def delete(call: Call, request: Request) -> Response:
     """Deletes the committed offsets of groups that have no members."""
 
     async def delete_one(name: str) -> None:
-        if (await open_group(call, name, waits=False)).members:
+        if any(it.members for it in await open_groups(call, name, waits=False)):
             raise KafkaError(ErrorCode.non_empty_group)
         await call.run(lambda cluster: cluster.streams.delete_group(name))
 

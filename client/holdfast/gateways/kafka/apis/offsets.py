@@ -10,11 +10,11 @@ from kio.schema.errors import ErrorCode
 from holdfast import Cluster
 from holdfast.errors import NotFound
 from holdfast.gateways.kafka import membership
-from holdfast.gateways.kafka.apis.groups import open_group
+from holdfast.gateways.kafka.apis.groups import group_of, open_groups
 from holdfast.gateways.kafka.apis.records import by_topic
 from holdfast.gateways.kafka.codec import Request, Response
 from holdfast.gateways.kafka.errors import FAILURES, KafkaError
-from holdfast.gateways.kafka.group import COMPLETING, topics_of
+from holdfast.gateways.kafka.group import COMPLETING
 from holdfast.gateways.kafka.session import Call
 
 _NONE = {"committed_offset": -1, "metadata": ""}
@@ -50,8 +50,9 @@ async def _check_member(call: Call, request: Request) -> None:
         with suppress(KafkaError):
             stored.check(request, generation, monotonic(), refused_in=COMPLETING)
             return
-    if (await open_group(call, name)).members or generation >= 0:
-        with coordinator.change(call.tenant, name) as group:
+    group = group_of(call, await open_groups(call, name), request)
+    if group.members or generation >= 0:
+        with coordinator.change(call.tenant, name, group):
             group.check(request, generation, monotonic(), refused_in=COMPLETING)
 
 
@@ -77,13 +78,7 @@ async def fetch(call: Call, request: Request) -> Response:
 
 async def delete(call: Call, request: Request) -> Response:
     """Deletes offsets of topics to which no member subscribes."""
-    group = await open_group(call, request.group_id)
-    subscribed = {
-        topic
-        for member in group.members.values()
-        for metadata in member.protocols.values()
-        for topic in topics_of(metadata)
-    }
+    subscribed = set().union(*(it.topics for it in await open_groups(call, request.group_id)))
 
     def delete_one(cluster: Cluster, topic: str, partition: int) -> None:
         if topic in subscribed:
