@@ -1,6 +1,6 @@
 """What a caller claims before it is authenticated. People swap fields, so any may hold a secret.
 
-Only `ClientCache` and `RefusalReporter` pass claims on to the cluster, which logs and audits them.
+Only `ClientCache` and `RefusalReporter` handle claims. The cluster logs only names that it knows.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def with_loggable_id(key: str) -> str:
 
 def loggable_tenant(name: str) -> str:
     """Returns a tenant's name, or nothing if it could be a secret. Raises InvalidArgument."""
-    if name in ("", ANY_TENANT) or _SECRET.search(name):
+    if name in ("", ANY_TENANT):
         return ""
     try:
         check_name("tenant", name)
@@ -40,4 +40,4 @@ def loggable_tenant(name: str) -> str:
         raise InvalidArgument(
             "the tenant's name is not valid: it has only letters, digits, '.', '_', '-' and '/'"
         ) from None
-    return name
+    return "" if _SECRET.search(name) else name

@@ -69,16 +69,19 @@ class ClientCache:
             raise Unauthenticated(
                 "the bearer token is malformed: pass a tenant's API key or an access key's token"
             )
-        sent = loggable_tenant(tenant)
-        entry = self._acquire((sent, with_loggable_id(key)))
+        name = "" if tenant == ANY_TENANT else tenant
+        is_quotable = loggable_tenant(tenant) == name
+        entry = self._acquire((name, with_loggable_id(key)))
         try:
             self._authenticate(entry)
-            if tenant not in (sent, ANY_TENANT, entry.client.cluster.tenant):
-                raise Unauthenticated("the key does not belong to the tenant that was named")
             yield entry.client
         except Unauthenticated:
             self._forget(entry)
-            raise
+            if is_quotable:
+                raise
+            raise Unauthenticated(
+                "the key is not valid, or does not belong to the tenant that was named"
+            ) from None
         finally:
             self._release(entry)
 
