@@ -210,10 +210,10 @@ class MapWatch:
                 life_s = self._renew(renewal.binding)
             except NotFound as error:
                 self._forget(renewal, error)
-            except (Unauthenticated, PermissionDenied) as error:
-                self._live().fail(error)
-                raise
             except HoldfastError as error:
+                if _is_final(error):
+                    self._live().fail(error)
+                    raise
                 # Tickets outlive this pause; the map is followed meanwhile.
                 _LOG.info("failed to renew a ticket, will retry: %s", error)
                 renewal.due_s = _now_s() + RETRY_S_MAX
@@ -298,3 +298,9 @@ def join_all(deadline_s: float) -> None:
 def _now_s() -> float:
     """Monotonic seconds that count on while the machine is suspended, as tickets run out then."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def _is_final(error: HoldfastError) -> bool:
+    """Returns whether the cluster will never accept the key again. A suspension can end."""
+    is_refusal = isinstance(error, Unauthenticated | PermissionDenied)
+    return is_refusal and error.details.get("reason") != "suspended"

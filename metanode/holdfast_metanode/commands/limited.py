@@ -28,7 +28,6 @@ _EXEMPT = frozenset(
         "delete_volume",
         "merge_segments",
         "revoke_access_key",
-        "rollback_volume",
         # Evidence and recovery must not depend on a tenant's room.
         "append_audit",
         "change_audit",
@@ -51,12 +50,17 @@ def is_held_to_limits(command: records.Command) -> bool:
     name = command.WhichOneof("operation")
     if name == "change_sites":
         return command.change_sites.WhichOneof("command") in _LIMITED_AT_SITES
+    if name == "update_volume":  # Numbers take no room, and lowering them is a way to make some.
+        return command.update_volume.request.HasField("settings")
+    if name == "update_topic":
+        return bool(command.update_topic.request.properties)
     return name not in _EXEMPT
 
 
 @contextmanager
-def within_limits(change: Change, ledger: Ledger) -> Iterator[None]:
+def within_limits(change: Change, ledger: Ledger, operation: str) -> Iterator[None]:
     """Raises QuotaExceeded, and undoes the changes made in it, if a tenant had no room for them."""
+    may_use_margin = operation == "rollback_volume"  # It adds a little, and may free much.
     with change.savepoint():
         yield
         for tenant_number, growth in ledger.settle().items():
@@ -64,9 +68,8 @@ def within_limits(change: Change, ledger: Ledger) -> Iterator[None]:
                 allowance = change.allowance(tenant_number)
             except NotFound:
                 continue
-            if (growth.metadata_bytes > 0 and allowance.is_full()) or (
-                growth.metadata_bytes == 0 and allowance.is_overdrawn()
-            ):
+            is_beyond = allowance.is_overdrawn() if may_use_margin else allowance.is_full()
+            if growth.metadata_bytes > 0 and is_beyond:
                 raise allowance.refusal()
             if growth.stored_bytes > 0:
                 allowance.check_storage(Account(0, -growth.stored_bytes), growth.stored_bytes)

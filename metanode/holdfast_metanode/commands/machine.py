@@ -177,7 +177,7 @@ class StateMachine:
                 check_level(command, change.cluster().level)
             _find_audited_tenant(change, command)
             is_limited = ledger.is_active and is_held_to_limits(command)
-            with within_limits(change, ledger) if is_limited else nullcontext():
+            with within_limits(change, ledger, name) if is_limited else nullcontext():
                 result = OPERATIONS[name].handler(change, getattr(command, name))
             self.appended_to |= change.appended_to
             if command.HasField("audit") and change.is_audited:

@@ -14,7 +14,7 @@ from holdfast_kvstore.sites import ROUTE, WAIT
 from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.limited import keeps_accounts
-from holdfast_metanode.commands.volumes.collect_garbage import has_work, resumable_orphans
+from holdfast_metanode.commands.volumes.collect_garbage import has_work
 from holdfast_metanode.controller.merger import Merger
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import census
@@ -92,7 +92,6 @@ class Collector:
         with self._member.machine.view() as view:
             is_due = has_work(view.reader, self._member.clock.unix_ms())
             is_due = is_due or (keeps_accounts(view) and not census.is_complete(view.reader))
-            is_due = is_due or bool(resumable_orphans(view, self._member.share_bytes()))
         if is_due:
             await self._propose(records.CollectGarbage())
         return is_due

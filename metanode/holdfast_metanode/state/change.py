@@ -21,8 +21,7 @@ class Change(StateView):
     def __init__(self, writer: Writer, cache: MapCache, now_ms: int, share_bytes: int = 0) -> None:
         super().__init__(writer, cache)
         self._writer = writer
-        self.share_bytes = share_bytes
-        """What a tenant without a limit of its own may use of the store; 0 for no limit."""
+        self._share_bytes = share_bytes
         self.now_ms = now_ms
         """The command's stamp, never less than that of a command before it; Unix ms."""
         self.is_audited = True
@@ -49,7 +48,7 @@ class Change(StateView):
 
     def allowance(self, tenant_number: int) -> Allowance:
         """Returns a tenant's account and limits. Raises NotFound."""
-        return Allowance(self, self.tenant_of_number(tenant_number), self.share_bytes)
+        return Allowance(self, self.tenant_of_number(tenant_number), self._share_bytes)
 
     @property
     def growth(self) -> Account:

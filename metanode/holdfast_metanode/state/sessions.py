@@ -24,7 +24,7 @@ CLIENT_ID_BYTES_MAX = 64
 _SEEN_STEP_MS = 60_000
 _EXPIRED_PER_COMMAND_MAX = 4
 _RESULT_ROW_BYTES = 128
-_ERROR_BYTES = 512
+_ERROR_BYTES = 160
 
 
 def charge_of(result: records.Result) -> int:

@@ -15,7 +15,9 @@ _numbers = itertools.count()
 
 @pytest.fixture(scope="package")
 def small_store():
-    layout = holdfast.LocalLayout(arena_mib=64, flash_mib=256, gc_grace_s=2, down_after_ms=15_000)
+    layout = holdfast.LocalLayout(
+        arena_mib=64, flash_mib=256, gc_grace_s=2, ticket_life_s=5, down_after_ms=15_000
+    )
     with holdfast.LocalCluster(layout) as running:
         member = running.members[0]
         member.stop()

@@ -152,7 +152,8 @@ def test_deleting_the_trees_of_clones_adds_rows_only_while_there_is_room(has_ver
     limit_bytes = accounts(cluster)[1].metadata_bytes
     update = accounts_pb2.UpdateTenantRequest(name="t", metadata_limit_bytes=limit_bytes)
     cluster.rig.apply(update_tenant=update)
-    cluster.collect_all()
+    for _ in range(50):
+        cluster.collect()
     assert accounts(cluster)[1].metadata_bytes < 1.25 * limit_bytes + 1_000_000
     assert any(clone.info().files for clone in clones)
     update.metadata_limit_bytes = 0
@@ -162,3 +163,59 @@ def test_deleting_the_trees_of_clones_adds_rows_only_while_there_is_room(has_ver
     assert not cluster.rows(tables.PAUSED_ORPHANS)
     for clone in clones:
         assert clone.info().files == (3000 if has_versions else 0)
+
+
+def limit_to(cluster, share):
+    """Sets the tenant's limit to a share of what it uses."""
+    limit_bytes = int(share * accounts(cluster)[1].metadata_bytes)
+    cluster.rig.apply(
+        update_tenant=accounts_pb2.UpdateTenantRequest(name="t", metadata_limit_bytes=limit_bytes)
+    )
+    return limit_bytes
+
+
+def test_deletes_in_clones_and_rollbacks_stop_at_the_margin():
+    cluster = InProcess()
+    volume, names = cluster.volume("v", create=True), [f"{'x' * 200}{n}" for n in range(200)]
+    volume.batch.put([(name, b"") for name in names])
+    volume.snapshot("s")
+    clones = [volume.clone(f"clone-{number}") for number in range(5)]
+    limit_bytes = limit_to(cluster, 1.0)
+    outcomes = [it for clone in clones for it in clone.batch.delete(names, return_exceptions=True)]
+    assert "this delete would add rows" in str(outcomes[-1])
+    assert len(list(clones[-1].list())) == len(names)
+    with pytest.raises(QuotaExceeded):
+        for _ in range(1000):
+            volume.rollback("s")
+    assert accounts(cluster)[1].metadata_bytes < 1.25 * limit_bytes
+
+
+@pytest.mark.parametrize("remedy", ["files", "changes_kept", "snapshot", "versions"])
+def test_an_overdrawn_tenant_can_make_room(remedy):
+    cluster = InProcess()
+    volume = cluster.volume("v", create=True, changes_kept=10_000 * (remedy == "changes_kept"))
+    if remedy == "versions":
+        volume.objects.configure(versioning="enabled")
+    names = [f"tree/{0 if remedy == 'changes_kept' else number}" for number in range(3000)]
+    volume.batch.put([(name, bytes(300)) for name in names])
+    if remedy == "snapshot":
+        volume.snapshot("s")
+    if remedy in ("snapshot", "versions"):
+        volume.delete("tree", recursive=True)
+    limit_to(cluster, 0.2)
+    cluster.collect()
+    with pytest.raises(QuotaExceeded):
+        volume.put("file", b"")
+    if remedy == "files":
+        volume.truncate(names[0], 0)
+        volume.batch.delete(names)
+    elif remedy == "changes_kept":
+        volume.update(changes_kept=10)
+    elif remedy == "snapshot":
+        volume.delete_snapshot("s")
+    for _ in range(100):
+        cluster.collect()
+        for it in volume.objects.list_page(versions=True).objects if remedy == "versions" else ():
+            volume.objects.delete(it.key, it.version)
+    volume.put("file", b"")
+    assert volume.info().files == 1 + (remedy == "changes_kept")

@@ -3,6 +3,7 @@
 import itertools
 import json
 import random
+from contextlib import suppress
 
 import pytest
 
@@ -196,6 +197,16 @@ def test_a_suspended_tenant_is_refused_until_it_is_resumed(small_store, new_tena
     run, volume = runner(small_store, tmp_path / "context"), cluster.volume("v", create=True)
     volume.put("file", b"x" * 5000)
     agent = holdfast.connect(small_store.address, key=cluster.keys.create().token)
+
+    def is_renewal_refused():
+        refusals = small_store.admin.audit.records(tenant=cluster.tenant, action="Authenticate")
+        return any(it.actor.startswith("tenant:") for it in refusals)
+
+    def is_readable():
+        with suppress(holdfast.HoldfastError):
+            return volume.get("file") == b"x" * 5000
+        return False
+
     run("tenant", "suspend", cluster.tenant)
     for call in (
         lambda: volume.get("file"),
@@ -208,8 +219,9 @@ def test_a_suspended_tenant_is_refused_until_it_is_resumed(small_store, new_tena
             call()
     use_everything(neighbor)
     assert f"{cluster.tenant} (suspended)" in run("tenant", "list").stdout
+    wait_for("a refused renewal", is_renewal_refused, 60)
     run("tenant", "resume", cluster.tenant)
-    assert volume.get("file") == b"x" * 5000
+    wait_for("new tickets", is_readable, 60)
     use_everything(cluster)
     with agent:
         assert agent.volumes()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from contextlib import suppress
 
 import structlog
 
@@ -75,13 +76,22 @@ FILE_OPERATIONS = {
 }
 
 
+class _OverdrawnError(Exception):
+    """Undoes a batch, which is then applied again without its deletes."""
+
+
 @declare("write_files", level=levels.VOLUMES)
 def apply(change: Change, command: records.WriteFiles) -> records.Result:
     """Raises NotFound for the tenant, and Unauthenticated for a revoked or expired key."""
     change.tenant_of_number(command.principal.tenant_number)
     try:
+        with suppress(_OverdrawnError), change.writer.savepoint():
+            outcome = _apply_all(batch := Batch(change, command), command)
+            if batch.has_overdrawn_by_removing:
+                raise _OverdrawnError
+            return outcome
         with change.writer.savepoint():
-            return _apply_all(Batch(change, command), command)
+            return _apply_all(Batch(change, command, may_remove=False), command)
     # Tenants choose this input. A bug that it provokes must not stop every member, at every start.
     except (ArithmeticError, AssertionError, LookupError, TypeError, ValueError, struct.error):
         _LOG.exception("a batch of file operations failed unexpectedly and was undone")

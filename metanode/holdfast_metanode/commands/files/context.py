@@ -27,14 +27,17 @@ STORE_FULL = (
     "the metadata store is full: delete files, or raise raft.state_bytes_max on every metadata node"
 )
 _Kind = ns.WriteOperation
-_ALWAYS_ALLOWED = (_Kind.DELETE, _Kind.ABORT_UPLOAD, _Kind.RENEW, _Kind.RENEW_SESSION)
+_RENEWALS = (_Kind.RENEW, _Kind.RENEW_SESSION)
+_REMOVALS = (_Kind.DELETE, _Kind.ABORT_UPLOAD, _Kind.TRUNCATE)
 _SLICE_ROWS_BYTES = 160
 
 
 class Batch:
     """One `WriteFiles` command while it is applied. `save` must be called at the end."""
 
-    def __init__(self, change: Change, command: records.WriteFiles) -> None:
+    def __init__(
+        self, change: Change, command: records.WriteFiles, may_remove: bool = True
+    ) -> None:
         writer, now_ms = change.writer, change.now_ms
         self.change = change
         self.writer = writer
@@ -51,6 +54,8 @@ class Batch:
         self._ids = 0
         self._is_store_full = command.store_full
         self._allowance = change.allowance(self.caller.tenant_number)
+        self._may_remove = may_remove
+        self._has_removed = False
         self._locks: dict[int, Locks] = {}
         self.usage = catalog.usage_of(writer, self.caller.tenant_number)
         self._editors: dict[int, Editor] = {}
@@ -74,12 +79,24 @@ class Batch:
             raise self._allowance.refusal()
 
     def check_margin(self, operation: ns.WriteOperation) -> None:
-        """Raises QuotaExceeded if the tenant is overdrawn, unless `operation` deletes or renews."""
+        """Raises QuotaExceeded if the tenant is overdrawn, unless `operation` removes or renews."""
         is_unlock = operation.kind == operation.LOCK and operation.lock.mode == ns.FileLock.UNLOCK
-        if operation.kind in _ALWAYS_ALLOWED or is_unlock:
-            return
-        if self._allowance.is_overdrawn(self.change.growth.metadata_bytes):
+        if operation.kind in _REMOVALS:
+            self._has_removed = True
+            if not self._may_remove:
+                raise self._allowance.refusal_of_delete()
+        elif (
+            operation.kind not in _RENEWALS
+            and not is_unlock
+            and self._allowance.is_overdrawn(self.change.growth.metadata_bytes)
+        ):
             raise self._allowance.refusal()
+
+    @property
+    def has_overdrawn_by_removing(self) -> bool:
+        """Whether its deletes must be undone. They add rows in a clone, or with versioning."""
+        added_bytes = self.change.growth.metadata_bytes
+        return self._has_removed and added_bytes > 0 and self._allowance.is_overdrawn(added_bytes)
 
     def check_storage(self, owner: SliceOwner, shapes: Sequence[ns.SliceShape]) -> None:
         """Raises QuotaExceeded unless the tenant has room for slices of these shapes."""

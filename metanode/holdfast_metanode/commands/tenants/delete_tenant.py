@@ -50,6 +50,8 @@ def apply(change: Change, operation: records.DeleteTenant) -> records.Result:
                 "(`holdfast site unlink`)",
                 tenant=tenant.name,
             )
+    if tenant.state == accounts_pb2.TENANT_STATE_DELETING:
+        _check_backups(change, tenant)  # A repeated command says what the deletion waits for.
     with change.savepoint():
         tenant.state = accounts_pb2.TENANT_STATE_DELETING
         change.put_tenant(tenant)

@@ -2,28 +2,27 @@
 
 from __future__ import annotations
 
-from itertools import islice
+from collections.abc import Iterator
+from itertools import islice, takewhile
 
-from holdfast_kvstore.errors import NotFound
 from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.tenants.delete_tenant import due_tenant, sweep_tenants
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
 from holdfast_metanode.state import backups, levels, tables
-from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.change_log import dropped_position
 from holdfast_metanode.state.namespace.editor import Editor, queue_orphans
 from holdfast_metanode.state.namespace.layer_sweep import drop_if_hidden, sweep_layer
-from holdfast_metanode.state.namespace.layers import get_layer
 from holdfast_metanode.state.namespace.orphans import sweep_orphans
+from holdfast_metanode.state.namespace.rows import ORPHAN
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.state.namespace.uploads import WritableUploads, first_expired_upload
+from holdfast_metanode.state.namespace.versions import scan_archive
 from holdfast_metanode.state.streams.sweep import has_stream_garbage, sweep_streams
-from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
-from holdfast_proto import namespace_pb2 as ns
 
 _BUDGET = 2000
 """Rows for each kind of work in one step."""
@@ -37,6 +36,7 @@ def has_work(reader: Reader, now_ms: int) -> bool:
     is_queued = is_queued or has_stream_garbage(reader, now_ms)
     is_queued = is_queued or backups.first_ended(backups.backup_table(reader), now_ms) is not None
     is_queued = is_queued or due_tenant(reader, now_ms) is not None
+    is_queued = is_queued or any(_due_pauses(reader, now_ms))
     return is_queued or first_expired_upload(reader, now_ms) is not None
 
 
@@ -85,49 +85,51 @@ def _forget_slices(change: Change, slices: Slices, command: records.CollectGarba
         slices.postpone(slice_id, _POSTPONED_MS)
 
 
-def resumable_orphans(view: StateView, share_bytes: int) -> bytes | None:
-    """Returns the prefix of the paused sweeps of a tenant that has room again, or is gone."""
-    start = b""
-    while row := next(view.reader.scan(tables.PAUSED_ORPHANS, start), None):
-        number = tables.u32_of(row[0])
-        try:
-            is_full = Allowance(view, view.tenant_of_number(number), share_bytes).is_full()
-        except NotFound:
-            is_full = False
-        if not is_full:
-            return tables.u32_key(tables.PAUSED_ORPHANS, number)
-        start = (number + 1).to_bytes(4)
-    return None
+def _due_pauses(reader: Reader, now_ms: int) -> Iterator[bytes]:
+    keys = (key for key, _ in reader.scan(tables.PAUSED_ORPHANS))
+    return takewhile(lambda key: tables.u64_of(key) <= now_ms, keys)
 
 
 def _resume_orphans(change: Change) -> None:
-    if prefix := resumable_orphans(change, change.share_bytes):
-        for key, _ in list(islice(change.reader.scan(prefix), _BUDGET // 4)):
-            change.writer.delete(key)
-            if volume := catalog.volume_of_id(change.reader, int.from_bytes(key[len(prefix) :])):
-                queue_orphans(change.writer, volume)
+    for key in list(islice(_due_pauses(change.reader, change.now_ms), _BUDGET // 8)):
+        change.writer.delete(key)
+        if volume := catalog.volume_of_id(change.reader, int.from_bytes(key[9:])):
+            queue_orphans(change.writer, volume)
 
 
-def _must_pause(change: Change, volume: ns.VolumeRecord) -> bool:
-    """A sweep adds rows if it keeps versions, or hides the files of a snapshot or clone."""
-    adds_rows = volume.versioning or get_layer(change.reader, volume.layer).parent
-    return bool(adds_rows) and change.allowance(volume.tenant_number).is_overdrawn()
+def _must_pause(change: Change, editor: Editor) -> bool:
+    """A sweep adds rows if it hides the files of a snapshot or clone, or keeps versions.
+
+    In the second case it goes on whenever the tenant has deleted the versions that it can see.
+    """
+    if not change.allowance(editor.volume.tenant_number).is_overdrawn():
+        return False
+    has_versions = next(scan_archive(editor.tree, b""), None) is not None
+    has_orphans = any(value for _, value in islice(editor.rows.scan(ORPHAN), _BUDGET))
+    return has_orphans and (editor.rows.depth > 1 or has_versions)
 
 
 def _sweep_orphans(change: Change, slices: Slices, volume_id: int, budget: int) -> int:
-    writer, now_ms = change.writer, change.now_ms
+    """From level 9 on, this also drops the changes beyond a `changes_kept` that was lowered."""
+    writer, queue_key = change.writer, tables.u64_key(tables.ORPHAN_QUEUE, volume_id)
     volume = catalog.volume_of_id(writer, volume_id)
-    if volume is None or (keeps_accounts(change) and _must_pause(change, volume)):
-        writer.delete(tables.u64_key(tables.ORPHAN_QUEUE, volume_id))
-        if volume is not None:
-            paused = tables.u32_key(tables.PAUSED_ORPHANS, volume.tenant_number)
-            writer.put(tables.u64_key(paused, volume_id), b"")
+    if volume is None:
+        writer.delete(queue_key)
         return 0
     usage = catalog.usage_of(writer, volume.tenant_number)
-    editor, touched = Editor(writer, volume, usage, slices, now_ms), slices.touched
-    done = sweep_orphans(editor, budget)
+    editor, touched = Editor(writer, volume, usage, slices, change.now_ms), slices.touched
+    if keeps_accounts(change) and _must_pause(change, editor):
+        paused = tables.u64_key(tables.PAUSED_ORPHANS, change.now_ms + _POSTPONED_MS)
+        writer.put(tables.u64_key(paused, volume_id), b"")
+        writer.delete(queue_key)
+        done = 4 * editor.rows.depth
+    else:
+        done = sweep_orphans(editor, budget)
     editor.save()
     catalog.put_usage(writer, volume.tenant_number, usage)
+    if keeps_accounts(change) and volume.position_dropped < dropped_position(volume):
+        writer.put(queue_key, writer.get(queue_key) or b"")
+        done += budget
     return done + slices.touched - touched
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import InvalidArgument
+from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes.requests import (
     apply_settings,
@@ -13,6 +14,7 @@ from holdfast_metanode.commands.volumes.requests import (
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.editor import queue_orphans
 from holdfast_metanode.state.namespace.settings import update_settings
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -35,5 +37,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
             raise InvalidArgument(f"versioning state {versioning} is not known")
         volume.versioning = versioning
     update_settings(change.writer, volume, request)
+    if request.HasField("changes_kept") and keeps_accounts(change):
+        queue_orphans(change.writer, volume)  # Their sweep also trims the change log.
     catalog.put_volume(change.writer, volume)
     return records.Result(volume=volume)

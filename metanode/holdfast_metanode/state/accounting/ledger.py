@@ -69,6 +69,7 @@ class Ledger:
         self._stored_bytes: Counter[int] = Counter()
         self._id_bytes: Counter[int] = Counter()
         self._id_rows: Counter[int] = Counter()
+        self._audit_bytes: Counter[int] = Counter()
         self._naming_rows: dict[bytes, bytes] = {}
 
     @property
@@ -83,9 +84,9 @@ class Ledger:
 
     @property
     def pending(self) -> Account:
-        """The growth that is not settled yet, of all tenants together."""
+        """The growth that is not settled yet, of all tenants together, without audit records."""
         metadata_bytes = self._tenant_bytes.total() + self._id_bytes.total()
-        return Account(metadata_bytes, self._stored_bytes.total())
+        return Account(metadata_bytes - self._audit_bytes.total(), self._stored_bytes.total())
 
     def put(self, key: bytes, value: bytes) -> bytes | None:
         """See `Writer.put`."""
@@ -131,6 +132,8 @@ class Ledger:
             self._tenant_bytes[owner] += nbytes
             if key[:1] == tables.SLICES:
                 self._stored_bytes[owner] += sign * owners.slice_bytes(value)
+            elif key.startswith(owners.AUDIT_TABLES):
+                self._audit_bytes[owner] += nbytes
 
     def settle(self) -> dict[int, Account]:
         """Stores the accounts, and returns the growth of each tenant whose rows were written."""
@@ -161,7 +164,7 @@ class Ledger:
 
     def _unsettled(self) -> tuple[dict[Any, Any], ...]:
         counters = self._tenant_bytes, self._stored_bytes, self._id_bytes, self._id_rows
-        return (*counters, self._naming_rows)
+        return (*counters, self._audit_bytes, self._naming_rows)
 
     def _new_owners(self) -> dict[int, int]:
         """Returns the tenants of the ids that this command's records name."""

@@ -44,6 +44,15 @@ class Allowance:
             reason="metadata_limit",
         )
 
+    def refusal_of_delete(self) -> QuotaExceeded:
+        """Returns the error for a delete that would add more rows than it removes."""
+        return QuotaExceeded(
+            f"tenant {self._tenant.name!r} is beyond its share of the metadata store, and this "
+            "delete would add rows: delete old versions, snapshots or whole clones first, lower "
+            "the volume's changes_kept, or ask an operator (`holdfast tenant limits`)",
+            reason="metadata_limit",
+        )
+
     def check_storage(self, growth: Account, needed_bytes: int) -> None:
         """Raises QuotaExceeded unless the tenant may occupy `needed_bytes` more of flash."""
         limit_bytes = self._tenant.storage_limit_bytes

@@ -100,7 +100,7 @@ RULES: dict[bytes, Rule | None] = {
     tables.MERGE_QUEUE: _id_at(10),
     tables.MOVED_SNAPSHOTS: Rule(lambda _, value: int.from_bytes(value), is_by_id=True),
     tables.ORPHAN_QUEUE: _id_at(1),
-    tables.PAUSED_ORPHANS: _tenant_at(1),
+    tables.PAUSED_ORPHANS: _id_at(9),
     tables.POOLS: _tenant_at(1),
     tables.PRODUCER_QUEUE: _id_at(10),
     tables.READ_LEASES: _id_at(2),
@@ -133,6 +133,7 @@ RULES: dict[bytes, Rule | None] = {
 }
 """By the first one or two bytes of a key. None: the table's rows are not charged themselves."""
 
+AUDIT_TABLES = (tables.AUDIT_HEADS, tables.AUDIT_ORDER, tables.AUDIT_RECORDS)
 NAMING_TABLES = (tables.VOLUMES, tables.TOPICS, tables.REPLICAS)
 """Their rows say whose a new id is. A replica's tenant is that of its volume, so it comes later."""
 

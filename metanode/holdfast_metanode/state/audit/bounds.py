@@ -26,6 +26,8 @@ _FLASH_PARTS = 32
 _INDEX_BYTES_PER_SEGMENT = 512
 _BACKLOG_PARTS_OF_ARCHIVE = 16
 """The backlog is archived whatever the archive's size, so it must be small beside it."""
+_BURST_BYTES = 4 << 20
+"""What a few busy clients need, however small the flash is."""
 _RECENT = 8
 _FLOOD_SHARE = 1 / 16
 """An account floods a log if it has more than this share of its `_RECENT` newest segments."""
@@ -52,7 +54,9 @@ class Bounds:
         capacity = audit.AuditCapacity.FromString(noted) if noted else _SMALLEST_CLUSTER
         retention, part_bytes = state.retention, capacity.store_bytes // _STORE_PARTS
         archive_bytes = retention.max_archive_bytes or capacity.flash_bytes // _FLASH_PARTS
-        limits = [retention.max_log_bytes, part_bytes, archive_bytes // _BACKLOG_PARTS_OF_ARCHIVE]
+        floor_bytes = 0 if retention.max_archive_bytes else _BURST_BYTES
+        beside_archive = max(floor_bytes, archive_bytes // _BACKLOG_PARTS_OF_ARCHIVE)
+        limits = [retention.max_log_bytes, part_bytes, beside_archive]
         total = min(retention.max_total_bytes, capacity.store_bytes // _STORE_PARTS_OF_ALL_LOGS)
         if state.used_bytes > total:
             limits.append(total // max(state.logs, 1))

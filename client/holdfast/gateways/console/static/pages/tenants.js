@@ -69,13 +69,13 @@ const COLUMNS = [
   },
   {
     name: "Size of files",
-    style: "number",
+    style: "number.optional",
     sort: (it) => it.volumes.used_bytes,
     cell: ({ volumes }) => usage(volumes.used_bytes, volumes.quota_bytes, bytes),
   },
   {
     name: "Stored",
-    style: "number.optional",
+    style: "number",
     sort: (it) => it.account.stored_bytes,
     cell: ({ account }) => usage(account.stored_bytes, account.storage_limit_bytes, bytes),
   },
