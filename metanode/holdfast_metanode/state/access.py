@@ -233,7 +233,7 @@ class Caller:
 
     def _rights_of(self, rules: Sequence[Rule]) -> VolumeRights:
         inherited = self.key.scope.read_prefixes if self.key and rules else ()
-        return VolumeRights(rules, inherited, self._denied)
+        return VolumeRights(rules, inherited, self._denied, len(self._rules) > len(rules))
 
     def require_volume(self, name: str, action: Action | None = None) -> None:
         """Raises PermissionDenied unless the key covers a volume, and permits `action` on all of

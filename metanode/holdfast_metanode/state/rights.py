@@ -43,6 +43,7 @@ class VolumeRights:
         rules: Those of the key's rules that cover the volume.
         inherited: The further prefixes that a derived key may read.
         denied: Returns the error for what the key may not do.
+        has_other_rules: Whether the key has further rules, for anything else.
     """
 
     def __init__(
@@ -50,7 +51,9 @@ class VolumeRights:
         rules: Sequence[Rule],
         inherited: Iterable[str],
         denied: Callable[[str], PermissionDenied],
+        has_other_rules: bool = False,
     ) -> None:
+        self._is_only_rule = len(rules) == 1 and not has_other_rules
         self._rules = rules
         self._inherited = tuple(inherited)
         self._denied = denied
@@ -108,10 +111,9 @@ class VolumeRights:
 
     def reach(self) -> ns.LinkLimit | None:
         """Returns the paths that the key reads and writes, or None if no prefix limits it."""
-        if not any(rule.prefixes for rule in self._rules):
-            return None
-        # A key that cannot read uploads trees with links in them, and those must work.
-        actions = (None, None) if len(self._rules) == 1 else (Action.READ, Action.CREATE)
+        # A key of one rule that cannot read uploads trees with links in them, and those must work.
+        # It cannot read what anyone makes of them either.
+        actions = (None, None) if self._is_only_rule else (Action.READ, Action.CREATE)
         readable, writable = map(self.prefixes, actions)
         if readable == writable == EVERY_PATH:
             return None

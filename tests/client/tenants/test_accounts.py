@@ -185,8 +185,7 @@ def test_deletes_in_clones_and_rollbacks_stop_at_the_margin():
     assert "this delete would add rows" in str(outcomes[-1])
     assert len(list(clones[-1].list())) == len(names)
     with pytest.raises(QuotaExceeded):
-        for _ in range(1000):
-            volume.rollback("s")
+        [volume.rollback("s") for _ in range(1000)]
     assert accounts(cluster)[1].metadata_bytes < 1.25 * limit_bytes
 
 

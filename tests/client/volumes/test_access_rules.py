@@ -406,3 +406,39 @@ def test_the_cli_undoes_a_recursive_delete(volume, run):
     run("rm", "-r", url)
     assert "restored 300 paths" in run("undelete", url).output
     assert paths(volume) == before
+
+
+def test_a_key_that_only_creates_touches_only_its_own_uploads(volume, under):
+    agent, foreign = under("create,list"), volume.create_upload("report")
+    foreign.put_part(1, DATA)
+    found = next(agent.uploads())
+    denied(lambda: found.put_part(1, b"forged"), found.abort, found.complete)
+    foreign.complete()
+    own = agent.create_upload("own")
+    own.put_part(1, DATA)
+    own.complete()
+    assert volume.get("report") == volume.get("own") == DATA
+
+
+@pytest.mark.parametrize("prefix", ["prefix=inbox/", ""])
+def test_a_link_does_not_lead_where_its_maker_can_only_write(volume, limited, prefix):
+    volume.put("inbox/other", DATA)
+    cluster = limited(rules=[f"create volume={volume.name} {prefix}", "read volume=results"])
+    cluster.volume(volume.name).symlink("other", "inbox/mine")
+    denied(lambda: volume.get("inbox/mine"))
+
+
+def test_a_key_that_only_creates_copies_a_tree(client, volume, run, tmp_path):
+    (tmp_path / "tree/sub").mkdir(parents=True, mode=0o700)
+    (tmp_path / "tree/sub/file").write_bytes(DATA)
+    (key_file := tmp_path / "key").write_text(client.keys.create(actions=["create", "list"]).token)
+    key_file.chmod(0o600)
+    run(
+        "--key",
+        f"file:{key_file}",
+        "cp",
+        "-r",
+        str(tmp_path / "tree"),
+        f"holdfast://{volume.name}/t",
+    )
+    assert volume.get("t/sub/file") == DATA

@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import cast
 
 from holdfast import Attributes, Entry, FileRef, ReadableFile, Volume
 from holdfast.cli.files.store import CHUNK_BYTES, FileError, Item, OnError
 from holdfast.cli.files.urls import url_of
-from holdfast.errors import AlreadyExists, HoldfastError, InvalidArgument, IsADirectory
+from holdfast.errors import (
+    AlreadyExists,
+    HoldfastError,
+    InvalidArgument,
+    IsADirectory,
+    PermissionDenied,
+)
 from holdfast_kvstore.objects.names import encode_path
 
 
@@ -112,7 +119,8 @@ class VolumeStore:
             return
         entry = self.volume.mkdir(path, exist_ok=True, **_kept(item))
         if (entry.mode, entry.mtime_ns) != (item.mode, item.mtime_ns):
-            self.volume.set_attributes(path, **_kept(item))
+            with suppress(PermissionDenied):  # The key may create the directory, but not change it.
+                self.volume.set_attributes(path, **_kept(item))
 
     def remove(self, item: Item, *, recursive: bool = False) -> None:
         self.volume.delete(

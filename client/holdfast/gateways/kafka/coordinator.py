@@ -12,7 +12,7 @@ from kio.schema.errors import ErrorCode
 from holdfast.gateways._server.budget import Budget, Reservation
 from holdfast.gateways.kafka.codec import Request
 from holdfast.gateways.kafka.errors import KafkaError
-from holdfast.gateways.kafka.group import MEMBER_BYTES, Group, Scope, covers
+from holdfast.gateways.kafka.group import MEMBER_BYTES, Group, Member, Scope, covers
 from holdfast.gateways.kafka.peers import Peers
 from holdfast_kvstore.streams.subscriptions import subscribed
 
@@ -68,24 +68,35 @@ class Coordinator:
         usable = (it for it in self._groups.get((tenant, name), ()) if covers(scope, it.topics))
         return sorted(usable, key=lambda it: not it.members)
 
-    def place(self, tenant: str, request: Request, scope: Scope) -> Group:
-        """Returns the group for a JoinGroup request. Raises KafkaError.
+    def place(self, tenant: str, request: Request, scope: Scope) -> tuple[Group, Member | None]:
+        """Returns the group for a JoinGroup request, and its member if that comes from another.
 
-        Other groups that share a topic with it are dissolved, so that their members join it too.
+        The groups that share its topics are closed if it cannot simply join one of them, and their
+        members then find their places anew. Raises KafkaError.
         """
         topics = subscribed(request.protocol_type, (it.metadata for it in request.protocols))
-        usable = self.find(tenant, request.group_id, scope)
-        known = self._groups.get((tenant, request.group_id), ())
-        sharing = [it for it in known if not it.topics.isdisjoint(topics)]
+        usable, now_s = self.find(tenant, request.group_id, scope), time.monotonic()
+        known = self._groups.get((tenant, request.group_id), {})
+        own = next((it for it in usable if it.has(request)), None)
+        sharing = [it for it in known if not it.is_closing and not it.topics.isdisjoint(topics)]
         if not covers(scope, topics) or any(it not in usable for it in sharing):
+            if own is not None and own.is_closing:
+                own.release(request, now_s)
             message = "the key may not read all topics of the members that it would work with"
             raise KafkaError(ErrorCode.group_authorization_failed, message)
-        own = [it for it in usable if it.has(request)]
-        group = [*own, *sharing, *(it for it in usable if not it.outsiders(topics)), Group()][0]
-        for other in sharing:
-            if other is not group:
-                other.expel(other.members.values(), time.monotonic())
-        return group
+        if own is None and request.member_id:
+            return usable[0] if usable else Group(), None  # It refuses the unknown member.
+        affected = list(dict.fromkeys([own, *sharing] if own and not own.is_closing else sharing))
+        if len(affected) > 1 or not all(it.admits(topics, request) for it in affected):
+            for group in affected:
+                group.close(now_s)
+        closing = [it for it in known if it.is_closing]
+        candidates = (it for it in (*affected, *usable) if it.admits(topics, request))
+        group = next((it for it in candidates if not it.is_closing), Group())
+        for other in closing:
+            if other is own or not other.topics.isdisjoint(topics):
+                group.succeed(other)
+        return group, own.release(request, now_s) if own and own.is_closing else None
 
     @contextmanager
     def change(self, tenant: str, name: str, group: Group, added_bytes: int = 0) -> Iterator[None]:

@@ -8,7 +8,7 @@ import uuid
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from kio.schema.errors import ErrorCode
 
@@ -27,11 +27,21 @@ _GATHER_S = 0.2
 """How long the first rebalance waits for members that start together."""
 _TAKEOVER_S = 3.5
 """How long it waits for members that were not stored: the clients' heartbeat interval."""
+_CLOSING_S = 15.0
+"""How long the members of a closing group have, whatever timeouts they asked for."""
 TIMEOUT_S_MAX = 1800.0
 MEMBERS_MAX = 2048
 MEMBER_BYTES = 2048
 Scope = tuple[str, ...]
 """The names of the topics that a key may read. A name may end with "*"."""
+
+
+class Client(NamedTuple):
+    """Who sends a JoinGroup request."""
+
+    id: str
+    host: str
+    scope: Scope
 
 
 @dataclass(eq=False, slots=True)
@@ -98,6 +108,9 @@ class Group:
         """The cluster may describe members of it until this time."""
         self._deadline_s = math.inf
         self._topics: set[str] | None = None
+        self._closed_at_s = math.inf
+        self._predecessors: list[Group] = []
+        """No rebalance completes while one of them is closing, and may own its partitions."""
 
     @property
     def topics(self) -> set[str]:
@@ -112,15 +125,35 @@ class Group:
         instance_id = getattr(request, "group_instance_id", None)
         return request.member_id in self.members or self._static(instance_id) is not None
 
-    def outsiders(self, topics: set[str]) -> list[Member]:
-        """Returns the members that are not known to read all of `topics`."""
+    def admits(self, topics: set[str], request: Request) -> bool:
+        """Returns whether all members, apart from the request's, are known to read `topics`."""
         added = topics - self.topics
-        return [it for it in self.members.values() if not covers(it.scope, added)] if added else []
+        others = (it for it in self.members.values() if it.id != request.member_id)
+        return not added or all(covers(it.scope, added) for it in others)
 
-    def expel(self, members: Iterable[Member], now_s: float) -> None:
-        """Removes members, which then try to join again."""
-        for member in list(members):
-            self._remove(member, now_s)
+    @property
+    def is_closing(self) -> bool:
+        """Whether its members are on their way to other groups."""
+        return self._closed_at_s < math.inf
+
+    def close(self, now_s: float) -> None:
+        """Tells the members to commit and join again. It never completes that rebalance."""
+        if self.members and not self.is_closing:
+            self._rebalance(now_s)
+            self.dismiss(ErrorCode.rebalance_in_progress, now_s)
+            self._closed_at_s = now_s + _CLOSING_S
+
+    def succeed(self, other: Group) -> None:
+        """Makes the next rebalance wait until a closing group has given up its partitions."""
+        if other not in self._predecessors:
+            self._predecessors.append(other)
+
+    def release(self, request: Request, now_s: float) -> Member | None:
+        """Removes the member that a request names. Returns it if it knows its id."""
+        member = self.members.get(request.member_id)
+        if found := member or self._static(getattr(request, "group_instance_id", None)):
+            self._remove(found, now_s)
+        return member
 
     def size_bytes(self) -> int:
         """Returns about how much memory it takes."""
@@ -130,14 +163,14 @@ class Group:
         )
 
     def join(
-        self, request: Request, client_id: str, host: str, scope: Scope, now_s: float
+        self, request: Request, client: Client, now_s: float, arriving: Member | None = None
     ) -> asyncio.Future[Response]:
-        """Returns the future response to JoinGroup."""
+        """Returns the future response to JoinGroup. `arriving` comes from a closing group."""
         protocols = {it.name: it.metadata for it in request.protocols}
         instance_id = getattr(request, "group_instance_id", None)
-        member = self._find(request, now_s) if request.member_id else self._static(instance_id)
-        outsiders = self.outsiders(subscribed(request.protocol_type, protocols.values()))
-        self.expel((it for it in outsiders if it is not member), now_s)
+        member = arriving or (
+            self._find(request, now_s) if request.member_id else self._static(instance_id)
+        )
         others = [it.protocols for it in self.members.values() if it is not member]
         if not set(protocols).intersection(*others) or (
             others and request.protocol_type != self.protocol_type
@@ -155,13 +188,15 @@ class Group:
         may_skip = self.state == STABLE and not (request.member_id == member.id == self.leader)
         may_skip |= self.state == COMPLETING and bool(request.member_id)
         leader = self.leader
-        if not request.member_id:
-            self._rename(member, f"{client_id[:64]}-{uuid.uuid4()}", now_s)
-        member.client_id, member.host, member.protocols = client_id[:256], host, protocols
+        if arriving is not None:
+            self.members[arriving.id], may_skip = arriving, False
+        elif not request.member_id:
+            self._rename(member, f"{client.id[:64]}-{uuid.uuid4()}", now_s)
+        member.client_id, member.host, member.protocols = client.id[:256], client.host, protocols
         member.session_s = request.session_timeout / 1000
         rebalance_ms = getattr(request, "rebalance_timeout", request.session_timeout)
         member.rebalance_s = min(rebalance_ms / 1000, TIMEOUT_S_MAX)
-        member.scope, self.protocol_type, self._topics = scope, request.protocol_type, None
+        member.scope, self.protocol_type, self._topics = client.scope, request.protocol_type, None
         if not (is_unchanged and may_skip):
             self._rebalance(now_s)
         waiting = self._wait(member, now_s)
@@ -206,7 +241,7 @@ class Group:
         is_overdue = now_s > self._deadline_s
         for member in [it for it in self.members.values() if not it.is_waiting]:
             is_gone = not member.knows_id or now_s > member.heard_s + member.session_s
-            if is_gone or (is_overdue and self._blocks(member)):
+            if is_gone or now_s > self._closed_at_s or (is_overdue and self._blocks(member)):
                 self._remove(member, now_s)
         self._complete_join(now_s)
 
@@ -261,7 +296,7 @@ class Group:
             self._rebalance(now_s)
         else:
             self.state, self.protocol, self._deadline_s = EMPTY, "", math.inf
-            self.store_due_s = now_s
+            self.store_due_s, self._closed_at_s = now_s, math.inf
 
     def _rebalance(self, now_s: float) -> None:
         if self.state == PREPARING:
@@ -278,6 +313,8 @@ class Group:
     def _complete_join(self, now_s: float) -> None:
         if self.state != PREPARING or now_s < self.not_before_s:
             return
+        if self.is_closing or any(it.is_closing for it in self._predecessors):
+            return
         members = list(self.members.values())
         joined = [it for it in members if it.is_waiting]
         if not joined or (len(joined) < len(members) and now_s <= self._deadline_s):
@@ -285,7 +322,9 @@ class Group:
         common = set(joined[0].protocols).intersection(*(it.protocols for it in members))
         votes = Counter(next(name for name in it.protocols if name in common) for it in members)
         self.protocol = votes.most_common(1)[0][0]
-        self.generation += 1
+        # Cooperative clients compare the generations in which they got their partitions.
+        self.generation = 1 + max(it.generation for it in (self, *self._predecessors))
+        self._predecessors.clear()
         if self.members.get(self.leader) not in joined:
             self.leader = joined[0].id
         self._enter(COMPLETING, now_s)

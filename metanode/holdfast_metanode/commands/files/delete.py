@@ -34,7 +34,8 @@ def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
     is_tree = inode.kind == DIRECTORY and inode.size > 0
     if is_tree and not operation.recursive:
         raise NotEmpty(f"directory {node.quoted} is not empty: delete it recursively")
-    is_kept = operation.recursive and editor.keeps_trees
+    is_kept = editor.keeps_trees
+    limit = links.limit_of(editor.tree, node) if is_tree and is_kept else None
     if (editor.volume.versioning and inode.etag) or (is_kept and not inode.implicit):
         versions.add_delete_marker(editor, node.path, node)
     editor.count(-bytes_freed(inode), -(not inode.implicit))
@@ -48,7 +49,7 @@ def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
     result.entry.inode.links = remaining
     if is_tree:
         if is_kept:
-            orphans.keep_versions(editor, node)
+            orphans.keep_versions(editor, node, limit)
         batch.other_work += orphans.sweep_orphans(editor, _SWEPT_AT_ONCE)
 
 

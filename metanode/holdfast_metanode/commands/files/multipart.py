@@ -10,6 +10,7 @@ from holdfast_kvstore.objects.limits import PARTS_MAX
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.copy import find_source
+from holdfast_metanode.commands.files.permissions import creator_of
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.slices import check_file_size
 from holdfast_metanode.state.namespace.tree import FILE, Node
@@ -30,6 +31,7 @@ def create_upload(batch: Batch, operation: ns.WriteOperation, result: ns.Operati
         path=operation.path,
         created_at_ms=batch.now_ms,
         attributes=operation.attributes,
+        creator=creator_of(batch, operation),
     )
     if not upload.attributes.set_metadata:
         upload.attributes.metadata.clear()

@@ -15,8 +15,9 @@ from holdfast_proto import namespace_pb2 as ns
 _Kind = ns.WriteOperation
 _FOR_CREATORS = {_Kind.UPDATE, _Kind.SET_ATTRIBUTES}
 """A mount creates a file empty, and then fills it with these."""
-_NEVER_REPLACING = {_Kind.CREATE, _Kind.MKDIR, _Kind.SYMLINK, _Kind.LINK, _Kind.UNDELETE}
+_NEVER_REPLACING = {_Kind.CREATE, _Kind.MKDIR, _Kind.SYMLINK, _Kind.LINK}
 _NEVER_REPLACING |= {_Kind.PUT_PART, _Kind.COPY_PART, _Kind.ABORT_UPLOAD}
+_ON_UPLOADS = {_Kind.PUT_PART, _Kind.COPY_PART, _Kind.ABORT_UPLOAD, _Kind.COMPLETE_UPLOAD}
 _NEW_VERSIONS = {_Kind.PUT, _Kind.CREATE, _Kind.SYMLINK, _Kind.COPY, _Kind.COMPLETE_UPLOAD}
 _NEW_VERSIONS |= {_Kind.WRITE, _Kind.APPEND, _Kind.TRUNCATE, _Kind.UPDATE}
 _NEW_VERSIONS |= {_Kind.RENAME, _Kind.DELETE}
@@ -51,6 +52,10 @@ def check_effects(batch: Batch, declared: FileOperation, operation: ns.WriteOper
     rights, path = rights_of(batch, operation.volume), operation.path
     tree = batch.editor(operation.volume).tree
     if not rights.allows(Action.WRITE, path):
+        if operation.kind in _ON_UPLOADS:
+            upload = batch.uploads(operation.volume).get(operation.upload, path)
+            if upload.creator != creator_of(batch, operation):
+                raise rights.refusal(f"change another key's upload of {shortened(path)}")
         if operation.kind in _FOR_CREATORS:
             _check_own_file(batch, rights, tree, operation)
         elif Action.CREATE in declared.needs and operation.kind not in _NEVER_REPLACING:
@@ -83,6 +88,8 @@ def _check_new(rights: VolumeRights, tree: Tree, operation: ns.WriteOperation) -
         return  # It does not stand for a put.
     path = encode_literal(operation.path)
     found = objects.find_object(tree, path)
+    if found is not None and operation.kind == _Kind.UNDELETE:
+        return  # It leaves a file that exists alone.
     if found is None and not is_directory_path(path):
         found = tree.exact(path + b"/")  # A file of its name would hide it.
     if found is not None and operation.if_absent:

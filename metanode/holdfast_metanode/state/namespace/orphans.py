@@ -13,20 +13,26 @@ from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import versions
 from holdfast_metanode.state.namespace.editor import Editor, bytes_freed, new_inode
 from holdfast_metanode.state.namespace.entries import delete_entry, scan_entries
+from holdfast_metanode.state.namespace.links import Limit, narrowed
 from holdfast_metanode.state.namespace.rows import ORPHAN
-from holdfast_metanode.state.namespace.tree import DIRECTORY, Node, inode_key
+from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, Node, inode_key
 from holdfast_proto import namespace_pb2 as ns
 
 _ARCHIVING_WEIGHT = 4
 _ROW_NAME_BYTES = 448
 
 
-def keep_versions(editor: Editor, directory: Node) -> None:
-    """Makes the sweep archive what lies in a directory that has just been deleted."""
+def keep_versions(editor: Editor, directory: Node, limit: Limit) -> None:
+    """Makes the sweep archive what lies in a directory that has just been deleted.
+
+    `limit` is what has bound the links in it.
+    """
     note = new_inode(DIRECTORY, editor.now_ms)
     editor.next_number()  # for a file whose own version number does not fit its key
     note.version, note.target = editor.next_number(), directory.path.decode()
     note.edited = editor.volume.versioning == ns.VERSIONING_SUSPENDED
+    if limit is not None:
+        note.link_limit.CopyFrom(limit)
     editor.update(directory.number, note)
 
 
@@ -74,6 +80,11 @@ def _sweep_directory(
             continue
         inode = editor.tree.inode(number)
         node = Node(note.target.encode() + name if note else b"", number, inode)
+        limit = None
+        if note is not None and inode.kind != FILE:
+            limit = narrowed(*(it.link_limit for it in (note, inode) if it.HasField("link_limit")))
+        if limit is not None:
+            inode.link_limit.CopyFrom(limit)
         # While versioning is suspended, null versions are not kept.
         if note is not None and not inode.implicit and (inode.version or not note.edited):
             versions.archive_deleted(editor, node, note.version, note.mtime_ns)
@@ -83,6 +94,8 @@ def _sweep_directory(
         if note is not None and inode.kind == DIRECTORY and inode.size:
             inode.CopyFrom(note)
             inode.target = node.path.decode()
+            if limit is not None:
+                inode.link_limit.CopyFrom(limit)
             editor.update(number, inode)
     rows.delete(ORPHAN + key)
     if note is not None:

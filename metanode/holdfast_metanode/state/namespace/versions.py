@@ -19,6 +19,7 @@ from holdfast_metanode.state.namespace.entries import (
     put_entry,
     scan_entries,
 )
+from holdfast_metanode.state.namespace.links import limit_of
 from holdfast_metanode.state.namespace.objects import as_file, find_object, set_object
 from holdfast_metanode.state.namespace.tree import FILE, SYMLINK, Node, Tree, inode_key
 from holdfast_proto import namespace_pb2 as ns
@@ -116,7 +117,10 @@ def begin_version(editor: Editor, key: bytes, replaced: Node | None) -> int:
     if not editor.volume.versioning:
         return 0
     if replaced is not None and is_retained(editor, replaced):
-        _archive(editor, key, _as_version(editor, replaced.inode))
+        file = _as_version(editor, replaced.inode)
+        if file.was_symlink and (limit := limit_of(editor.tree, replaced)) is not None:
+            file.link_limit.CopyFrom(limit)  # The directories that limit it may not last.
+        _archive(editor, key, file)
     if editor.volume.versioning == ns.VERSIONING_ENABLED:
         return editor.next_number()
     if (null := find_archived(editor.tree, key, 0)) is not None:

@@ -12,7 +12,6 @@ from holdfast.gateways._server.tables import maintain_table
 from tests.client.gateways.iceberg.clients import ROWS, connect, data_files, ids, put_rows
 from tests.client.gateways.iceberg.test_compaction import (
     NAME,
-    before_the_commit,
     delete_positions,
     filled,
     paths,
@@ -83,12 +82,23 @@ def test_a_move_that_fails_leaves_the_table_as_it_was(
     warehouse, volume, limited, monkeypatch, cause
 ):
     table, expected, mover = filled(warehouse, 2), [0, 1, 2, 3], warehouse
+
+    def before_the_put(action):
+        put, actions = volume.put, [action]
+
+        def put_later(path, data, **options):
+            if path == "private/t.iceberg" and actions:
+                actions.pop()()
+            return put(path, data, **options)
+
+        monkeypatch.setattr(volume, "put", put_later)
+
     if cause == "commit":
         error, expected = CommitFailedException, [0, 1, 1, 2, 2, 3, 3]
-        before_the_commit(warehouse, monkeypatch, lambda: table.append(ROWS))
+        before_the_put(lambda: table.append(ROWS))
     elif cause == "name":
         error = TableAlreadyExistsError
-        before_the_commit(warehouse, monkeypatch, lambda: volume.put("private/t.iceberg", b"{}"))
+        before_the_put(lambda: volume.put("private/t.iceberg", b"{}"))
     elif cause == "quota":
         error = QuotaExceeded
         volume.update(quota_bytes=volume.info().used_bytes + 3000)
@@ -103,20 +113,43 @@ def test_a_move_that_fails_leaves_the_table_as_it_was(
     assert in_namespace(volume, "private") <= {"private/.namespace.json", "private/t.iceberg"}
 
 
-@pytest.mark.parametrize("copy", [("private", "t"), ("db", "copy")])
+@pytest.mark.parametrize("copy", ["private.t", "db.copy", "db.t"])
 @pytest.mark.parametrize("location", [None, "db/chosen"])
-def test_a_copied_pointer_neither_purges_nor_moves_the_original(warehouse, volume, copy, location):
+@pytest.mark.parametrize("suffix", ["", "/metadata"])
+def test_purging_a_copied_pointer_spares_the_original(warehouse, volume, copy, location, suffix):
     location = location and f"s3://{volume.name}/{location}"
-    warehouse.create_namespace("public")
     warehouse.create_table(NAME, ROWS.schema, location=location).append(ROWS)
-    before = in_namespace(volume, "db")
-    volume.copy("db/t.iceberg", "/".join(copy) + ".iceberg")
-    warehouse.rename(copy, ("public", "t"))
-    assert in_namespace(volume, "public") == {"public/.namespace.json", "public/t.iceberg"}
-    warehouse.purge_table(("public", "t"))
+    warehouse.rename(NAME, ("db", "live"))
+    before, pointer = in_namespace(volume, "db"), json.loads(volume.get("db/live.iceberg"))
+    pointer["directory"] += suffix
+    volume.put(copy.replace(".", "/") + ".iceberg", json.dumps(pointer).encode())
+    warehouse.purge_table(copy)
     assert in_namespace(volume, "db") == before
-    warehouse.purge_table(NAME)
+    warehouse.purge_table("db.live")
     assert in_namespace(volume, "db") == {"db/.namespace.json"}
+
+
+def test_a_copied_pointer_takes_no_files_along_and_lets_none_stay_unnoticed(warehouse, volume):
+    filled(warehouse, 1)
+    warehouse.create_namespace("public")
+    volume.copy("db/t.iceberg", "private/copy.iceberg")
+    warehouse.rename(("private", "copy"), ("public", "t"))
+    assert in_namespace(volume, "public") == {"public/.namespace.json", "public/t.iceberg"}
+    with pytest.raises(FailedPrecondition, match=r"public\.t is a copy"):
+        warehouse.rename(NAME, MOVED)
+    warehouse.drop_table("public.t")
+    assert ids(warehouse.rename_table(NAME, MOVED)) == [0, 1]
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_a_table_inside_the_location_of_another_one_outlives_it(warehouse, is_moved):
+    outer = filled(warehouse, 1)
+    inner = warehouse.create_table("db.inner", ROWS.schema, location=f"{outer.location()}/inner")
+    inner.append(ROWS)
+    files = [outer.io.path_of(it) for it in data_files(outer)]
+    warehouse.rename(NAME, MOVED) if is_moved else warehouse.purge_table(NAME)
+    assert ids(inner.refresh()) == [1, 2, 3]
+    assert not any(map(warehouse.volume.exists, files))
 
 
 def test_a_pointer_cannot_claim_the_directory_above_its_writer(warehouse, volume):

@@ -15,7 +15,7 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto.streams_pb2 import GroupMembership
 from tests.client.gateways.kafka.clients import Wire
-from tests.client.gateways.kafka.group_requests import heartbeat, join, leave, sync
+from tests.client.gateways.kafka.group_requests import commit, heartbeat, join, leave, sync
 
 pytestmark = pytest.mark.process
 _numbers = itertools.count()
@@ -71,16 +71,30 @@ def test_keys_of_different_topics_use_one_name_without_meeting(login, group):
     assert assignments(both, group) == [b"clicks", b"payroll"]
 
 
-def test_a_member_that_came_first_does_not_hold_up_a_wider_key(login, group):
+def test_a_member_that_came_first_does_not_hold_up_a_wider_key(login, group, monkeypatch):
     clicks = login("clicks")
     squatter = consume(clicks, group, "clicks")
     consume(login("*"), group, "payroll")
     assert squatter.beat() == ErrorCode.none
+    monkeypatch.setattr("holdfast.gateways.kafka.group._CLOSING_S", 1.0)
     wide = consume(login("*"), group, "clicks", "payroll")
     assert [it.member_id for it in wide.joined.members] == [wide.joined.member_id]
     assert squatter.beat() == ErrorCode.unknown_member_id
     assert join(clicks, group, topics=["clicks"]).error_code == ErrorCode.group_authorization_failed
     assert wide.beat() == ErrorCode.none
+
+
+def test_a_member_commits_before_a_wider_key_gets_its_partitions(login, topic, monkeypatch):
+    monkeypatch.setattr("holdfast.gateways.kafka.group._CLOSING_S", 600.0)
+    narrow = login(topic)
+    first = consume(narrow, topic, topic)
+    with ThreadPoolExecutor(1) as thread:
+        joining = thread.submit(join, login("*"), topic, topics=[topic, "payroll"])
+        wait_for("a rebalance", lambda: first.beat() == ErrorCode.rebalance_in_progress, 60)
+        assert commit(narrow, topic, first.joined) == ErrorCode.none
+        assert not joining.done()
+        leave(narrow, topic, first.joined)
+        assert joining.result().generation_id > first.joined.generation_id
 
 
 def test_different_keys_that_read_a_topic_share_its_partitions(login, group):

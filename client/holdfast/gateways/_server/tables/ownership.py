@@ -7,10 +7,11 @@ table may be stronger than that writer's.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pydantic import ValidationError
 from pyiceberg import exceptions as iceberg
 from pyiceberg.typedef import Identifier
 
@@ -23,7 +24,7 @@ from holdfast.errors import (
 )
 from holdfast.gateways._server.tables import properties
 from holdfast.gateways._server.tables.avro import FILE_BYTES_MAX, LocationReader
-from holdfast.gateways._server.tables.entries import directory_of
+from holdfast.gateways._server.tables.entries import Pointer, pointer_of
 
 if TYPE_CHECKING:
     from holdfast.gateways._server.tables.warehouse import TableState, Warehouse
@@ -43,55 +44,65 @@ UNREADABLE = (
 """What loading a table raises if it is gone, damaged or closed to the key."""
 
 
-def own_paths(state: TableState) -> set[str]:
-    """Returns the files, or the one directory, that go when the table leaves its location."""
-    directory, metadata = state.directory, state.metadata
-    if not properties.flag(metadata, properties.GC_ENABLED, True):
-        return set()  # Another table shares the files.
-    if directory.endswith(f"{suffix_of(metadata.table_uuid)}/"):
-        return {directory}
-    # A directory that the user chose may hold other files. The pointer's writer has shown only
-    # that it can write where the metadata file is.
-    folder = state.io.path_of(state.metadata_location).rpartition("/")[0] + "/"
-    within = directory if folder == f"{directory}metadata/" else folder
-    paths = {path for path in _files_of(state) if path.startswith(within)}
-    return paths | {directory + REGISTERED, directory + UNREFERENCED}
+class Neighbors:
+    """The other tables that the key can read, around a table's name and around its location."""
 
+    def __init__(self, warehouse: Warehouse, name: Identifier, state: TableState) -> None:
+        self._warehouse, self._state = warehouse, state
+        names = {*warehouse.visible_tables(name)}
+        with suppress(InvalidArgument, iceberg.NoSuchNamespaceError):
+            names |= {*warehouse.visible_tables(tuple(state.directory.rstrip("/").split("/")))}
+        self._names = sorted(names - {name})
+        overlapping = dict(self._states(self._overlapping()))
+        self._shares_directory = any(
+            other.directory.startswith(state.directory) for other in overlapping.values()
+        )
+        table_uuid = state.metadata.table_uuid
+        twins = (it for it, other in overlapping.items() if other.metadata.table_uuid == table_uuid)
+        self.twin = next(twins, None)
+        """A table that is a copy of this one, or its original. Nothing tells which."""
 
-def has_twin(warehouse: Warehouse, name: Identifier, state: TableState) -> bool:
-    """Returns whether the table may be a copy of another one, whose files it names.
+    def own_paths(self) -> set[str]:
+        """Returns the files, or the one directory, that go when the table leaves its location."""
+        state = self._state
+        directory, metadata = state.directory, state.metadata
+        if self.twin is not None or not properties.flag(metadata, properties.GC_ENABLED, True):
+            return set()  # Another table shares the files.
+        if directory.endswith(f"{suffix_of(metadata.table_uuid)}/") and not self._shares_directory:
+            return {directory}
+        # The directory may hold other files. The pointer's writer has shown only that it can write
+        # where the metadata file is.
+        folder = state.io.path_of(state.metadata_location).rpartition("/")[0] + "/"
+        within = directory if folder == f"{directory}metadata/" else folder
+        paths = {path for path in _files_of(state) if path.startswith(within)}
+        return paths | {directory + REGISTERED, directory + UNREFERENCED}
 
-    A table in the very directory that the catalog chose for its name is the original.
-    """
-    chosen = directory_of(name).removesuffix("/") + suffix_of(state.metadata.table_uuid)
-    return state.directory != f"{chosen}/" and any(
-        other.metadata.table_uuid == state.metadata.table_uuid
-        and other.directory.startswith(state.directory)
-        for other in _other_tables(warehouse, name, state)
-    )
+    def use_its_files(self) -> bool:
+        """Returns whether a registered table, or one with added files, names files of the table."""
+        return any(
+            path.startswith(self._state.directory)
+            for _, other in self._states(self._names)
+            if properties.may_have_outside_files(other.metadata)
+            or self._warehouse.volume.exists(other.directory + REGISTERED)
+            for path in _files_of(other)
+        )
 
+    def _overlapping(self) -> Iterator[Identifier]:
+        """Yields those whose location lies in the table's, or around it. It reads only pointers."""
+        pointers, own = [pointer_of(it) for it in self._names], self._state.directory
+        contents = self._warehouse.volume.batch.get(pointers, return_exceptions=True)
+        for name, content in zip(self._names, contents, strict=True):
+            with suppress(ValidationError, *UNREADABLE):
+                if isinstance(content, Exception):
+                    raise content
+                other = f"{Pointer.model_validate_json(content).directory}/"
+                if other.startswith(own) or own.startswith(other):
+                    yield name
 
-def is_used_by_others(warehouse: Warehouse, name: Identifier, state: TableState) -> bool:
-    """Returns whether a registered table, or one with added files, names files of `state`."""
-    return any(
-        path.startswith(state.directory)
-        for other in _other_tables(warehouse, name, state)
-        if properties.may_have_outside_files(other.metadata)
-        or warehouse.volume.exists(other.directory + REGISTERED)
-        for path in _files_of(other)
-    )
-
-
-def _other_tables(
-    warehouse: Warehouse, name: Identifier, state: TableState
-) -> Iterator[TableState]:
-    """Yields the tables that the key can read, around `name` and around the location."""
-    names = {*warehouse.visible_tables(name)}
-    with suppress(InvalidArgument, iceberg.NoSuchNamespaceError):
-        names |= {*warehouse.visible_tables(tuple(state.directory.removesuffix("/").split("/")))}
-    for other in sorted(names - {name}):
-        with suppress(*UNREADABLE):
-            yield warehouse.state_of(other)
+    def _states(self, names: Iterable[Identifier]) -> Iterator[tuple[Identifier, TableState]]:
+        for name in names:
+            with suppress(*UNREADABLE):
+                yield name, self._warehouse.state_of(name)
 
 
 def _files_of(state: TableState) -> Iterator[str]:

@@ -23,6 +23,7 @@ from pyiceberg.typedef import EMPTY_DICT, Identifier, Properties
 from holdfast.errors import (
     AlreadyExists,
     ConditionFailed,
+    FailedPrecondition,
     HoldfastError,
     InvalidArgument,
     NotFound,
@@ -53,7 +54,7 @@ _NOT_APPLIED = (
     *ownership.UNREADABLE,
     ConditionFailed,
     QuotaExceeded,
-    iceberg.TableAlreadyExistsError,
+    AlreadyExists,
 )
 _LOG = structlog.get_logger("gateway")
 
@@ -73,11 +74,6 @@ class TableState:
     def directory(self) -> str:
         """The path of the table's location, with a final "/"."""
         return self.io.path_of(self.metadata.location.rstrip("/")) + "/"
-
-    def pointer(self) -> bytes:
-        """Returns the content of the pointer that makes this the current version."""
-        path, directory = self.io.path_of(self.metadata_location), self.directory.removesuffix("/")
-        return Pointer(metadata=path, directory=directory, origins=self.io.origins).encode()
 
 
 class Warehouse(Namespaces):
@@ -176,7 +172,7 @@ class Warehouse(Namespaces):
             return None
         if settings.flag(metadata, TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED, False):
             is_at_home = state.directory.startswith(directory_of(name[:-1]))
-            if is_at_home or not ownership.has_twin(self, name, state):
+            if is_at_home or ownership.Neighbors(self, name, state).twin is None:
                 self._delete_unlogged(base, state)
         return state
 
@@ -199,13 +195,16 @@ class Warehouse(Namespaces):
         return TableState(metadata, io.location_of(path), io)
 
     def rename(self, source: Identifier, target: Identifier) -> None:
-        """Renames a table atomically. If its files lie in its namespace, they follow it."""
+        """Renames a table. If its files lie in its namespace, they follow it to another one."""
         if not self.table_exists(source):
             raise _no_such_table(source)
         if source == target:
             raise _table_exists(target)
         with self._inside(target[:-1]):
-            if source[:-1] == target[:-1] or not self._move(source, target):
+            old = None if source[:-1] == target[:-1] else self.state_of(source)
+            if old is not None and old.directory.startswith(directory_of(source[:-1])):
+                self._move(source, target, old)
+            else:
                 self._rename_pointer(source, target)
         report_commit((self.volume.name, *target))
 
@@ -217,36 +216,37 @@ class Warehouse(Namespaces):
         except AlreadyExists:
             raise _table_exists(target) from None
 
-    def _move(self, source: Identifier, target: Identifier) -> bool:
-        """Returns False, and does nothing, unless the files are the table's own in its namespace.
+    def _move(self, source: Identifier, target: Identifier, old: TableState) -> None:
+        """Copies a table, and then drops the original unless a commit has changed it meanwhile.
 
-        The copy is committed before the rename, so the table is whole after a crash at any step.
+        After a crash between the two steps, both tables exist, and each is whole.
         """
-        old = self.state_of(source)
-        if not old.directory.startswith(directory_of(source[:-1])) or ownership.has_twin(
-            self, source, old
-        ):
-            return False
         if self.table_exists(target):
             raise _table_exists(target)
+        others = ownership.Neighbors(self, source, old)
+        if others.twin is not None:
+            raise FailedPrecondition(
+                f"the table cannot be moved, because {'.'.join(others.twin)} is a copy of it, or "
+                "its original, and has the same files: drop one of them first, without a purge"
+            )
         unique = f"-{uuid.uuid4().hex[:8]}{ownership.suffix_of(old.metadata.table_uuid)}/"
         directory = directory_of(target).removesuffix("/") + unique
-        obsolete, new = ownership.own_paths(old), None
+        obsolete, new = set() if others.use_its_files() else others.own_paths(), None
         try:
             metadata = Relocation(old.io, old.directory, directory).run(old.metadata)
-            new = self._store(source, old, metadata)
-            self._rename_pointer(source, target)
+            new = self._store(target, None, metadata, old.io)
+            self.volume.delete(pointer_of(source), if_match=old.etag)
         except _NOT_APPLIED as error:
             with suppress(HoldfastError):
                 if new is not None:
-                    self.volume.put(pointer_of(source), old.pointer(), if_match=new.etag)
+                    self.volume.delete(pointer_of(target), if_match=new.etag)
                 self.volume.delete(directory, recursive=True, missing_ok=True)
-            if isinstance(error, ConditionFailed):
+            if isinstance(error, AlreadyExists):
+                raise _table_exists(target) from None
+            if isinstance(error, ConditionFailed) or (new and isinstance(error, NotFound)):
                 raise iceberg.CommitFailedException("The table changed during the move") from None
             raise
-        if not ownership.is_used_by_others(self, target, old):
-            self._delete_paths(obsolete)
-        return True
+        self._delete_paths(obsolete)
 
     # ------------------------------------------------------------------------ pyiceberg's Catalog
 
@@ -303,7 +303,7 @@ class Warehouse(Namespaces):
         """Drops a table and deletes its files, but none outside its location."""
         name = self.identifier_to_tuple(identifier)
         state = self.state_of(name)
-        paths = set() if ownership.has_twin(self, name, state) else ownership.own_paths(state)
+        paths = ownership.Neighbors(self, name, state).own_paths()
         try:
             self.volume.delete(pointer_of(name), if_match=state.etag)
         except (ConditionFailed, NotFound):
@@ -320,9 +320,15 @@ class Warehouse(Namespaces):
     def _table(self, name: Identifier, state: TableState) -> Table:
         return Table(name, _without_code(state.metadata), state.metadata_location, state.io, self)
 
-    def _store(self, name: Identifier, base: TableState | None, new: TableMetadata) -> TableState:
+    def _store(
+        self,
+        name: Identifier,
+        base: TableState | None,
+        new: TableMetadata,
+        io: VolumeFileIO | None = None,
+    ) -> TableState:
         """Writes a metadata file, and then swaps the pointer, which is the commit."""
-        io = base.io if base else VolumeFileIO(self.volume)
+        io = base.io if base else io or VolumeFileIO(self.volume)
         directory = io.path_of(new.location.rstrip("/"))
         new = _supported(new).model_copy(update={"location": io.location_of(directory)})
         number = self._parse_metadata_version(base.metadata_location) + 1 if base else 0

@@ -12,7 +12,7 @@ from holdfast.errors import PermissionDenied
 from holdfast.gateways.kafka import membership
 from holdfast.gateways.kafka.codec import Request, Response
 from holdfast.gateways.kafka.errors import FAILURES, NO_TRANSACTIONS, KafkaError
-from holdfast.gateways.kafka.group import EMPTY, PREPARING, Group, covers, size_of
+from holdfast.gateways.kafka.group import EMPTY, PREPARING, Client, Group, covers, size_of
 from holdfast.gateways.kafka.peers import node_of
 from holdfast.gateways.kafka.session import Call
 from holdfast_kvstore.streams.subscriptions import CONSUMER
@@ -66,10 +66,10 @@ async def join(call: Call, request: Request) -> Response:
         raise KafkaError(ErrorCode.inconsistent_group_protocol)
     size = 1 + size_of({it.name: it.metadata for it in request.protocols})
     coordinator, session = call.broker.coordinator, call.session
-    group = coordinator.place(call.tenant, request, session.scope)
+    group, arriving = coordinator.place(call.tenant, request, session.scope)
     with coordinator.change(call.tenant, request.group_id, group, size):
-        host = session.caller.host
-        joined = group.join(request, call.client_id, host, session.scope, monotonic())
+        client = Client(call.client_id, session.caller.host, session.scope)
+        joined = group.join(request, client, monotonic(), arriving)
     return await joined
 
 
