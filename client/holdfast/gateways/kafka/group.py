@@ -63,6 +63,8 @@ class Member:
     """False while another coordinator may have replaced it."""
     scope: Scope = ()
     """Of its key; empty after a takeover, until it is heard from."""
+    former_generation: int | None = None
+    """Of the group that it comes from. It commits with that until its first rebalance here."""
     waiting: asyncio.Future[Response] | None = None
 
     @property
@@ -152,6 +154,7 @@ class Group:
         """Removes the member that a request names. Returns it if it knows its id."""
         member = self.members.get(request.member_id)
         if found := member or self._static(getattr(request, "group_instance_id", None)):
+            found.former_generation = found.former_generation or self.generation
             self._remove(found, now_s)
         return member
 
@@ -223,7 +226,7 @@ class Group:
     def check(self, request: Request, generation: int, now_s: float, refused_in: str) -> Member:
         """Returns the member of the present generation that sent a request, which is alive."""
         member = self._find(request, now_s)
-        if generation != self.generation:
+        if generation != (member.former_generation or self.generation):
             raise KafkaError(ErrorCode.illegal_generation)
         member.heard_s, member.is_confirmed = now_s, True
         if self.state == refused_in:
@@ -328,6 +331,8 @@ class Group:
         if self.members.get(self.leader) not in joined:
             self.leader = joined[0].id
         self._enter(COMPLETING, now_s)
+        for member in members:
+            member.former_generation = None
         for member in joined:
             member.respond(self._joined(member, self.leader), now_s)
 
