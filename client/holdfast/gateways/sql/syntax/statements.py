@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from typing import Literal
 
 from holdfast.errors import InvalidArgument, Unsupported
 from holdfast.gateways.sql.sources.catalog import DEFAULT, Name
@@ -22,13 +23,28 @@ _TEXT_BYTES_MAX = 1 << 20
 _PARAMETERS_MAX = 10_000
 _FORBIDDEN = "SET|RESET|CREATE (UNBOUNDED )?EXTERNAL"
 _TRANSACTIONS = ("BEGIN", "START", "COMMIT", "ROLLBACK", "SAVEPOINT", "END")
+Kind = Literal[
+    "query",
+    "insert",
+    "overwrite",
+    "delete",
+    "update",
+    "copy",
+    "create",
+    "create_as",
+    "drop",
+    "set_properties",
+    "optimize",
+    "create_schema",
+    "drop_schema",
+]
 
 
 @dataclass(frozen=True, slots=True)
 class Statement:
     """One statement."""
 
-    kind: str
+    kind: Kind
     """ "query", or the name of what `changes.run_change` does."""
     sql: str = ""
     """What DataFusion gets, with parameters such as `$1`."""
@@ -118,7 +134,7 @@ class _Parser:
 
     # ------------------------------------------------------------------------ statements
 
-    def _insert(self, kind: str) -> Statement:
+    def _insert(self, kind: Kind) -> Statement:
         if kind == "overwrite":
             _ = self._accept("TABLE") or self._accept("INTO")
         start, target = self._at, self._name()
@@ -197,7 +213,7 @@ class _Parser:
         self._accept("TABLE")
         return Statement("optimize", target=self._name())
 
-    def _schema(self, kind: str, condition: str) -> Statement:
+    def _schema(self, kind: Kind, condition: str) -> Statement:
         self._note(condition, "optional")
         name = self._name()
         if name.volume != DEFAULT:

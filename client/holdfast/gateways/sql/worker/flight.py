@@ -27,6 +27,15 @@ from holdfast_proto import flight_pb2 as pb
 
 Request = dict[str, Any]
 """The content of a ticket or handle: "sql", "volume", "namespace" and "parameters"."""
+_WITH_TEXT = (
+    "CommandStatementQuery",
+    "CommandStatementUpdate",
+    "ActionCreatePreparedStatementRequest",
+)
+_WITH_HANDLE = ("CommandPreparedStatementQuery", "CommandPreparedStatementUpdate")
+_INGEST = "CommandStatementIngest"
+COMMANDS = (*_WITH_TEXT, *_WITH_HANDLE, _INGEST, *BROWSING)
+"""All that are supported."""
 _COUNT = pa.schema([("count", pa.int64())])
 _HANDLE = "prepared statement"
 _SPREAD_FILES_MAX = 10_000
@@ -72,10 +81,10 @@ class FlightCall:
                 yield self._prepare(pb.Action.FromString(next(requests)))
 
     def _request(self, name: str, body: bytes) -> Request:
-        if name.startswith("CommandPreparedStatement"):
+        if name in _WITH_HANDLE:
             handle = pb.CommandPreparedStatementQuery.FromString(body).prepared_statement_handle
             return self._adopt(tickets.unseal(self._key, _HANDLE, handle))
-        if not name.startswith(("CommandStatementQuery", "CommandStatementUpdate", "ActionCreate")):
+        if name not in _WITH_TEXT:
             raise Unsupported(f"the command {name[:80]!r} is not supported")
         job, sql = self._scope.job, pb.CommandStatementQuery.FromString(body).query
         self._unrecorded = sql
@@ -203,7 +212,7 @@ class FlightCall:
         first = next(messages, pb.FlightData())
         name, body = flight.unpack(first.flight_descriptor.cmd)
         schema, batches = _uploaded(chain([first], messages))
-        if name == "CommandStatementIngest":
+        if name == _INGEST:
             count = self._ingest(pb.CommandStatementIngest.FromString(body), schema, batches)
             return pb.DoPutUpdateResult(record_count=count)
         request, rows = self._request(name, body), pa.Table.from_batches(batches, schema)
