@@ -147,7 +147,8 @@ class SitesService(SitesServicer):
 
     @audited("name")
     async def PromoteReplica(self, request: pb.SharingRequest, context: Any) -> pb.SharingStatus:
-        await authenticate_writer(self._member)
+        _, caller = await authenticate_writer(self._member)
+        caller.require_tenant_key("changing where a volume is kept")
         sharing = self._status(request.name).sharing
         with self._member.machine.view() as view:
             local = records.local_site(view.reader)
