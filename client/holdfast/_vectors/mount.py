@@ -225,10 +225,11 @@ class Channel:
         """
         if (trash := self.trash) is None:
             return
+        address = CLIENT_ADDRESS.get()
 
         def move(path: str) -> None:
             target = NameRef(trash.path + secrets.token_hex(8), trash.inode)
-            with suppress(NotFound):
+            with on_behalf_of(address), suppress(NotFound):
                 self.mount.volume.posix.rename(NameRef(self.mount.directory + path, 0), target)
 
         with ThreadPoolExecutor(_THREADS) as threads:  # Their calls share batches.

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import copy_context
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 import pyiceberg.avro.file
 import pyiceberg.manifest
+import pyiceberg.utils.concurrent
 from pydantic import BaseModel
 from pyiceberg.io.pyarrow import ArrowProjectionVisitor
 from pyiceberg.table.metadata import TableMetadataCommonFields
@@ -21,12 +24,20 @@ _LIST, _MAP = ArrowProjectionVisitor.list, ArrowProjectionVisitor.map
 _STRUCT, _TRUNCATE = ArrowProjectionVisitor.struct, TruncateTransform.pyarrow_transform
 
 
+class _ThreadsWithContext(ThreadPoolExecutor):
+    """pyiceberg reads and writes files in threads, which must know the client's address."""
+
+    def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        return super().submit(copy_context().run, function, *args, **kwargs)
+
+
 def correct_pyiceberg() -> None:
     """Applies all changes."""
     # pyiceberg caches manifests by location for the whole process, and tenants can share one.
     pyiceberg.manifest._manifest_cache._cache = None
     # With its decoder, a false length in a manifest would copy this process's memory into a table.
     vars(pyiceberg.avro.file)["new_decoder"] = CheckedDecoder
+    vars(pyiceberg.utils.concurrent)["ThreadPoolExecutor"] = _ThreadsWithContext
     for owner, name, method in [
         (ArrowProjectionVisitor, "list", _list),
         (ArrowProjectionVisitor, "map", _map),
