@@ -6,7 +6,7 @@ import asyncio
 
 from kio.schema.errors import ErrorCode
 
-from holdfast.errors import InvalidArgument, Unauthenticated
+from holdfast.errors import InvalidArgument, PermissionDenied, Unauthenticated
 from holdfast.gateways._server.claims import KEY_ID, is_well_formed
 from holdfast.gateways._server.refusals import Refusal
 from holdfast.gateways.kafka.codec import MalformedError, Request, Response
@@ -45,12 +45,15 @@ async def authenticate(call: Call, request: Request) -> Response:
     acting_as, _, rest = request.auth_bytes.decode(errors="replace").partition("\0")
     user, _, password = rest.partition("\0")
     tenant, key = ("", token_of(user, password)) if KEY_ID.fullmatch(user) else (user, password)
+    message = _REFUSED
     try:
         if acting_as in ("", user) and is_well_formed(key) and user:
             session.log_in(await call.broker.backend.log_in(tenant, key, host))
             return {}
     except Unauthenticated:
         pass
+    except PermissionDenied as error:  # The tenant is suspended.
+        message = f"Authentication failed: {error.message}"
     except InvalidArgument:  # No tenant has such a name.
         _report(call, host)
     except Exception as error:
@@ -59,7 +62,7 @@ async def authenticate(call: Call, request: Request) -> Response:
         _report(call, host)
     session.is_ending = True
     await asyncio.sleep(_FAILURE_DELAY_S)
-    raise KafkaError(ErrorCode.sasl_authentication_failed, _REFUSED)
+    raise KafkaError(ErrorCode.sasl_authentication_failed, message)
 
 
 def _report(call: Call, host: str) -> None:
