@@ -86,6 +86,8 @@ class Store:
         """The fragments up to this id belong to the step of maintenance that is running."""
         self._changed = Condition()
         self._worker: Thread | None = None
+        self._last_client = ""
+        """The address of the client that has last caused work in the background."""
         self._is_due = self._is_closed = False
 
     @property
@@ -270,7 +272,7 @@ class Store:
 
     def _schedule(self) -> None:
         with self._changed:
-            self._is_due = True
+            self._is_due, self._last_client = True, CLIENT_ADDRESS.get()
             self._changed.notify_all()
             if self._worker is None and not self._is_closed:
                 self._worker = Thread(target=self._work, name="holdfast-indexer", daemon=True)
@@ -288,6 +290,7 @@ class Store:
                     self._worker = None
                     return
                 is_due, self._is_due, has_garbage = self._is_due, False, True
+                CLIENT_ADDRESS.set(self._last_client)
             try:
                 if time.monotonic() - cleaned_s >= maintenance.RETENTION_S / 4:
                     cleaned_s = time.monotonic()
