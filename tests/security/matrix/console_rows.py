@@ -1,0 +1,135 @@
+"""The routes of the console."""
+
+import json
+from urllib.parse import urlencode
+
+from holdfast.gateways.console.api import ROUTES
+from tests.security.matrix import given
+from tests.security.matrix.caller import Failed
+from tests.security.matrix.framework import Protocol, Row
+from tests.security.matrix.sql_rows import FILE
+
+_JSON = {"Content-Type": "application/json"}
+_SESSIONS = {}
+_ROWS = {}
+
+
+def _request(cell, route, headers, values):
+    method, name = route.split()
+    query, body = (urlencode(values), "") if method == "GET" else ("", json.dumps(values))
+    path = f"/{name}" if name.startswith("download/") else f"/api/{name}?{query}"
+    reply = cell.caller.http("console", method, path, body.encode(), headers)
+    if reply.status != 200:
+        raise Failed(json.loads(reply.body)["code"], reply.body)
+    return reply
+
+
+def _log_in(cell):
+    """Returns the headers of a new session."""
+    reply = _request(cell, "POST login", _JSON, {"key": cell.key.token, "tenant": cell.key.tenant})
+    cookie, token = reply.headers["Set-Cookie"], json.loads(reply.body)["csrf_token"]
+    return _JSON | {"Cookie": cookie.partition(";")[0], "X-Holdfast-CSRF": token}
+
+
+def send(cell, route, **values):
+    if cell.key.id not in _SESSIONS:
+        _SESSIONS[cell.key.id] = _log_in(cell)
+    return _request(cell, route, _SESSIONS[cell.key.id], values).body
+
+
+def _row(row, needs, record="", changes="", shows="", given=None, **values):
+    def call(cell):
+        prepared = {"id": cell.given} if isinstance(cell.given, str) else {}
+        return send(cell, row.partition(":")[0], **{"volume": "work"} | values | prepared)
+
+    _ROWS[row] = Row(call, needs, record, changes, shows, given)
+
+
+def _link(cell):
+    return json.loads(send(cell, "POST file/link", volume="work", path="in/file"))["url"]
+
+
+def _function(cell):
+    """Registers the function `work` with one dead letter, as a worker does."""
+    cluster = cell.tenant.cluster
+    cluster.topic("fn.work", create=True, properties={"holdfast.function": "work"})
+    error = [("holdfast-error", b"marked-letter")]
+    cluster.topic("fn.work.dead", create=True).produce(b"{}", headers=error)
+
+
+def _is_replayed(cell):
+    return cell.tenant.cluster.streams.describe("fn.work").ranges[0].end_offset == 1
+
+
+_TENANTS = ("create", "quotas", "qos", "limits", "suspend", "resume", "delete")
+for _name in (
+    *("GET cluster", "GET sites", "GET tenants", "POST nodes/drain", "POST nodes/undrain"),
+    *(f"POST tenants/{it}" for it in _TENANTS),
+):
+    _row(_name, "operator")
+_ROWS["POST login"] = Row(_log_in)
+_ROWS["POST logout"] = Row(lambda cell: _request(cell, "POST logout", _log_in(cell), {}).body)
+_ROWS["download"] = Row(
+    lambda cell: send(cell, f"GET {_link(cell)}"),
+    "read in/file",
+    "Open in/file",
+    "",
+    "marked-bytes",
+)
+_ROWS["download: the link of the tenant's own key"] = Row(
+    lambda cell: send(cell, f"GET {cell.given}"),
+    record="Open in/file",
+    shows="marked-bytes",
+    given=_link,
+    reaches="tenant",
+)
+_MANAGE, _STAT = "manage volume", "read|list in/file"
+_row("GET session", "")
+_row("GET tenant", "tenant", shows="hidden-space")
+_row("GET audit", "audit", shows="hidden-volume", volume="hidden-volume")
+_row("POST audit/verify", "audit")
+_row("GET audit/settings", "tenant")
+_row(
+    "POST audit/settings",
+    "tenant",
+    "SetAuditSettings",
+    "audit settings",
+    default_level="all",
+    statements="off",
+)
+_row("GET keys", "", shows="hidden-key")
+_row("POST keys/create", "tenant", "CreateAccessKey", "keys", actions="read")
+_row("POST keys/revoke", "tenant", "RevokeAccessKey", "keys", given=given.spare_key)
+_row("GET topics", "", shows="hidden-topic")
+_row("GET topic", "any topic", topic="work")
+_row("GET functions", "", "*", shows="hidden-trigger marked-letter", given=_function)
+_row(
+    "POST functions/replay",
+    "read topic=fn.work.dead; delete topic=fn.work.dead; write topic=fn.work",
+    "AppendRecords fn.work",
+    _is_replayed,
+    given=_function,
+    name="work",
+)
+_row("GET volumes", "", shows="hidden-volume")
+_row("POST volumes/create", "manage volume=work-new", "CreateVolume", "volumes", name="work-new")
+_row("GET volume", "any volume", "*", shows="marked-name", prefix="in/")
+_row("GET file", _STAT, "Stat in/file", shows="marked-bytes marked-attribute", path="in/file")
+_row("POST file/link", _STAT, "Stat in/file", path="in/file")
+_row("POST query", "read in/file", "Open in/file", shows="marked-bytes", statement=FILE)
+_row("POST query: its text", "", "Query SELECT 1", statement="SELECT 1")
+_row("POST snapshots/create", _MANAGE, "SnapshotVolume", "volumes", name="new")
+_OLD = {"given": given.snapshot, "name": "old"}
+_row("POST snapshots/delete", f"{_MANAGE}; history", "DeleteVolume", "volumes", **_OLD)
+_row("POST snapshots/rollback", f"{_MANAGE}; history", "RollbackVolume", "in/plain", **_OLD)
+_row(
+    "POST snapshots/clone",
+    "read volume; manage volume=work-new",
+    "CloneVolume",
+    "volumes",
+    name="work-new",
+)
+
+CONSOLE = Protocol(
+    "console", [*ROUTES, "POST login", "POST logout", "download"], _ROWS, "console sql"
+)
