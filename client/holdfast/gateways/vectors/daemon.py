@@ -69,7 +69,8 @@ class _Request:
 
     exchange: Exchange
     operation: str
-    key: KnownKey | None = None
+    key_id: str = ""
+    """As the caller claims it."""
     tenant: str = ""
     """Empty until the signature is verified."""
     code: str = OK
@@ -150,7 +151,8 @@ class VectorGateway:
         if "authorization" not in exchange.headers:
             raise _denial("AccessDenied", "there is no anonymous access: sign with an access key")
         signature = _Signature(exchange.headers, time.time())
-        key = request.key = await self._keys.find(signature.key_id)
+        request.key_id = signature.key_id
+        key = await self._keys.find(signature.key_id)
         # The signature covers the body. Until then, whoever knows a key's id may be the sender.
         sender = (key.id, exchange.host)
         owner = key.tenant if sender in self._proven else f"{key.tenant} (claimed)"
@@ -196,7 +198,7 @@ class VectorGateway:
 
     def _failure(self, request: _Request, error: Exception) -> Response:
         status, request.code = next(row[1:] for row in _ERRORS if isinstance(error, row[0]))
-        exchange, key_id = request.exchange, request.key.id if request.key else ""
+        exchange, key_id = request.exchange, request.key_id
         if isinstance(error, errors.Unauthenticated):
             if request.tenant:
                 self._keys.forget(key_id)
