@@ -9,12 +9,14 @@ from kio.schema.errors import ErrorCode
 
 from holdfast import Cluster
 from holdfast.errors import PermissionDenied
+from holdfast.gateways._server.refusals import Refusal
 from holdfast.gateways.kafka import membership
 from holdfast.gateways.kafka.codec import Request, Response
 from holdfast.gateways.kafka.errors import FAILURES, NO_TRANSACTIONS, KafkaError
 from holdfast.gateways.kafka.group import EMPTY, PREPARING, Group, covers, size_of
 from holdfast.gateways.kafka.peers import node_of
 from holdfast.gateways.kafka.session import Call
+from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.streams.subscriptions import CONSUMER
 
 _SESSION_MS = range(1000, 1_800_001)
@@ -66,7 +68,14 @@ async def join(call: Call, request: Request) -> Response:
         raise KafkaError(ErrorCode.inconsistent_group_protocol)
     size = 1 + size_of({it.name: it.metadata for it in request.protocols})
     coordinator, session = call.broker.coordinator, call.session
-    group = coordinator.place(call.tenant, request, session.scope)
+    try:
+        group = coordinator.place(call.tenant, request, session.scope)
+    except KafkaError as error:  # The cluster does not learn of this refusal.
+        key_id, _ = split_token(session.caller.login[1]) or ("", "")
+        reason = f"group {request.group_id!r}: {error}"
+        refusal = Refusal(session.caller.host, key_id, call.tenant, True, "JoinGroup", reason)
+        call.broker.refusals.add(refusal)
+        raise
     with coordinator.change(call.tenant, request.group_id, group, size):
         host = session.caller.host
         joined = group.join(request, call.client_id, host, session.scope, monotonic())
