@@ -44,7 +44,7 @@ class Deployment:
         self.errors = []
         """The texts of all failed calls."""
         self.audit = Audit(self.local.admin.audit)
-        self._tenants, self._numbers = [], itertools.count()
+        self._pools, self._numbers = defaultdict(list), itertools.count()
         self._foreign, _ = self.create_tenant("foreign")
         key = self._foreign.keys.create(rules=(rules := [EVERYTHING, "audit"]))
         self.secrets.add(key.secret)
@@ -105,21 +105,18 @@ class Deployment:
     def new_tenant(self):
         return Tenant(self, f"tenant-{next(self._numbers)}")
 
-    def tenant(self):
+    def tenant(self, pool=""):
         """Returns a tenant whose logs will store the refusals of one more row at once."""
         self.audit.read()
-        for tenant in list(self._tenants):
-            if self.audit.has_room(tenant.name):
+        tenants = self._pools[pool]
+        for tenant in list(tenants):
+            if tenant.is_usable and self.audit.has_room(tenant.name):
                 return tenant
-            if not self.audit.waiting(tenant.name):
-                self._tenants.remove(tenant)
+            if not (tenant.is_usable and self.audit.waiting(tenant.name)):
+                tenants.remove(tenant)
                 tenant.cluster.close()
-        self._tenants.append(self.new_tenant())
-        return self._tenants[-1]
-
-    def retire(self, tenant):
-        """Gives no further row a tenant whose state is unknown."""
-        self._tenants.remove(tenant)
+        tenants.append(self.new_tenant())
+        return tenants[-1]
 
     def leaked_secrets(self):
         """Returns the places that have a part of a secret."""

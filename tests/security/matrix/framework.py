@@ -50,6 +50,8 @@ class Protocol:
     audited_as: str = ""
     """The protocols that its records may name, if not just its own name."""
     takes_api_keys: bool = True
+    pool: str = ""
+    """Keeps its tenants from other protocols, if its gateway changes their files later."""
 
 
 @dataclass(frozen=True)
@@ -83,21 +85,17 @@ class Run:
 
     def __init__(self, deployment, protocol, name):
         self._deployment, self._protocol, self._name = deployment, protocol, name
-        self._row, self._tenant = protocol.rows[name], deployment.tenant()
+        self._row, self._tenant = protocol.rows[name], deployment.tenant(protocol.pool)
         self._caller = Caller(deployment.addresses)
         self._problems = []
 
     def problems(self):
         tenant, keys = self._tenant, list(map(self._as_seen, self._tenant.keys))
-        try:
-            with self._caller:
-                self._run(keys)
-        except BaseException:
-            self._deployment.retire(tenant)
-            raise
+        tenant.is_usable = False
+        with self._caller:
+            self._run(keys)
         self._check_records(keys)
-        if self._problems:
-            self._deployment.retire(tenant)
+        tenant.is_usable = not self._problems
         return self._problems
 
     def _as_seen(self, key):
@@ -175,7 +173,9 @@ class Run:
         if key.kind == "swapped" or (key.rules is None and key.refusal):
             return record.actor == "unauthenticated" and not record.key
         if key.rules is None:
-            return record.actor == f"tenant:{key.tenant}" and record.key.startswith("api-")
+            # A gateway that refuses it by itself does not know the id of an API key.
+            has_id = record.key.startswith("api-") or (record.count and record.gateway)
+            return record.actor == f"tenant:{key.tenant}" and has_id
         return (record.tenant, record.key) == (key.tenant, key.id)
 
     def _expect_refusal(self, key):

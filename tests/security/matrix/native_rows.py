@@ -167,7 +167,12 @@ _WRITES = {
     "CREATE_UPLOAD": _upload("CREATE_UPLOAD", given=None),
     "PUT_PART": _upload("PUT_PART", given=_part, part=2),
     "COPY_PART": _upload(
-        "COPY_PART", "create in/upload; read out/file", _large_source, part=2, source="out/file", size=4
+        "COPY_PART",
+        "create in/upload; read out/file",
+        _large_source,
+        part=2,
+        source="out/file",
+        size=4,
     ),
     "COMPLETE_UPLOAD": _upload("COMPLETE_UPLOAD", parts=[{"number": 1}]),
     "ABORT_UPLOAD": _upload("ABORT_UPLOAD"),

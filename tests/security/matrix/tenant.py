@@ -30,6 +30,8 @@ class Tenant:
 
     def __init__(self, deployment, name):
         self.name, self._deployment = name, deployment
+        self.is_usable = True
+        """False once a row has failed, and may have left anything behind."""
         self.cluster, secret = deployment.create_tenant(name)
         self.own = Key("own", name, name, secret)
         self._fill()

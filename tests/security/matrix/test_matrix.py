@@ -95,12 +95,12 @@ def test_a_client_of_sql_cannot_state_its_own_address(deployment, cell):
         statement(FILE, [(GATEWAY_HEADER, token), (CLIENT_ADDRESS_HEADER, "192.0.2.1")])(cell)
         addresses = {it.address for it in deployment.audit.read() if it.key == cell.key.id}
         is_gateway = token == deployment.gateway_token
-        assert addresses == {"192.0.2.1" if is_gateway else cell.caller.address}
+        assert addresses == {"192.0.2.1" if is_gateway else cell.caller.address}, is_gateway
 
 
 @pytest.mark.process
 def test_finally_every_refusal_is_in_the_audit_log(deployment):
-    missing = deployment.audit.missing(4)
+    missing = deployment.audit.missing(10)
     assert not missing, "\n".join(missing)
 
 

@@ -81,4 +81,4 @@ _row("GetVectors", _READ, _SEEN, shows="marked-vector", keys=["marked-vector"])
 _row("ListVectors", _READ, _SEEN, shows="marked-vector")
 _row("QueryVectors", _READ, _SEEN, shows="marked-vector", queryVector=_VECTOR, topK=1)
 
-VECTORS = Protocol("vectors", list(OPERATIONS), _ROWS, takes_api_keys=False)
+VECTORS = Protocol("vectors", list(OPERATIONS), _ROWS, takes_api_keys=False, pool="vectors")
