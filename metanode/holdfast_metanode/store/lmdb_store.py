@@ -13,7 +13,7 @@ import os
 import shutil
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import holdfast_native
@@ -124,7 +124,9 @@ class LmdbStore:
         live = self._enter()
         try:
             with live.environment.begin(buffers=False) as transaction:
-                yield View(live.environment, transaction, self._data_key, self._report)
+                view = View(live.environment, transaction, self._data_key, self._report)
+                with closing(view):
+                    yield view
         finally:
             live.leave()
 

@@ -41,6 +41,13 @@ class View:
         self._error: HoldfastError | None = None
         self._totals = (0, 0)
 
+    def close(self) -> None:
+        """Lets go of the transaction, which keeps one of LMDB's reader slots while it exists.
+
+        A call that waits, such as each client's watch, may refer to its last view for long.
+        """
+        del self._transaction
+
     def get(self, key: bytes) -> bytes | None:
         """See `Reader.get`."""
         try:

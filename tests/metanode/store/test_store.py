@@ -315,3 +315,14 @@ def test_a_savepoint_undoes_only_its_own_changes(open_store):
         assert list(reader.scan(b"k")) == [(b"k1", b"kept"), (b"k2", b"kept too")]
         assert list(reader.scan(b"k", b"10")) == [(b"k2", b"kept too")]
     store.close()
+
+
+def test_readers_that_have_ended_leave_room_for_others(open_store: Opener) -> None:
+    """Each connected client has a waiting call, which still refers to its last reader."""
+    store, ended = open_store("a"), []
+    put(store, 1, key=b"value")
+    for _ in range(2_000):
+        with store.read() as reader:
+            assert reader.get(b"key") == b"value"
+        ended.append(reader)
+    store.close()
