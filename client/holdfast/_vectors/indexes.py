@@ -116,8 +116,10 @@ class VectorIndexes(ABC):
             volume = self.volume(volume_name)
         except NotFound:
             volume = self.volume(volume_name, create=True)
+        path = values.directory_of(name) + SETTINGS_FILE
+        with suppress(NotFound):  # A key that could not open the index must leave none behind.
+            volume.get(path, length=1)
         try:
-            path = values.directory_of(name) + SETTINGS_FILE
             volume.put(path, values.encode_settings(info), if_absent=True)
         except AlreadyExists:
             raise AlreadyExists(f"volume {volume_name!r} has a vector index {name!r}") from None
