@@ -93,14 +93,15 @@ def test_a_client_of_sql_cannot_state_its_own_address(deployment, cell):
     for token in (false_token, cell.key.token, "", deployment.gateway_token):
         deployment.audit.read()
         statement(FILE, [(GATEWAY_HEADER, token), (CLIENT_ADDRESS_HEADER, "192.0.2.1")])(cell)
-        addresses = {it.address for it in deployment.audit.read() if it.key == cell.key.id}
+        records = [it for it in deployment.audit.read() if it.gateway and not it.count]
+        addresses = {it.address for it in records if it.key == cell.key.id}
         is_gateway = token == deployment.gateway_token
-        assert addresses == {"192.0.2.1" if is_gateway else cell.caller.address}, is_gateway
+        assert addresses == {"192.0.2.1" if is_gateway else cell.caller.address}
 
 
 @pytest.mark.process
 def test_finally_every_refusal_is_in_the_audit_log(deployment):
-    missing = deployment.audit.missing(10)
+    missing = deployment.audit.missing()
     assert not missing, "\n".join(missing)
 
 

@@ -62,7 +62,7 @@ _row(
 )
 _row(
     "CreateIndex",
-    f"create {_INDEX}",
+    f"read {_INDEX}; create {_INDEX}",
     f"Put {_INDEX}*",
     _INDEX,
     given=_without_index,
