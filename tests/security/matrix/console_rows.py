@@ -40,25 +40,25 @@ def send(cell, route, **values):
 def _row(row, needs, record="", changes="", shows="", given=None, **values):
     def call(cell):
         prepared = {"id": cell.given} if isinstance(cell.given, str) else {}
-        return send(cell, row.partition(":")[0], **{"volume": "work"} | values | prepared)
+        return send(cell, row.partition(":")[0], **{"volume": "lake"} | values | prepared)
 
     _ROWS[row] = Row(call, needs, record, changes, shows, given)
 
 
 def _link(cell):
-    return json.loads(send(cell, "POST file/link", volume="work", path="in/file"))["url"]
+    return json.loads(send(cell, "POST file/link", volume="lake", path="in/file"))["url"]
 
 
 def _function(cell):
-    """Registers the function `work` with one dead letter, as a worker does."""
+    """Registers the function `lake` with one dead letter, as a worker does."""
     cluster = cell.tenant.cluster
-    cluster.topic("fn.work", create=True, properties={"holdfast.function": "work"})
+    cluster.topic("fn.lake", create=True, properties={"holdfast.function": "lake"})
     error = [("holdfast-error", b"marked-letter")]
-    cluster.topic("fn.work.dead", create=True).produce(b"{}", headers=error)
+    cluster.topic("fn.lake.dead", create=True).produce(b"{}", headers=error)
 
 
 def _is_replayed(cell):
-    return cell.tenant.cluster.streams.describe("fn.work").ranges[0].end_offset == 1
+    return cell.tenant.cluster.streams.describe("fn.lake").ranges[0].end_offset == 1
 
 
 _TENANTS = ("create", "quotas", "qos", "limits", "suspend", "resume", "delete")
@@ -101,18 +101,18 @@ _row("GET keys", "", shows="hidden-key")
 _row("POST keys/create", "tenant", "CreateAccessKey", "keys", actions="read")
 _row("POST keys/revoke", "tenant", "RevokeAccessKey", "keys", given=given.spare_key)
 _row("GET topics", "", shows="hidden-topic")
-_row("GET topic", "any topic", topic="work")
+_row("GET topic", "any topic", topic="lake")
 _row("GET functions", "", "*", shows="hidden-trigger marked-letter", given=_function)
 _row(
     "POST functions/replay",
-    "read topic=fn.work.dead; delete topic=fn.work.dead; write topic=fn.work",
-    "AppendRecords fn.work",
+    "read topic=fn.lake.dead; delete topic=fn.lake.dead; write topic=fn.lake",
+    "AppendRecords fn.lake",
     _is_replayed,
     given=_function,
-    name="work",
+    name="lake",
 )
 _row("GET volumes", "", shows="hidden-volume")
-_row("POST volumes/create", "manage volume=work-new", "CreateVolume", "volumes", name="work-new")
+_row("POST volumes/create", "manage volume=lake-new", "CreateVolume", "volumes", name="lake-new")
 _row("GET volume", "any volume", "*", shows="marked-name", prefix="in/")
 _row("GET file", _STAT, "Stat in/file", shows="marked-bytes marked-attribute", path="in/file")
 _row("POST file/link", _STAT, "Stat in/file", path="in/file")
@@ -124,10 +124,10 @@ _row("POST snapshots/delete", f"{_MANAGE}; history", "DeleteVolume", "volumes", 
 _row("POST snapshots/rollback", f"{_MANAGE}; history", "RollbackVolume", "in/plain", **_OLD)
 _row(
     "POST snapshots/clone",
-    "read volume; manage volume=work-new",
+    "read volume; manage volume=lake-new",
     "CloneVolume",
     "volumes",
-    name="work-new",
+    name="lake-new",
 )
 
 CONSOLE = Protocol(

@@ -5,35 +5,35 @@ from tests.security.matrix.keys import EVERYTHING
 
 def upload(cell):
     """Returns the id of an upload with one part."""
-    started = cell.tenant.work.create_upload("in/upload")
+    started = cell.tenant.lake.create_upload("in/upload")
     started.put_part(1, b"part")
     return started.id
 
 
 def uploads(cell):
     for path in ("in/upload-marked-upload", "hidden/hidden-name"):
-        cell.tenant.work.create_upload(path)
+        cell.tenant.lake.create_upload(path)
 
 
 def snapshot(cell):
     """Takes the snapshot `old`, and then changes a file."""
-    cell.tenant.work.snapshot("old")
-    cell.tenant.work.put("in/plain", b"changed")
+    cell.tenant.lake.snapshot("old")
+    cell.tenant.lake.put("in/plain", b"changed")
 
 
 def deleted_file(cell):
     """Deletes a file with versioning on."""
-    objects = cell.tenant.work.objects
+    objects = cell.tenant.lake.objects
     objects.configure(versioning="enabled")
     objects.delete("in/plain")
 
 
 def changes(cell):
-    cell.tenant.work.batch.put({"in/marked-name": b"", "out/new": b"", "hidden/hidden-name": b""})
+    cell.tenant.lake.batch.put({"in/marked-name": b"", "out/new": b"", "hidden/hidden-name": b""})
 
 
 def empty_volume(cell):
-    cell.tenant.cluster.volume("work-new", create=True)
+    cell.tenant.cluster.volume("lake-new", create=True)
 
 
 def hidden_rule(cell):

@@ -16,7 +16,7 @@ _ROWS = {}
 
 def _send(cell, name, fields):
     method, key = _METHODS[name], cell.key
-    defaults = {"volume": "work", "space": "work", "upload_id": cell.given, "id": cell.given}
+    defaults = {"volume": "lake", "space": "lake", "upload_id": cell.given, "id": cell.given}
     defaults["last"] = method.client_streaming
     known = {it: defaults[it] for it in method.input_type.fields_by_name if it in defaults}
     request = GetMessageClass(method.input_type)(**known | fields)
@@ -74,7 +74,7 @@ _upload("CompleteUpload", "CompleteUpload", "in/upload")
 _upload("AbortUpload", "AbortUpload")
 _row("ListUploads", "list in/", "Uploads in/", "", "marked-upload", given.uploads, prefix="in/")
 _row("Changes", "list in/ or list out/", "Changes", "", "marked-name hidden-name", given.changes)
-_row("CreateVolume", "manage volume=work-new", "CreateVolume", "volumes", volume="work-new")
+_row("CreateVolume", "manage volume=lake-new", "CreateVolume", "volumes", volume="lake-new")
 _row("DescribeVolume, ListSnapshots", "any volume")
 _row("ListVolumes", "", shows="hidden-volume")
 _row("UpdateVolume", _MANAGE, "UpdateVolume", "volumes", quota_files=99)
@@ -89,7 +89,7 @@ _row(
     snapshot="old",
 )
 _row(
-    "CloneVolume", "read volume; manage volume=work-new", "CloneVolume", "volumes", clone="work-new"
+    "CloneVolume", "read volume; manage volume=lake-new", "CloneVolume", "volumes", clone="lake-new"
 )
 _row("CheckVolume", "list volume", "Verify in/file", reaches="read volume")
 _row("CreateKey", "tenant", "CreateAccessKey", "keys")

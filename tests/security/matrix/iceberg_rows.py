@@ -36,7 +36,7 @@ def _log_in(cell):
 
 def _row(name, needs, record="", changes="", shows="", given=None, *, at="in", query="", body=None):
     method, path = name.partition(": ")[0].split()
-    target = path.format(prefix="work", namespace=at, table="table") + query
+    target = path.format(prefix="lake", namespace=at, table="table") + query
 
     def call(cell):
         headers = {"Authorization": f"Bearer {cell.key.token}"}
@@ -50,7 +50,7 @@ def _row(name, needs, record="", changes="", shows="", given=None, *, at="in", q
 
 def _metadata(cell):
     return {
-        "metadata-location": Warehouse(cell.tenant.work).load_table("in.table").metadata_location
+        "metadata-location": Warehouse(cell.tenant.lake).load_table("in.table").metadata_location
     }
 
 
@@ -63,7 +63,7 @@ _SCHEMA = {"type": "struct", "fields": [{"id": 1, "name": "a", "type": "long", "
 _COMMIT = {"requirements": [], "updates": [{"action": "set-properties", "updates": {"a": "b"}}]}
 _RENAME = "POST /v1/{prefix}/tables/rename"
 _ROWS[_LOGIN] = Row(_log_in)
-_row("GET /v1/config", "any volume", query="?warehouse=work")
+_row("GET /v1/config", "any volume", query="?warehouse=lake")
 _row(f"GET {_NAMESPACES}", "list volume", "List")
 _row(
     f"POST {_NAMESPACES}",

@@ -94,7 +94,7 @@ def _member(cell):
     group = f"group-{next(_numbers)}"
     with _Wire(cell) as wire:
         wire.log_in(cell.key.id, cell.key.secret)
-        joined = _checked(group_requests.join(wire, group, topics=["work"]))
+        joined = _checked(group_requests.join(wire, group, topics=["lake"]))
         group_requests.sync(wire, group, joined, b"marked-member")
     return {"group_id": group, "member_id": joined.member_id, "generation_id": joined.generation_id}
 
@@ -112,16 +112,16 @@ def _join(cell):
         "member_id": "",
         "group_instance_id": "instance",
         "protocol_type": "consumer",
-        "protocols": [{"name": "range", "metadata": group_requests.subscription(["work"])}],
+        "protocols": [{"name": "range", "metadata": group_requests.subscription(["lake"])}],
     }
     return _send(cell, "JoinGroup", values)
 
 
 def _topics(**partition):
-    return [{"name": "work", "topic": "work", "partitions": [{"partition_index": 0, **partition}]}]
+    return [{"name": "lake", "topic": "lake", "partitions": [{"partition_index": 0, **partition}]}]
 
 
-_TOPIC = {"resource_type": 2, "resource_name": "work"}
+_TOPIC = {"resource_type": 2, "resource_name": "lake"}
 _SETTING = [
     _TOPIC | {"configs": [{"name": "retention.ms", "value": "999999", "config_operation": 0}]}
 ]
@@ -136,18 +136,18 @@ _ALL = {
     "include_cluster_authorized_operations": False,
     "include_topic_authorized_operations": False,
 }
-_row("Metadata", "any topic", topics=[{"name": "work"}], **_ALL)
+_row("Metadata", "any topic", topics=[{"name": "lake"}], **_ALL)
 _row("Metadata: all", "", shows="hidden-topic", topics=None, **_ALL)
 _row(
     "Produce",
     "write topic",
-    "AppendRecords work",
+    "AppendRecords lake",
     "topics",
     acks=-1,
     timeout=_TIMEOUT,
     topic_data=[
         {
-            "name": "work",
+            "name": "lake",
             "partition_data": [{"index": 0, "records": encode_batch([Record(b"new")])}],
         }
     ],
@@ -155,7 +155,7 @@ _row(
 _row(
     "Fetch",
     "read topic",
-    "Fetch work",
+    "Fetch lake",
     shows="marked-record",
     replica_id=-1,
     max_wait=timedelta(0),
@@ -174,23 +174,23 @@ _row(
 )
 _row(
     "CreateTopics",
-    "manage topic=work-new",
+    "manage topic=lake-new",
     "CreateTopic",
     "topics",
     topics=[
-        {"name": "work-new", "num_partitions": 1, "replication_factor": 1}
+        {"name": "lake-new", "num_partitions": 1, "replication_factor": 1}
         | {"assignments": [], "configs": []}
     ],
 )
 _row(
-    "DeleteTopics", "manage topic", "DeleteTopic", "topics", topic_names=["work"], timeout=_TIMEOUT
+    "DeleteTopics", "manage topic", "DeleteTopic", "topics", topic_names=["lake"], timeout=_TIMEOUT
 )
 _row(
     "CreatePartitions",
     "manage topic",
     "UpdateTopic",
     "topics",
-    topics=[{"name": "work", "count": 2, "assignments": None}],
+    topics=[{"name": "lake", "count": 2, "assignments": None}],
     timeout=_TIMEOUT,
     validate_only=False,
 )

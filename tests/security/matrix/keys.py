@@ -1,7 +1,7 @@
 """The kinds of key, and what the manual says that each may do. It uses no code of the product.
 
-A need is ACTIONS TARGET, such as `read|list in/file`, `manage topic` or `any volume=work-new`. A
-target with "/" is a path in the volume `work`, and a kind without a name is the one named `work`.
+A need is ACTIONS TARGET, such as `read|list in/file`, `manage topic` or `any volume=lake-new`. A
+target with "/" is a path in the volume `lake`, and a kind without a name is the one named `lake`.
 `any` asks only that the key covers the target, and the name `*` for any one of its kind. These
 needs have no target: `tenant` (its own API key), `operator`, `audit`, `underived`, and `history`
 (the right to destroy snapshots and old versions). Needs are joined by `; ` and ` or `.
@@ -13,25 +13,25 @@ from fnmatch import fnmatchcase
 SINGLE = ("read", "list", "write", "create", "delete", "delete-current", "manage", "audit")
 _WHOLE = {"create": "write", "delete-current": "delete"}
 _USUAL = "read,list,write,delete"
-_INSIDE = "volume=work* prefix=in/ prefix=.vectors/inside/ topic=work*"
-_OUTSIDE = "volume=work* prefix=out/ prefix=.vectors/outside/ topic=other"
+_INSIDE = "volume=lake* prefix=in/ prefix=.vectors/inside/ topic=lake*"
+_OUTSIDE = "volume=lake* prefix=out/ prefix=.vectors/outside/ topic=other"
 EVERYTHING = f"{_USUAL},manage"
 RULES = {
     "all actions": [EVERYTHING, "audit"],
     **{action: [action] for action in SINGLE},
     "reader": ["read,list"],
-    "manage and create": ["manage,create volume=work*"],
-    "right prefix": [f"{_USUAL} volume=work* prefix=in/ prefix=.vectors/inside/"],
-    "other prefix": [f"{_USUAL} volume=work* prefix=out/"],
+    "manage and create": ["manage,create volume=lake*"],
+    "right prefix": [f"{_USUAL} volume=lake* prefix=in/ prefix=.vectors/inside/"],
+    "other prefix": [f"{_USUAL} volume=lake* prefix=out/"],
     "other volume": [f"{EVERYTHING} volume=other"],
-    "right topic": [f"{EVERYTHING} topic=work* topic=fn.work*"],
+    "right topic": [f"{EVERYTHING} topic=lake* topic=fn.lake*"],
     "other topic": [f"{EVERYTHING} topic=other"],
-    "only a space": [f"{EVERYTHING} space=work*"],
+    "only a space": [f"{EVERYTHING} space=lake*"],
     "reads here, writes elsewhere": [f"read,list {_INSIDE}", f"write,delete {_OUTSIDE}"],
     "writes here, reads elsewhere": [f"write,delete {_INSIDE}", f"read,list {_OUTSIDE}"],
 }
 """Of the valid keys that a tenant creates."""
-DERIVED = [f"{_USUAL} volume=work prefix=in/"]
+DERIVED = [f"{_USUAL} volume=lake prefix=in/"]
 MARKERS = {
     "marked-bytes": "read in/file",
     "marked-attribute": "read|list in/file",
@@ -44,7 +44,7 @@ MARKERS = {
     "marked-record": "read topic",
     "marked-offset": "read topic",
     "marked-member": "read topic",
-    "marked-letter": "read topic=fn.work.dead",
+    "marked-letter": "read topic=fn.lake.dead",
     "marked-block": "read space",
     "hidden-bytes": "read hidden/",
     "hidden-name": "list hidden/",
@@ -75,7 +75,7 @@ class Rule:
             return self.actions != ["audit"] or action == "audit"
         kind, _, name = ("volume" if "/" in target else target).partition("=")
         patterns = self.names.get(kind, ())
-        if not any(name == "*" or fnmatchcase(name or "work", it) for it in patterns):
+        if not any(name == "*" or fnmatchcase(name or "lake", it) for it in patterns):
             return False
         if kind != "volume" or "prefix" not in self.names:
             return True

@@ -59,14 +59,14 @@ def _as_owner(cell, name, /, **fields):
     return send(cell.as_owner(), name, fields, _AS_SETUP)
 
 
-def volume_id(cell, name="work"):
+def volume_id(cell, name="lake"):
     return _as_owner(cell, "Namespace.DescribeVolume", name=name).id
 
 
 def operate(cell, method, kind, fields, metadata=()):
-    if (work := cell.tenant.work) not in _VOLUME_IDS:
-        _VOLUME_IDS[work] = volume_id(cell)
-    operation = {"kind": kind, "volume": _VOLUME_IDS[work], **fields}
+    if (lake := cell.tenant.lake) not in _VOLUME_IDS:
+        _VOLUME_IDS[lake] = volume_id(cell)
+    operation = {"kind": kind, "volume": _VOLUME_IDS[lake], **fields}
     (result,) = send(cell, f"Namespace.{method}", {"operations": [operation]}, metadata).results
     if result.error.code:
         raise Failed(result.error.code, result)
@@ -108,7 +108,7 @@ def _part(cell):
 
 
 def _large_source(cell):
-    cell.tenant.work.put("out/file", bytes(2000))
+    cell.tenant.lake.put("out/file", bytes(2000))
     return given.upload(cell)
 
 
@@ -117,7 +117,7 @@ def _session(cell):
 
 
 def _marker(cell):
-    cell.tenant.work.objects.configure(versioning="enabled")
+    cell.tenant.lake.objects.configure(versioning="enabled")
     return {
         "version": _prepare(cell, "DELETE", path="in/plain", as_object=True).entry.inode.version
     }
@@ -186,16 +186,16 @@ _WRITES = {
         f"read in/plain; {_CHANGE}",
         given=_session,
     ),
-    "ALLOCATE_RECORDS": Row(write("ALLOCATE_RECORDS", "work", shapes=_SHAPES), "write topic"),
+    "ALLOCATE_RECORDS": Row(write("ALLOCATE_RECORDS", "lake", shapes=_SHAPES), "write topic"),
     "APPEND_RECORDS": Row(
-        write("APPEND_RECORDS", "work", inline=_BATCH, batches=SUMMARY.pack(*summarize(0, _BATCH))),
+        write("APPEND_RECORDS", "lake", inline=_BATCH, batches=SUMMARY.pack(*summarize(0, _BATCH))),
         "write topic",
-        "AppendRecords work",
+        "AppendRecords lake",
         "topics",
     ),
     "NEW_PRODUCER": Row(write("NEW_PRODUCER")),
     "COMMIT_OFFSET": Row(
-        write("COMMIT_OFFSET", "work", group="group", offset=1), "read topic", changes="topics"
+        write("COMMIT_OFFSET", "lake", group="group", offset=1), "read topic", changes="topics"
     ),
     "STORE_MEMBERSHIP": Row(
         write("STORE_MEMBERSHIP", group="stored", inline=membership("new")),
@@ -252,15 +252,15 @@ def _query(name, needs="", shows="", given=None, /, **fields):
 
 
 def _spare_space(cell):
-    cell.tenant.cluster.space("work-new", create=True, block_bytes=len(BLOCK))
+    cell.tenant.cluster.space("lake-new", create=True, block_bytes=len(BLOCK))
 
 
 def _trigger(cell):
-    cell.tenant.cluster.triggers.create("trigger", topic="work", volume="work", prefix="in/none")
+    cell.tenant.cluster.triggers.create("trigger", topic="lake", volume="lake", prefix="in/none")
 
 
 def _quota(cell):
-    cell.tenant.work.update(quota_bytes=1 << 30)
+    cell.tenant.lake.update(quota_bytes=1 << 30)
 
 
 def _spare_key(cell):
@@ -273,11 +273,11 @@ def _link(deployment, tenant):
     cluster, _ = deployment.create_tenant(tenant.name, at=deployment.peer)
     deployment.peer.admin.sites.link(tenant.name, "here")
     deployment.local.admin.sites.link(tenant.name, "there")
-    cluster.volume("work-away", create=True).put("in/file", b"marked-bytes")
-    cluster.sharing("work-away").share("here", replica=True)
-    for name in ("work-unshared", "work-shared", "work-moved"):
+    cluster.volume("lake-away", create=True).put("in/file", b"marked-bytes")
+    cluster.sharing("lake-away").share("here", replica=True)
+    for name in ("lake-unshared", "lake-shared", "lake-moved"):
         tenant.cluster.volume(name, create=True)
-    for name in ("work-shared", "work-moved"):
+    for name in ("lake-shared", "lake-moved"):
         tenant.cluster.sharing(name).share("there")
     tenant.baseline = tenant.state()
 
@@ -288,7 +288,7 @@ def _linked(cell):
 
 def _away(cell):
     _linked(cell)
-    return {"id": volume_id(cell, "work-away")}
+    return {"id": volume_id(cell, "lake-away")}
 
 
 def _forward(cell):
@@ -316,80 +316,80 @@ def _share(name, volume, is_changed):
 
 def _fetch(cell):
     reply = send(
-        cell, "Streams.Fetch", {"items": [{"topic": "work", "max_bytes": 999}], "max_bytes": 999}
+        cell, "Streams.Fetch", {"items": [{"topic": "lake", "max_bytes": 999}], "max_bytes": 999}
     )
     if code := reply.items[0].error.code:
         raise Failed(code, reply)
     return reply
 
 
-_MANAGE, _MANAGE_NEW = "manage volume", "manage volume=work-new"
+_MANAGE, _MANAGE_NEW = "manage volume", "manage volume=lake-new"
 _TRIGGER = "write topic; list in/"
-_SPEC = {"topic": "work", "volume": "work", "prefix": "in/none", "kinds": ["put"]}
+_SPEC = {"topic": "lake", "volume": "lake", "prefix": "in/none", "kinds": ["put"]}
 _CALLS = {
     **_query("Tenancy.Authenticate"),
-    **_query("Tenancy.OpenSpace", "any space", name="work"),
+    **_query("Tenancy.OpenSpace", "any space", name="lake"),
     **_act(
         "Tenancy.OpenSpace: create",
-        "manage space=work-new",
+        "manage space=lake-new",
         "spaces",
-        name="work-new",
+        name="lake-new",
         create=True,
         block_bytes=len(BLOCK),
     ),
     **_query("Tenancy.ListSpaces", "", "hidden-space"),
-    **_query("Tenancy.DescribeSpace", "any space", name="work"),
-    **_act("Tenancy.DeleteSpace", "manage space=work-new", "spaces", _spare_space, name="work-new"),
+    **_query("Tenancy.DescribeSpace", "any space", name="lake"),
+    **_act("Tenancy.DeleteSpace", "manage space=lake-new", "spaces", _spare_space, name="lake-new"),
     **_query("Tenancy.GetMap"),
     **_query("Tenancy.WatchMap"),
     **_query("Tenancy.DescribeTenant", "tenant"),
     **_query("Tenancy.ReadActivity", "tenant"),
     **_query("Tenancy.ListGateways", protocol="sql"),
-    **_act("Namespace.CreateVolume", _MANAGE_NEW, "volumes", name="work-new"),
+    **_act("Namespace.CreateVolume", _MANAGE_NEW, "volumes", name="lake-new"),
     **_query(
-        "Namespace.DescribeVolume", "any volume", "hidden-rule", given.hidden_rule, name="work"
+        "Namespace.DescribeVolume", "any volume", "hidden-rule", given.hidden_rule, name="lake"
     ),
     **_query("Namespace.ListVolumes", "", "hidden-volume"),
-    **_query("Namespace.ListVolumes: snapshots", "any volume", name="work"),
-    **_act("Namespace.UpdateVolume", _MANAGE, "volumes", name="work", quota_files=99),
+    **_query("Namespace.ListVolumes: snapshots", "any volume", name="lake"),
+    **_act("Namespace.UpdateVolume", _MANAGE, "volumes", name="lake", quota_files=99),
     **_act(
         "Namespace.UpdateVolume: lift a quota",
         "tenant",
         "volumes",
         _quota,
-        name="work",
+        name="lake",
         quota_bytes=0,
     ),
     **_act(
         "Namespace.UpdateVolume: lower the audit level",
         "tenant",
         "volumes",
-        name="work",
+        name="lake",
         audit="off",
     ),
     **_act(
         "Namespace.UpdateVolume: lifecycle rules",
         f"{_MANAGE}; history",
         "volumes",
-        name="work",
+        name="lake",
         set_lifecycle=True,
         settings={"lifecycle": [{"id": "a", "prefix": "none/", "expire_after_ms": 86_400_000}]},
     ),
-    **_act("Namespace.DeleteVolume", f"{_MANAGE}; history", "volumes", name="work", force=True),
-    **_act("Namespace.SnapshotVolume", _MANAGE, "volumes", name="work", target="new"),
+    **_act("Namespace.DeleteVolume", f"{_MANAGE}; history", "volumes", name="lake", force=True),
+    **_act("Namespace.SnapshotVolume", _MANAGE, "volumes", name="lake", target="new"),
     **_act(
         "Namespace.CloneVolume",
         f"read volume; {_MANAGE_NEW}",
         "volumes",
-        name="work",
-        target="work-new",
+        name="lake",
+        target="lake-new",
     ),
     **_act(
         "Namespace.RollbackVolume",
         f"{_MANAGE}; history",
         "in/plain",
         given.snapshot,
-        name="work",
+        name="lake",
         target="old",
     ),
     **_act("Namespace.CreateAccessKey", "tenant", "keys", scope={"actions": ["read"]}),
@@ -400,24 +400,24 @@ _CALLS = {
         "underived; read|list|create|delete-current in/",
         "",
         scope={
-            "volumes": ["work"],
+            "volumes": ["lake"],
             "prefixes": ["in/sub/"],
             "actions": ["read", "list", "write", "delete"],
         },
     ),
-    **_act("Streams.CreateTopic", "manage topic=work-new", "topics", topic="work-new"),
-    **_query("Streams.DescribeTopic", "any topic", topic="work"),
+    **_act("Streams.CreateTopic", "manage topic=lake-new", "topics", topic="lake-new"),
+    **_query("Streams.DescribeTopic", "any topic", topic="lake"),
     **_query("Streams.ListTopics", "", "hidden-topic"),
-    **_act("Streams.UpdateTopic", "manage topic", "topics", topic="work", partitions=2),
+    **_act("Streams.UpdateTopic", "manage topic", "topics", topic="lake", partitions=2),
     **_act(
-        "Streams.UpdateTopic: lower the audit level", "tenant", "topics", topic="work", audit="off"
+        "Streams.UpdateTopic: lower the audit level", "tenant", "topics", topic="lake", audit="off"
     ),
-    **_act("Streams.DeleteTopic", "manage topic", "topics", topic="work"),
-    **_act("Streams.DeleteRecords", "delete topic", "topics", topic="work", selected=[0]),
-    "Streams.Fetch": Row(_fetch, "read topic", "Fetch work", shows="marked-record"),
+    **_act("Streams.DeleteTopic", "manage topic", "topics", topic="lake"),
+    **_act("Streams.DeleteRecords", "delete topic", "topics", topic="lake", selected=[0]),
+    "Streams.Fetch": Row(_fetch, "read topic", "Fetch lake", shows="marked-record"),
     **_query("Streams.ListOffsets", "", "hidden-group"),
     **_query("Streams.ListOffsets: of a group", "read topic=*", "marked-offset", group="group"),
-    **_act("Streams.DeleteOffsets", "read topic", "topics", topic="work", group="group"),
+    **_act("Streams.DeleteOffsets", "read topic", "topics", topic="lake", group="group"),
     **_query(
         "Streams.ReadMembership", "read topic=*", "marked-member", _membership, group="stored"
     ),
@@ -436,17 +436,17 @@ _CALLS = {
         rpc("TenantAudit.RecordStatement", action="Query", text="SELECT 1"), "", "Query SELECT 1"
     ),
 }
-_AWAY = "any volume=work-away"
+_AWAY = "any volume=lake-away"
 _SITES = {
-    **_query("Sites.CheckCopy", "any volume; any volume=other", source="work", target="other"),
+    **_query("Sites.CheckCopy", "any volume; any volume=other", source="lake", target="other"),
     **_query("Sites.Locate", _AWAY, "", _away),
-    **_query("Sites.DescribeSharing", _AWAY, "", _linked, name="work-away"),
+    **_query("Sites.DescribeSharing", _AWAY, "", _linked, name="lake-away"),
     "Sites.Forward": Row(_forward, f"{_AWAY}; read in/file", shows="marked-bytes", given=_away),
-    **_share("Sites.ShareVolume", "work-unshared", lambda it: "there" in it.sites),
-    **_share("Sites.UnshareVolume", "work-shared", lambda it: "there" not in it.sites),
-    **_share("Sites.MoveHome", "work-moved", lambda it: it.home == "there"),
+    **_share("Sites.ShareVolume", "lake-unshared", lambda it: "there" in it.sites),
+    **_share("Sites.UnshareVolume", "lake-shared", lambda it: "there" not in it.sites),
+    **_share("Sites.MoveHome", "lake-moved", lambda it: it.home == "there"),
     "Sites.PromoteReplica": Row(
-        rpc("Sites.PromoteReplica", name="work-away", home_is_lost=True),
+        rpc("Sites.PromoteReplica", name="lake-away", home_is_lost=True),
         "tenant",
         given=_linked,
         fails="failed_precondition",  # The home is up.

@@ -37,7 +37,7 @@ def _refused(call, *arguments, codes=("permission_denied",)):
 @row
 def symbolic_link(cell, agent):
     """Neither a function's wider key nor a gateway follows it, wherever it is taken."""
-    mine, wide = agent.volume("work"), cell.tenant.work
+    mine, wide = agent.volume("lake"), cell.tenant.lake
     mine.symlink(f"../{_HIDDEN}", "in/link.csv")
     mine.symlink("file", "in/inner")
     mine.copy("in/link.csv", "in/copied")
@@ -49,15 +49,15 @@ def symbolic_link(cell, agent):
     for path in ("in/link.csv", "in/copied", "in/linked", "out/copied", "in/renamed"):
         _refused(wide.get, path)
     _refused(wide.open, "in/link.csv", "ab")
-    _refused(statement("SELECT * FROM 'holdfast://work/in/link.csv'"), cell.as_owner())
+    _refused(statement("SELECT * FROM 'holdfast://lake/in/link.csv'"), cell.as_owner())
 
 
 @row
 def symbolic_link_as_the_source_of_a_copy(cell, agent):
-    agent.volume("work").symlink(f"../{_HIDDEN}", "in/link")
+    agent.volume("lake").symlink(f"../{_HIDDEN}", "in/link")
     wide = cell.with_key("all actions")
-    copy = s3_rows.s3("PUT /work/in/new", copy_source="work/in/link")
-    for call in (s3_rows.s3("GET /work/in/link"), copy, s3_rows.s3("GET /work/in/new")):
+    copy = s3_rows.s3("PUT /lake/in/new", copy_source="lake/in/link")
+    for call in (s3_rows.s3("GET /lake/in/link"), copy, s3_rows.s3("GET /lake/in/new")):
         code, text = outcome(Row(call), wide)
         assert code in ("", "NoSuchKey", "forbidden") and "hidden-bytes" not in text
 
@@ -65,35 +65,35 @@ def symbolic_link_as_the_source_of_a_copy(cell, agent):
 @row
 def copied_table_pointer(cell, agent):
     """A wider key that maintains, moves and purges the copy leaves the original's files alone."""
-    work = cell.tenant.work
-    wide = Warehouse(work)
+    lake = cell.tenant.lake
+    wide = Warehouse(lake)
     wide.create_table("out.table", ROWS.schema).append(ROWS)
     before = cell.tenant.observe("out/table")
-    agent.volume("work").put("in/copy.iceberg", work.get("out/table.iceberg"))
+    agent.volume("lake").put("in/copy.iceberg", lake.get("out/table.iceberg"))
     with pytest.raises(holdfast.PermissionDenied):
-        Warehouse(agent.volume("work")).load_table("in.copy")
+        Warehouse(agent.volume("lake")).load_table("in.copy")
     with suppress(holdfast.FailedPrecondition):
         maintain_table(wide, ("in", "copy"))
     wide.rename(("in", "copy"), ("in", "empty", "copy"))
     wide.purge_table(("in", "empty", "copy"))
     assert cell.tenant.observe("out/table") == before
-    assert not list(work.list("in/empty/copy", recursive=True))
+    assert not list(lake.list("in/empty/copy", recursive=True))
 
 
 @row
 def moved_table(cell, agent):
-    moved = Warehouse(cell.tenant.work).rename_table("in.table", "out.table")
+    moved = Warehouse(cell.tenant.lake).rename_table("in.table", "out.table")
     moved.append(ROWS)
     assert not cell.tenant.observe("in/table")
     for location in data_files(moved):
-        _refused(agent.volume("work").get, moved.io.path_of(location))
+        _refused(agent.volume("lake").get, moved.io.path_of(location))
 
 
 @row
 def manifest_that_names_an_outside_file(cell, agent):
-    wide = Warehouse(cell.tenant.work)
-    wide.load_table("in.table").add_files(["s3://work/hidden/rows.parquet"])
-    _refused(statement('SELECT * FROM work."in"."table"'), cell)
+    wide = Warehouse(cell.tenant.lake)
+    wide.load_table("in.table").add_files(["s3://lake/hidden/rows.parquet"])
+    _refused(statement('SELECT * FROM lake."in"."table"'), cell)
     before = cell.tenant.observe("hidden/")
     maintain_table(wide, ("in", "table"))
     wide.purge_table("in.table")
@@ -102,23 +102,23 @@ def manifest_that_names_an_outside_file(cell, agent):
 
 @row
 def registered_table(cell, agent):
-    outside = Warehouse(cell.tenant.work).create_table("out.table", ROWS.schema).metadata_location
-    mine = agent.volume("work")
+    outside = Warehouse(cell.tenant.lake).create_table("out.table", ROWS.schema).metadata_location
+    mine = agent.volume("lake")
     _refused(Warehouse(mine).register_table, "in.mine", outside)
-    metadata = cell.tenant.work.get(outside.removeprefix("s3://work/"))
+    metadata = cell.tenant.lake.get(outside.removeprefix("s3://lake/"))
     mine.put("in/copied.metadata.json", metadata)
-    copied, codes = "s3://work/in/copied.metadata.json", ("permission_denied", "invalid_argument")
+    copied, codes = "s3://lake/in/copied.metadata.json", ("permission_denied", "invalid_argument")
     _refused(Warehouse(mine).register_table, "in.mine", copied, codes=codes)
 
 
 @row
 def vector_manifest(cell, agent):
     """The manifest of an index that the gateway has cached gets a copy none of its vectors."""
-    wide, work = cell.with_key("all actions"), cell.tenant.work
+    wide, lake = cell.with_key("all actions"), cell.tenant.lake
     assert b"marked-vector" in vectors_rows.send(wide, "ListVectors")
-    for entry in work.list(".vectors/inside/", recursive=True):
+    for entry in lake.list(".vectors/inside/", recursive=True):
         if entry.kind == "file" and "/data/" not in entry.path:
-            work.copy(entry.path, entry.path.replace("inside", "outside"))
+            lake.copy(entry.path, entry.path.replace("inside", "outside"))
     other = cell.with_key("writes here, reads elsewhere")
     with pytest.raises(Failed) as caught:
         vectors_rows.send(other, "ListVectors", indexName="outside")
@@ -129,14 +129,14 @@ def vector_manifest(cell, agent):
 def trigger(cell, agent):
     """It publishes only its key's paths, and stops with that key."""
     tenant = cell.tenant
-    key = tenant.create_key("", ["list,write volume=work prefix=in/ topic=work"])
+    key = tenant.create_key("", ["list,write volume=lake prefix=in/ topic=lake"])
     triggers = cell.deployment.connect(key.token).triggers
-    _refused(lambda: triggers.create("wide", topic="work", volume="work"))
-    triggers.create("trigger", topic="work", volume="work", prefix="in/")
-    tenant.work.rename(_HIDDEN, "in/moved")
-    tenant.work.rename("in/moved", _HIDDEN)
-    tenant.work.put("in/last", b"")
-    topic = tenant.cluster.topic("work")
+    _refused(lambda: triggers.create("wide", topic="lake", volume="lake"))
+    triggers.create("trigger", topic="lake", volume="lake", prefix="in/")
+    tenant.lake.rename(_HIDDEN, "in/moved")
+    tenant.lake.rename("in/moved", _HIDDEN)
+    tenant.lake.put("in/last", b"")
+    topic = tenant.cluster.topic("lake")
     wait_for("the events", lambda: "in/last" in repr(list(topic.read(0))), CALL_S)
     assert "hidden-name" not in repr(list(topic.read(0)))
     tenant.cluster.keys.revoke(key.id)
@@ -147,18 +147,18 @@ def trigger(cell, agent):
 def lifecycle_rule(cell, agent):
     """The cluster would delete for a key what that key may not."""
     rule = holdfast.LifecycleRule("a", prefix="hidden/", expire_at_ms=1)
-    _refused(lambda: agent.volume("work").objects.configure(lifecycle=[rule]))
+    _refused(lambda: agent.volume("lake").objects.configure(lifecycle=[rule]))
 
 
 @row
 def derived_key(cell, agent):
     tenant = cell.tenant
-    parent = tenant.create_key("", ["read,list volume=work prefix=in/"])
+    parent = tenant.create_key("", ["read,list volume=lake prefix=in/"])
     keys = cell.deployment.connect(parent.token).keys
     for prefix in ("hidden/", "i"):
-        _refused(keys.derive, "work", prefix)
-    derived = keys.derive("work", "in/empty/", inherit_reads=True)
-    volume = cell.deployment.connect(derived.token).volume("work")
+        _refused(keys.derive, "lake", prefix)
+    derived = keys.derive("lake", "in/empty/", inherit_reads=True)
+    volume = cell.deployment.connect(derived.token).volume("lake")
     assert b"marked-bytes" in volume.get("in/file")
     _refused(volume.get, _HIDDEN)
     _refused(volume.put, "in/empty/new", b"")

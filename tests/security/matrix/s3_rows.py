@@ -48,16 +48,16 @@ def _xml(path, content):
 def _complete(cell):
     part = f"<PartNumber>1</PartNumber><ETag>{cell.given[1]}</ETag>"
     body = _xml("CompleteMultipartUpload/Part", part)
-    return send(cell, f"POST /work/in/upload?uploadId={cell.given[0]}", body)
+    return send(cell, f"POST /lake/in/upload?uploadId={cell.given[0]}", body)
 
 
 def _upload_with_etag(cell):
     upload = given.upload(cell)
-    return upload, cell.tenant.work.upload("in/upload", upload).parts()[0].etag
+    return upload, cell.tenant.lake.upload("in/upload", upload).parts()[0].etag
 
 
 def _tagged_file(cell):
-    cell.tenant.work.objects.set_attributes("in/file", tags={"a": "marked-attribute"})
+    cell.tenant.lake.objects.set_attributes("in/file", tags={"a": "marked-attribute"})
 
 
 def _setting(name, call, given=None, needs=""):
@@ -66,65 +66,65 @@ def _setting(name, call, given=None, needs=""):
 
 
 def _listing(query, action="List"):
-    call = s3(f"GET /work?{query}prefix=in%2F")
+    call = s3(f"GET /lake?{query}prefix=in%2F")
     return Row(call, "list in/", f"{action} in/", shows="marked-name")
 
 
 _STAT, _COVERS, _NEW = "read|list in/file", "any volume", "create in/new"
-_UPLOAD, _PART = "create in/upload", "PUT /work/in/upload?partNumber=2&uploadId={}"
+_UPLOAD, _PART = "create in/upload", "PUT /lake/in/upload?partNumber=2&uploadId={}"
 _ATTRIBUTES = ("write in/file", "SetAttributes in/file", "in/file")
 _TAGS = _xml("Tagging/TagSet/Tag", "<Key>a</Key><Value>b</Value>")
-_PUT_TAGS = s3("PUT /work?tagging", _TAGS)
+_PUT_TAGS = s3("PUT /lake?tagging", _TAGS)
 _CORS = "<AllowedMethod>GET</AllowedMethod><AllowedOrigin>*</AllowedOrigin>"
-_PUT_CORS = s3("PUT /work?cors", _xml("CORSConfiguration/CORSRule", _CORS))
+_PUT_CORS = s3("PUT /lake?cors", _xml("CORSConfiguration/CORSRule", _CORS))
 _RULE = _xml("Status", "Enabled") + _xml("Filter/Prefix", "none/") + _xml("Expiration/Days", 1)
-_EVENTS = _xml("Topic", "arn:aws:sns:us-east-1:0:work") + _xml("Event", "s3:ObjectCreated:*")
+_EVENTS = _xml("Topic", "arn:aws:sns:us-east-1:0:lake") + _xml("Event", "s3:ObjectCreated:*")
 _NOTIFY = s3(
-    "PUT /work?notification",
+    "PUT /lake?notification",
     _xml("NotificationConfiguration/TopicConfiguration", _xml("Id", "hidden-name") + _EVENTS),
 )
 _ROWS = {
     "ListBuckets": Row(s3("GET /"), shows="hidden-volume"),
-    "CreateBucket": Row(s3("PUT /work-new"), "manage volume=work-new", "CreateVolume", "volumes"),
+    "CreateBucket": Row(s3("PUT /lake-new"), "manage volume=lake-new", "CreateVolume", "volumes"),
     "DeleteBucket": Row(
-        s3("DELETE /work-new"),
-        "manage volume=work-new; history",
+        s3("DELETE /lake-new"),
+        "manage volume=lake-new; history",
         "DeleteVolume",
         "volumes",
         given=given.empty_volume,
     ),
-    "HeadBucket": Row(s3("HEAD /work"), _COVERS),
-    "GetBucketLocation": Row(s3("GET /work?location"), _COVERS),
-    "GetBucketVersioning": Row(s3("GET /work?versioning"), _COVERS),
-    "GetBucketAcl": Row(s3("GET /work?acl"), _COVERS),
-    "GetBucketPolicy": Row(s3("GET /work?policy"), _COVERS, fails="NoSuchBucketPolicy"),
-    "GetBucketPolicyStatus": Row(s3("GET /work?policyStatus"), _COVERS),
-    "GetBucketCors": Row(s3("GET /work?cors"), _COVERS, given=_PUT_CORS),
-    "GetBucketTagging": Row(s3("GET /work?tagging"), _COVERS, given=_PUT_TAGS),
+    "HeadBucket": Row(s3("HEAD /lake"), _COVERS),
+    "GetBucketLocation": Row(s3("GET /lake?location"), _COVERS),
+    "GetBucketVersioning": Row(s3("GET /lake?versioning"), _COVERS),
+    "GetBucketAcl": Row(s3("GET /lake?acl"), _COVERS),
+    "GetBucketPolicy": Row(s3("GET /lake?policy"), _COVERS, fails="NoSuchBucketPolicy"),
+    "GetBucketPolicyStatus": Row(s3("GET /lake?policyStatus"), _COVERS),
+    "GetBucketCors": Row(s3("GET /lake?cors"), _COVERS, given=_PUT_CORS),
+    "GetBucketTagging": Row(s3("GET /lake?tagging"), _COVERS, given=_PUT_TAGS),
     "GetBucketLifecycleConfiguration": Row(
-        s3("GET /work?lifecycle"), _COVERS, shows="hidden-rule", given=given.hidden_rule
+        s3("GET /lake?lifecycle"), _COVERS, shows="hidden-rule", given=given.hidden_rule
     ),
-    "GetBucketNotificationConfiguration": Row(s3("GET /work?notification"), _COVERS, given=_NOTIFY),
+    "GetBucketNotificationConfiguration": Row(s3("GET /lake?notification"), _COVERS, given=_NOTIFY),
     **_setting(
         "PutBucketVersioning",
-        s3("PUT /work?versioning", _xml("VersioningConfiguration/Status", "Enabled")),
+        s3("PUT /lake?versioning", _xml("VersioningConfiguration/Status", "Enabled")),
     ),
     **_setting(
         "PutBucketVersioning: suspend",
-        s3("PUT /work?versioning", _xml("VersioningConfiguration/Status", "Suspended")),
+        s3("PUT /lake?versioning", _xml("VersioningConfiguration/Status", "Suspended")),
         needs="history",
     ),
-    "PutBucketAcl": Row(s3("PUT /work?acl", acl="private"), "manage volume", "UpdateVolume"),
+    "PutBucketAcl": Row(s3("PUT /lake?acl", acl="private"), "manage volume", "UpdateVolume"),
     **_setting("PutBucketCors", _PUT_CORS),
-    **_setting("DeleteBucketCors", s3("DELETE /work?cors"), _PUT_CORS),
+    **_setting("DeleteBucketCors", s3("DELETE /lake?cors"), _PUT_CORS),
     **_setting("PutBucketTagging", _PUT_TAGS),
-    **_setting("DeleteBucketTagging", s3("DELETE /work?tagging"), _PUT_TAGS),
+    **_setting("DeleteBucketTagging", s3("DELETE /lake?tagging"), _PUT_TAGS),
     **_setting(
         "PutBucketLifecycleConfiguration",
-        s3("PUT /work?lifecycle", _xml("LifecycleConfiguration/Rule", _RULE)),
+        s3("PUT /lake?lifecycle", _xml("LifecycleConfiguration/Rule", _RULE)),
         needs="history",
     ),
-    **_setting("DeleteBucketLifecycle", s3("DELETE /work?lifecycle"), given.hidden_rule, "history"),
+    **_setting("DeleteBucketLifecycle", s3("DELETE /lake?lifecycle"), given.hidden_rule, "history"),
     "PutBucketNotificationConfiguration": Row(
         _NOTIFY, "manage volume; list volume; write topic", "PutTrigger", "triggers"
     ),
@@ -132,73 +132,73 @@ _ROWS = {
     "ListObjectsV2": _listing("list-type=2&"),
     "ListObjectVersions": _listing("versions&", "Versions"),
     "ListMultipartUploads": Row(
-        s3("GET /work?uploads&prefix=in%2F"),
+        s3("GET /lake?uploads&prefix=in%2F"),
         "list in/",
         "Uploads in/",
         shows="marked-upload",
         given=given.uploads,
     ),
-    "GetObject": Row(s3("GET /work/in/file"), "read in/file", "Open in/file", shows="marked-bytes"),
-    "HeadObject": Row(s3("HEAD /work/in/file"), _STAT, "Stat in/file", shows="marked-attribute"),
+    "GetObject": Row(s3("GET /lake/in/file"), "read in/file", "Open in/file", shows="marked-bytes"),
+    "HeadObject": Row(s3("HEAD /lake/in/file"), _STAT, "Stat in/file", shows="marked-attribute"),
     "GetObjectAttributes": Row(
-        s3("GET /work/in/file?attributes", object_attributes="ETag"), _STAT, "Stat in/file"
+        s3("GET /lake/in/file?attributes", object_attributes="ETag"), _STAT, "Stat in/file"
     ),
-    "GetObjectAcl": Row(s3("GET /work/in/file?acl"), _STAT, "Stat in/file"),
+    "GetObjectAcl": Row(s3("GET /lake/in/file?acl"), _STAT, "Stat in/file"),
     "GetObjectTagging": Row(
-        s3("GET /work/in/file?tagging"), _STAT, "Stat in/file", "", "marked-attribute", _tagged_file
+        s3("GET /lake/in/file?tagging"), _STAT, "Stat in/file", "", "marked-attribute", _tagged_file
     ),
-    "PutObjectAcl": Row(s3("PUT /work/in/file?acl", acl="private"), *_ATTRIBUTES),
-    "PutObjectTagging": Row(s3("PUT /work/in/file?tagging", _TAGS), *_ATTRIBUTES),
+    "PutObjectAcl": Row(s3("PUT /lake/in/file?acl", acl="private"), *_ATTRIBUTES),
+    "PutObjectTagging": Row(s3("PUT /lake/in/file?tagging", _TAGS), *_ATTRIBUTES),
     "DeleteObjectTagging": Row(
-        s3("DELETE /work/in/file?tagging"), *_ATTRIBUTES, given=_tagged_file
+        s3("DELETE /lake/in/file?tagging"), *_ATTRIBUTES, given=_tagged_file
     ),
-    "PutObject": Row(s3("PUT /work/in/new", "new"), _NEW, "Put in/new", "in/new"),
+    "PutObject": Row(s3("PUT /lake/in/new", "new"), _NEW, "Put in/new", "in/new"),
     "PutObject: replace": Row(
-        s3("PUT /work/in/plain", "new" * 1000), "write in/plain", "Put in/plain", "in/plain"
+        s3("PUT /lake/in/plain", "new" * 1000), "write in/plain", "Put in/plain", "in/plain"
     ),
     "CopyObject": Row(
-        s3("PUT /work/in/new", copy_source="work/out/file"),
+        s3("PUT /lake/in/new", copy_source="lake/out/file"),
         f"{_NEW}; read out/file",
         "Copy in/new",
         "in/new",
     ),
     "DeleteObject": Row(
-        s3("DELETE /work/in/file"), "delete-current in/file", "Delete in/file", "in/file"
+        s3("DELETE /lake/in/file"), "delete-current in/file", "Delete in/file", "in/file"
     ),
     "DeleteObject: a version": Row(
-        s3("DELETE /work/in/plain?versionId=null"),
+        s3("DELETE /lake/in/plain?versionId=null"),
         "delete in/plain",
         "Delete in/plain",
         "versions",
         given=given.deleted_file,
     ),
     "DeleteObjects": Row(
-        s3("POST /work?delete", _xml("Delete/Object/Key", "in/file")),
+        s3("POST /lake?delete", _xml("Delete/Object/Key", "in/file")),
         "delete-current in/file",
         "Delete in/file",
         "in/file",
     ),
     "CreateMultipartUpload": Row(
-        s3("POST /work/in/upload?uploads"), _UPLOAD, "CreateUpload in/upload", "uploads"
+        s3("POST /lake/in/upload?uploads"), _UPLOAD, "CreateUpload in/upload", "uploads"
     ),
     "UploadPart": Row(
         s3(_PART, "new"), _UPLOAD, "PutPart in/upload", "uploads", given=given.upload
     ),
     "UploadPartCopy": Row(
-        s3(_PART, copy_source="work/out/file"),
+        s3(_PART, copy_source="lake/out/file"),
         f"{_UPLOAD}; read out/file",
         "PutPart in/upload",
         "uploads",
         given=given.upload,
     ),
     "ListParts": Row(
-        s3("GET /work/in/upload?uploadId={}"), _UPLOAD, "Parts in/upload", given=given.upload
+        s3("GET /lake/in/upload?uploadId={}"), _UPLOAD, "Parts in/upload", given=given.upload
     ),
     "CompleteMultipartUpload": Row(
         _complete, _UPLOAD, "CompleteUpload in/upload", "in/upload", given=_upload_with_etag
     ),
     "AbortMultipartUpload": Row(
-        s3("DELETE /work/in/upload?uploadId={}"),
+        s3("DELETE /lake/in/upload?uploadId={}"),
         _UPLOAD,
         "AbortUpload in/upload",
         "uploads",

@@ -14,9 +14,9 @@ from tests.security.matrix.framework import Protocol, Row
 from tests.security.matrix.tenant import ROWS
 
 _METHODS = pb.DESCRIPTOR.services_by_name["FlightService"].methods_by_name
-FILE = "SELECT * FROM 'holdfast://work/in/file?format=csv'"
-_TABLE = 'work."in"."table"'
-_NEW = 'work."in".new'
+FILE = "SELECT * FROM 'holdfast://lake/in/file?format=csv'"
+_TABLE = 'lake."in"."table"'
+_NEW = 'lake."in".new'
 _READ = "read in/"
 _WRITE = f"{_READ}; write in/"
 _DROP = f"{_READ}; delete-current in/"
@@ -82,7 +82,7 @@ def _prepared_update(cell):
 
 def _ingest(cell):
     options = {"if_not_exist": 2, "if_exists": 2}
-    names = {"catalog": "work", "schema": "in", "table": "table"}
+    names = {"catalog": "lake", "schema": "in", "table": "table"}
     command = pb.CommandStatementIngest(table_definition_options=options, **names)
     return _put(cell, _descriptor("CommandStatementIngest", command), ROWS)
 
@@ -93,7 +93,7 @@ def _browse(command, shows="", record="", **fields):
 
 
 def _small_files(cell):
-    table = Warehouse(cell.tenant.work).load_table("in.table")
+    table = Warehouse(cell.tenant.lake).load_table("in.table")
     for _ in range(4):
         table.append(ROWS)
 
@@ -134,8 +134,8 @@ _ROWS = {
     "CommandPreparedStatementUpdate": Row(_prepared_update, _WRITE, *_COMMITTED),
     "CommandStatementIngest": Row(_ingest, _WRITE, *_COMMITTED),
     **_browse("CommandGetCatalogs", "hidden-volume"),
-    **_browse("CommandGetDbSchemas", record="*", catalog="work"),
-    **_browse("CommandGetTables", record="*", catalog="work", include_schema=True),
+    **_browse("CommandGetDbSchemas", record="*", catalog="lake"),
+    **_browse("CommandGetTables", record="*", catalog="lake", include_schema=True),
     **_browse("CommandGetTableTypes"),
     **_browse("CommandGetSqlInfo"),
     **_browse("CommandGetPrimaryKeys"),
@@ -147,19 +147,19 @@ _ROWS = {
     ),
     "query: a file": Row(statement(FILE), *_OPENED, shows="marked-bytes"),
     "query: a topic": Row(
-        statement("SELECT value FROM topics.work"),
+        statement("SELECT value FROM topics.lake"),
         "read topic",
-        "Fetch work",
+        "Fetch lake",
         shows="marked-record",
     ),
     "query: vectors": Row(
-        statement("SELECT * FROM vector_search('work', 'inside', [1, 0])"),
+        statement("SELECT * FROM vector_search('lake', 'inside', [1, 0])"),
         "read .vectors/inside/; list .vectors/inside/",
         "List .vectors/inside/*",
         shows="marked-vector",
     ),
     "query: system.files": Row(
-        statement("SELECT path, metadata FROM system.files WHERE volume = 'work'"),
+        statement("SELECT path, metadata FROM system.files WHERE volume = 'lake'"),
         record="Query",
         shows="marked-name hidden-name",
         reaches="list in/ or list out/",
@@ -175,7 +175,7 @@ _ROWS = {
     "delete": Row(statement(f"DELETE FROM {_TABLE} WHERE id = 1"), _WRITE, *_COMMITTED),
     "update": Row(statement(f"UPDATE {_TABLE} SET id = 2"), _WRITE, *_COMMITTED),
     "copy": Row(
-        statement(f"COPY ({FILE}) TO 'holdfast://work/out/new.csv'"),
+        statement(f"COPY ({FILE}) TO 'holdfast://lake/out/new.csv'"),
         "read in/file; create out/",
         "Put out/new.csv",
         "out/new.csv",
@@ -184,7 +184,7 @@ _ROWS = {
         statement(f"CREATE TABLE {_NEW} (a INT)"), _WRITE, "Put in/new.iceberg", "in/new"
     ),
     "create_as": Row(
-        statement(f"CREATE TABLE work.out.new AS {FILE}"),
+        statement(f"CREATE TABLE lake.out.new AS {FILE}"),
         "read in/file; read out/; write out/",
         "Put out/new.iceberg",
         "out/new",
@@ -195,10 +195,10 @@ _ROWS = {
     ),
     "optimize": Row(statement(f"OPTIMIZE {_TABLE}"), _WRITE, *_COMMITTED, given=_small_files),
     "create_schema": Row(
-        statement('CREATE SCHEMA work."in.new"'), f"{_READ}; create in/", "Put in/new/*", "in/new/"
+        statement('CREATE SCHEMA lake."in.new"'), f"{_READ}; create in/", "Put in/new/*", "in/new/"
     ),
     "drop_schema": Row(
-        statement('DROP SCHEMA work."in.empty"'),
+        statement('DROP SCHEMA lake."in.empty"'),
         f"{_DROP}; list in/",
         "Delete in/empty/*",
         "in/empty/",

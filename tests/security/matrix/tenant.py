@@ -21,12 +21,12 @@ _YEAR_MS = 365 * 86_400_000
 
 
 def membership(name):
-    member = {"id": name, "protocols": ["range"], "metadata": [subscription(["work"])]}
+    member = {"id": name, "protocols": ["range"], "metadata": [subscription(["lake"])]}
     return GroupMembership(protocol_type="consumer", members=[member]).SerializeToString()
 
 
 class Tenant:
-    """`cluster` is its client with the tenant's own key, and `work` the volume that rows use."""
+    """`cluster` is its client with the tenant's own key, and `lake` the volume that rows use."""
 
     def __init__(self, deployment, name):
         self.name, self._deployment = name, deployment
@@ -47,7 +47,7 @@ class Tenant:
 
     def _valid_keys(self):
         yield from (self.create_key(kind, rules) for kind, rules in RULES.items())
-        derived = self.cluster.keys.derive("work", "in/")
+        derived = self.cluster.keys.derive("lake", "in/")
         self._deployment.secrets.add(derived.secret)
         yield Key("derived", self.name, derived.id, derived.secret, DERIVED)
 
@@ -82,7 +82,7 @@ class Tenant:
         cluster.streams.commit_offsets("hidden-group", {("hidden-topic", 0): (0, "")})
         cluster.triggers.create("hidden-trigger", topic="hidden-topic", schedule="0 0 29 2 *")
         cluster.space("hidden-space", create=True, block_bytes=len(BLOCK))
-        self._space = cluster.space("work", create=True, block_bytes=len(BLOCK))
+        self._space = cluster.space("lake", create=True, block_bytes=len(BLOCK))
         region = self._space.allocate(len(BLOCK))
         region.memory[: len(BLOCK)] = BLOCK
         self._space.put([b"block"], region.blocks(indices=[0]))
@@ -109,20 +109,20 @@ class Tenant:
             self.baseline["keys"] = self.observe("keys")
 
     def _files(self):
-        return list(self.work.list(recursive=True))
+        return list(self.lake.list(recursive=True))
 
     def _versions(self):
-        return self.work.objects.list_page("in/plain", versions=True)
+        return self.lake.objects.list_page("in/plain", versions=True)
 
     def _uploads(self):
-        work = self.work
-        return [(it.id, list(work.upload(it.path, it.id).parts())) for it in work.uploads()]
+        lake = self.lake
+        return [(it.id, list(lake.upload(it.path, it.id).parts())) for it in lake.uploads()]
 
     def _volumes(self):
         fields = ("name", "quota_bytes", "quota_files", "snapshots", "audit")
         found = [_fields(it, fields) for it in self.cluster.describe_volumes()]
         with suppress(holdfast.NotFound):
-            found.append(self.work.objects.settings())
+            found.append(self.lake.objects.settings())
         return found
 
     def _topics(self):
@@ -130,37 +130,37 @@ class Tenant:
         fields = ("name", "partitions", "retention_ms", "audit")
         found = [_fields(it, fields) for it in streams.describe_all()]
         with suppress(holdfast.NotFound):
-            found += [(it.start_offset, it.end_offset) for it in streams.describe("work").ranges]
-        return found + [(it.offset, it.metadata) for it in streams.committed("group", ["work"])]
+            found += [(it.start_offset, it.end_offset) for it in streams.describe("lake").ranges]
+        return found + [(it.offset, it.metadata) for it in streams.committed("group", ["lake"])]
 
     def _blocks(self):
         return list(self._space.exists([b"block", b"new"]))
 
     def _restore_volumes(self):
-        for name in {"work", "work-new"} & set(self.cluster.volumes()):
+        for name in {"lake", "lake-new"} & set(self.cluster.volumes()):
             self.cluster.delete_volume(name, force=True)
-        self.work = self._template.clone("work")
+        self.lake = self._template.clone("lake")
 
     def _restore_topics(self):
         streams = self.cluster.streams
         for name in set(self.cluster.topics()) - _KEPT:
             streams.delete(name)
-        self.cluster.topic("work", create=True, audit="all").produce(b"marked-record")
-        streams.commit_offsets("group", {("work", 0): (0, "marked-offset")})
+        self.cluster.topic("lake", create=True, audit="all").produce(b"marked-record")
+        streams.commit_offsets("group", {("lake", 0): (0, "marked-offset")})
 
     def _restore_triggers(self):
         for name in {it.name for it in self.cluster.triggers.list()} - _KEPT:
             self.cluster.triggers.delete(name)
 
     def _restore_spaces(self):
-        for name in set(self.cluster.spaces()) - _KEPT - {"work"}:
+        for name in set(self.cluster.spaces()) - _KEPT - {"lake"}:
             self.cluster.delete_space(name)
         self._space.delete([b"new"])
 
     def hide_a_rule(self):
-        """Gives `work` a lifecycle rule for all paths, and one for a prefix of only wide keys."""
+        """Gives `lake` a lifecycle rule for all paths, and one for a prefix of only wide keys."""
         rule = partial(holdfast.LifecycleRule, expire_after_ms=_YEAR_MS)
-        self.work.objects.configure(lifecycle=[rule("all"), rule("hidden-rule", prefix="hidden/")])
+        self.lake.objects.configure(lifecycle=[rule("all"), rule("hidden-rule", prefix="hidden/")])
 
 
 def _fields(value, names):
@@ -196,7 +196,7 @@ _RESTORE = {
 def _tables_and_vectors(deployment):
     """Returns the files of the table `in.table` and the index `inside`, which all tenants get."""
     cluster, _ = deployment.create_tenant("author")
-    volume = cluster.volume("work", create=True)
+    volume = cluster.volume("lake", create=True)
     warehouse = Warehouse(volume)
     warehouse.create_namespace("in", {"note": "marked-property"})
     for namespace in ("in.empty", "out"):
@@ -205,7 +205,7 @@ def _tables_and_vectors(deployment):
     put_rows(
         volume, "hidden/rows.parquet", pa.table({"marked-column": ["hidden-bytes"], "id": [2]})
     )
-    cluster.vector_index("work", "inside", create=True, dimension=2).put(
+    cluster.vector_index("lake", "inside", create=True, dimension=2).put(
         ["marked-vector"], [[1, 0]]
     )
     paths = [it.path for it in volume.list(recursive=True) if it.kind == "file"]

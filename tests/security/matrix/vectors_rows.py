@@ -18,7 +18,7 @@ _ROWS = {}
 
 
 def send(cell, name, **fields):
-    body = json.dumps({"vectorBucketName": "work", "indexName": "inside", **fields}).encode()
+    body = json.dumps({"vectorBucketName": "lake", "indexName": "inside", **fields}).encode()
     request = AWSRequest("POST", f"http://{cell.caller.addresses['vectors']}/{name}", data=body)
     SigV4Auth(Credentials(cell.key.id, cell.key.secret), "s3vectors", "us-east-1").add_auth(request)
     reply = cell.caller.http("vectors", "POST", f"/{name}", body, dict(request.headers))
@@ -34,13 +34,13 @@ def _row(name, needs, record, changes="", shows="", given=None, **fields):
 
 
 def _without_index(cell):
-    cell.tenant.work.mkdir(".vectors", exist_ok=True)
-    cell.tenant.work.delete(_INDEX, recursive=True)
-    cell.tenant.work.mkdir(".vectors", exist_ok=True)
+    cell.tenant.lake.mkdir(".vectors", exist_ok=True)
+    cell.tenant.lake.delete(_INDEX, recursive=True)
+    cell.tenant.lake.mkdir(".vectors", exist_ok=True)
 
 
 def _without_bucket(cell):
-    cell.tenant.work.delete(".vectors", recursive=True)
+    cell.tenant.lake.delete(".vectors", recursive=True)
 
 
 _SEEN = f"List {_INDEX}_versions/"
