@@ -1,5 +1,6 @@
 """The metadata nodes' own services, which the Python client, fsspec and the mount use."""
 
+from dataclasses import replace
 from functools import cache, partial
 
 from google.protobuf import descriptor_pool
@@ -60,7 +61,8 @@ def _as_owner(cell, name, /, **fields):
 
 
 def volume_id(cell, name="lake"):
-    return _as_owner(cell, "Namespace.DescribeVolume", name=name).id
+    volumes = _as_owner(cell, "Namespace.ListVolumes").volumes
+    return next(it.id for it in volumes if it.name == name)
 
 
 def operate(cell, method, kind, fields, metadata=()):
@@ -314,6 +316,18 @@ def _share(name, volume, is_changed):
     return _act(name, "tenant", _sharing(volume, is_changed), _linked, name=volume, site="there")
 
 
+def _derive(cell):
+    """Returns what the derived key finds, which is in the tenant of its parent."""
+    scope = {
+        "volumes": ["lake"],
+        "prefixes": ["in/sub/"],
+        "actions": ["read", "list", "write", "delete"],
+    }
+    made = send(cell, "Namespace.DeriveAccessKey", {"scope": scope})
+    derived = replace(cell.key, id=made.key.id, secret=made.secret, rules=[])
+    return send(replace(cell, key=derived), "Namespace.DescribeVolume", {"name": "lake"})
+
+
 def _fetch(cell):
     reply = send(
         cell, "Streams.Fetch", {"items": [{"topic": "lake", "max_bytes": 999}], "max_bytes": 999}
@@ -395,15 +409,8 @@ _CALLS = {
     **_act("Namespace.CreateAccessKey", "tenant", "keys", scope={"actions": ["read"]}),
     **_act("Namespace.RevokeAccessKey", "tenant", "keys", _spare_key),
     **_query("Namespace.ListAccessKeys", "", "hidden-key"),
-    **_act(
-        "Namespace.DeriveAccessKey",
-        "underived; read|list|create|delete-current in/",
-        "",
-        scope={
-            "volumes": ["lake"],
-            "prefixes": ["in/sub/"],
-            "actions": ["read", "list", "write", "delete"],
-        },
+    "Namespace.DeriveAccessKey": Row(
+        _derive, "underived; read|list|create|delete-current in/", "DeriveAccessKey"
     ),
     **_act("Streams.CreateTopic", "manage topic=lake-new", "topics", topic="lake-new"),
     **_query("Streams.DescribeTopic", "any topic", topic="lake"),
