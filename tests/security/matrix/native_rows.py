@@ -448,7 +448,8 @@ _SITES = {
     **_query("Sites.CheckCopy", "any volume; any volume=other", source="lake", target="other"),
     **_query("Sites.Locate", _AWAY, "", _away),
     **_query("Sites.DescribeSharing", _AWAY, "", _linked, name="lake-away"),
-    "Sites.Forward": Row(_forward, f"{_AWAY}; read in/file", shows="marked-bytes", given=_away),
+    # The home refuses a path, and records that in its own log.
+    "Sites.Forward": Row(_forward, _AWAY, "", "", "marked-bytes", _away, reaches="read in/file"),
     **_share("Sites.ShareVolume", "lake-unshared", lambda it: "there" in it.sites),
     **_share("Sites.UnshareVolume", "lake-shared", lambda it: "there" not in it.sites),
     **_share("Sites.MoveHome", "lake-moved", lambda it: it.home == "there"),
