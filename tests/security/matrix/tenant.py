@@ -177,9 +177,8 @@ _OBSERVE = {
     "triggers": lambda it: [(each.name, each.prefix) for each in it.cluster.triggers.list()],
     "spaces": lambda it: it.cluster.spaces(),
     "blocks": Tenant._blocks,
-    "keys": lambda it: {
-        key.id for key in it.cluster.keys.list() if "derived" not in key.description
-    },
+    # Derived and expired keys come and go.
+    "keys": lambda it: {key.id for key in it.cluster.keys.list() if not key.expires_at_ms},
     "audit settings": lambda it: it.cluster.audit.settings(),
 }
 _RESTORE = {
