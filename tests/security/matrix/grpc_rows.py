@@ -38,7 +38,8 @@ def _row(names, needs, record="", changes="", shows="", given=None, reaches="", 
 
 
 def _upload(names, record, changes="uploads", given=given.upload, **fields):
-    _row(names, _UPLOAD, f"{record} in/upload", changes, given=given, path="in/upload", **fields)
+    needs = "write in/upload" if changes else _UPLOAD  # Another key has started the upload.
+    _row(names, needs, f"{record} in/upload", changes, given=given, path="in/upload", **fields)
 
 
 _row("Put, PutStream", _NEW, "Put in/new", "in/new", path="in/new", data=bytes(2000))

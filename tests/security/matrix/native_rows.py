@@ -135,7 +135,8 @@ def _file(kind, needs, path="in/plain", changes="", given=None, **fields):
     return Row(write(kind, path, **fields), needs, record, changes or path, given=given)
 
 
-def _upload(kind, needs="create in/upload", given=given.upload, **fields):
+def _upload(kind, needs="write in/upload", given=given.upload, **fields):
+    """Another key has started the upload, so `create` is not enough."""
     return _file(kind, needs, "in/upload", "uploads", given, **fields)
 
 
@@ -170,7 +171,7 @@ _WRITES = {
     "PUT_PART": _upload("PUT_PART", given=_part, part=2),
     "COPY_PART": _upload(
         "COPY_PART",
-        "create in/upload; read out/file",
+        "write in/upload; read out/file",
         _large_source,
         part=2,
         source="out/file",

@@ -71,7 +71,8 @@ def _listing(query, action="List"):
 
 
 _STAT, _COVERS, _NEW = "read|list in/file", "any volume", "create in/new"
-_UPLOAD, _PART = "create in/upload", "PUT /lake/in/upload?partNumber=2&uploadId={}"
+_UPLOAD, _PART = "write in/upload", "PUT /lake/in/upload?partNumber=2&uploadId={}"
+"""Another key has started the upload, so `create` is not enough."""
 _ATTRIBUTES = ("write in/file", "SetAttributes in/file", "in/file")
 _TAGS = _xml("Tagging/TagSet/Tag", "<Key>a</Key><Value>b</Value>")
 _PUT_TAGS = s3("PUT /lake?tagging", _TAGS)
@@ -179,7 +180,7 @@ _ROWS = {
         "in/file",
     ),
     "CreateMultipartUpload": Row(
-        s3("POST /lake/in/upload?uploads"), _UPLOAD, "CreateUpload in/upload", "uploads"
+        s3("POST /lake/in/upload?uploads"), "create in/upload", "CreateUpload in/upload", "uploads"
     ),
     "UploadPart": Row(
         s3(_PART, "new"), _UPLOAD, "PutPart in/upload", "uploads", given=given.upload
@@ -192,7 +193,10 @@ _ROWS = {
         given=given.upload,
     ),
     "ListParts": Row(
-        s3("GET /lake/in/upload?uploadId={}"), _UPLOAD, "Parts in/upload", given=given.upload
+        s3("GET /lake/in/upload?uploadId={}"),
+        "create in/upload",
+        "Parts in/upload",
+        given=given.upload,
     ),
     "CompleteMultipartUpload": Row(
         _complete, _UPLOAD, "CompleteUpload in/upload", "in/upload", given=_upload_with_etag
