@@ -38,7 +38,7 @@ def _row(names, needs, record="", changes="", shows="", given=None, reaches="", 
 
 
 def _upload(names, record, changes="uploads", given=given.upload, **fields):
-    needs = "write in/upload" if changes else _UPLOAD  # Another key has started the upload.
+    needs = "write in/upload" if changes and given else _UPLOAD  # Another key has started it.
     _row(names, needs, f"{record} in/upload", changes, given=given, path="in/upload", **fields)
 
 

@@ -167,7 +167,7 @@ _WRITES = {
         "DELETE", "delete in/plain", changes="versions", given=_marker, as_object=True
     ),
     "UNDELETE": _file("UNDELETE", "create in/plain", given=_marker, as_object=True),
-    "CREATE_UPLOAD": _upload("CREATE_UPLOAD", given=None),
+    "CREATE_UPLOAD": _upload("CREATE_UPLOAD", "create in/upload", given=None),
     "PUT_PART": _upload("PUT_PART", given=_part, part=2),
     "COPY_PART": _upload(
         "COPY_PART",
