@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from holdfast_kvstore.errors import NotFound
+from holdfast_kvstore.errors import HoldfastError, NotFound
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.accounting.ledger import Account, Ledger
 from holdfast_metanode.state.change import Change
@@ -61,8 +61,14 @@ def is_held_to_limits(command: records.Command) -> bool:
 def within_limits(change: Change, ledger: Ledger, operation: str) -> Iterator[None]:
     """Raises QuotaExceeded, and undoes the changes made in it, if a tenant had no room for them."""
     may_use_margin = operation == "rollback_volume"  # It adds a little, and may free much.
+    failure = None
     with change.savepoint():
-        yield
+        try:
+            yield
+        except HoldfastError as error:
+            # A command that fails may have changes to keep, such as the recall of a read lease.
+            failure = error
+            ledger.settle()
         for tenant_number, growth in ledger.settle().items():
             try:
                 allowance = change.allowance(tenant_number)
@@ -73,3 +79,5 @@ def within_limits(change: Change, ledger: Ledger, operation: str) -> Iterator[No
                 raise allowance.refusal()
             if growth.stored_bytes > 0:
                 allowance.check_storage(Account(0, -growth.stored_bytes), growth.stored_bytes)
+    if failure is not None:
+        raise failure

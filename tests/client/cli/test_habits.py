@@ -127,7 +127,7 @@ def test_an_operator_sees_usage_and_deletes_spaces_without_the_key(
     usage = {"memory_bytes": 2 << 20, "node_memory_bytes_max": 1 << 20}
     usage |= {"flash_bytes": 0, "node_flash_bytes_max": 0}
     wait_for("the heartbeats", lambda: tenant(run, "left")["usage"] == usage, 60)
-    assert "\t2.0 MiB\t0 B\t0\t0 B\t0\n" in run("tenant", "list").stdout
+    assert "\t2.0 MiB\t0 B\t0\t0 B\t0\t0 B\t" in run("tenant", "list").stdout
     for caller in (own, own[:2]):
         found = values(run, "space", "describe", "data", *caller)["usage"]
         assert found == {"memory_bytes": 2 << 20, "flash_bytes": 0}

@@ -69,7 +69,8 @@ def test_tenant_needs_its_own_key(one: Members, tenant: MetadataClient) -> None:
         with pytest.raises(Unauthenticated):
             tenant.call("Tenancy", "Authenticate", meta.AuthenticateRequest())
     denied = [line for line in audit_lines(one) if line["outcome"] == "denied"]
-    assert {f"tenant:{name}", "tenant:nobody"} <= {line["actor"] for line in denied}
+    assert {f"tenant:{name}", "tenant:"} <= {line["actor"] for line in denied}
+    assert "nobody" not in one.members[0].log.read_text(), "an unknown name may be a secret"
     assert key not in one.members[0].log.read_text()
 
 
