@@ -62,3 +62,8 @@ def chain_hash(previous: bytes, record: bytes) -> bytes:
 def host_of_peer(peer: str) -> str:
     """Returns the IP address in a gRPC peer such as `ipv4:10.0.0.1:4711`."""
     return unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")
+
+
+def strictness(level: str) -> int:
+    """Orders audit levels. A stored level is empty for "off"."""
+    return AUDIT_LEVELS.index(level or "off")

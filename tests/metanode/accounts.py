@@ -1,4 +1,4 @@
-"""Counts the tenants' accounts anew from a store's rows."""
+"""Recomputes the tenants' accounts from a store's rows."""
 
 from collections import Counter
 

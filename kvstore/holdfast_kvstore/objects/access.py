@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Iterable
 from enum import StrEnum
 
 TOKEN_PREFIX = "hfk_"
 KEY_ID_CHARACTERS = 20
+KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
 KEY_IDS_PER_CALL_MAX = 256
 NO_SESSION_TOKEN = "holdfast"
 """The S3 session token of a derived key, for clients that renew only keys which have one."""

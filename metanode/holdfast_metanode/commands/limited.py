@@ -9,6 +9,7 @@ from holdfast_kvstore.errors import HoldfastError, NotFound
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.accounting.ledger import Account, Ledger
 from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 
@@ -42,7 +43,7 @@ _LIMITED_AT_SITES = ("begin_import", "import_rows", "lease_slices")
 
 def keeps_accounts(view: StateView) -> bool:
     """Returns whether every member can keep accounts."""
-    return view.bootstrapped() and view.cluster().level >= levels.RECOVERY
+    return has_level(view.reader, levels.RECOVERY)
 
 
 def is_held_to_limits(command: records.Command) -> bool:
@@ -68,16 +69,20 @@ def within_limits(change: Change, ledger: Ledger, operation: str) -> Iterator[No
         except HoldfastError as error:
             # A command that fails may have changes to keep, such as the recall of a read lease.
             failure = error
-            ledger.settle()
-        for tenant_number, growth in ledger.settle().items():
-            try:
-                allowance = change.allowance(tenant_number)
-            except NotFound:
-                continue
-            is_beyond = allowance.is_overdrawn() if may_use_margin else allowance.is_full()
-            if growth.metadata_bytes > 0 and is_beyond:
-                raise allowance.refusal()
-            if growth.stored_bytes > 0:
-                allowance.check_storage(Account(0, -growth.stored_bytes), growth.stored_bytes)
+        else:
+            _check_growth(change, ledger, may_use_margin)
     if failure is not None:
         raise failure
+
+
+def _check_growth(change: Change, ledger: Ledger, may_use_margin: bool) -> None:
+    for tenant_number, growth in ledger.settle().items():
+        try:
+            allowance = change.allowance(tenant_number)
+        except NotFound:
+            continue
+        is_beyond = allowance.is_overdrawn() if may_use_margin else allowance.is_full()
+        if growth.metadata_bytes > 0 and is_beyond:
+            raise allowance.refusal()
+        if growth.stored_bytes > 0:  # The account includes the growth by now.
+            allowance.check_storage(Account(0, -growth.stored_bytes), growth.stored_bytes)

@@ -150,13 +150,14 @@ class StateMachine:
                     return recalled
         except HoldfastError as error:
             return _failure(error).SerializeToString()
-        allowance = _allowance_of_caller(change, command) if ledger.is_active else None
+        is_charged = ledger.is_active and command.client_id and command.tenant_number
+        allowance = _allowance_of_caller(change, command) if is_charged else None
         result = self._run(change, ledger, command)
         data, created = result.SerializeToString(deterministic=True), 0
-        if command.client_id and allowance is None:
-            created = sessions.remember(command.client_id, command.sequence, data)
-        elif command.client_id and allowance is not None:
+        if allowance is not None:
             created = _remember_for_tenant(sessions, command, allowance, result, data)
+        elif command.client_id:
+            created = sessions.remember(command.client_id, command.sequence, data)
         counters = change.counters()
         gone = sessions.expire(counters.sessions + created)
         counters.sessions += created - gone
@@ -189,7 +190,7 @@ class StateMachine:
 
 def _allowance_of_caller(change: Change, command: records.Command) -> Allowance | None:
     with suppress(NotFound):
-        return change.allowance(command.tenant_number) if command.tenant_number else None
+        return change.allowance(command.tenant_number)
     return None
 
 
@@ -200,8 +201,8 @@ def _remember_for_tenant(
     result: records.Result,
     data: bytes,
 ) -> int:
-    """Results are charged too. An overdrawn tenant can only delete and renew, which is safe to
-    repeat, so its results are not kept."""
+    """Results are charged too. An overdrawn tenant can only delete, renew and lower its settings,
+    which is safe to repeat, so its results are not kept."""
     if allowance.is_overdrawn():
         return 0
     nbytes = charge_of(result)

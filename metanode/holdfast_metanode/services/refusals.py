@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from contextlib import suppress
 
 from holdfast_kvstore.audit import REPORTED_MAX, Category
 from holdfast_kvstore.errors import InvalidArgument, NotFound, PermissionDenied, Unauthenticated
+from holdfast_kvstore.objects.access import KEY_ID
 from holdfast_kvstore.policies import LIMITS
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.audit.text import cleaned
@@ -16,14 +16,13 @@ from holdfast_metanode.state.key_history import former_tenant
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import audit_pb2 as audit
 
-_KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
 _REPORTED_NAMES = ("action", "protocol", "address", "volume")
 
 
 def claim(record: audit.AuditRecord, tenant: str, key_id: str) -> None:
     """Notes who an unauthenticated caller claims to be. Anything but a key's id may be a secret."""
     record.tenant = tenant[: LIMITS.name_bytes_max]
-    record.key = key_id if _KEY_ID.fullmatch(key_id) else ""
+    record.key = key_id if KEY_ID.fullmatch(key_id) else ""
     record.actor = "unauthenticated"
 
 
@@ -74,7 +73,7 @@ def count_reported(
 
 def _find_tenant(view: StateView, record: audit.AuditRecord) -> None:
     number = record.tenant_number
-    if not number and _KEY_ID.fullmatch(record.key):
+    if not number and KEY_ID.fullmatch(record.key):
         key = stored_access_key(view.reader, record.key)
         number = former_tenant(view.reader, record.key) if key is None else key.tenant_number
     if not number and record.tenant:

@@ -8,10 +8,9 @@ from __future__ import annotations
 import re
 
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.objects.access import ANY_TENANT, split_token, token_of
+from holdfast_kvstore.objects.access import ANY_TENANT, KEY_ID, split_token, token_of
 from holdfast_kvstore.spaces import check_name
 
-KEY_ID = re.compile(r"HF[A-Z2-7]{18}")
 _KEY = re.compile(r"[A-Za-z0-9_-]{1,256}")
 """It excludes "file:PATH" and "env:NAME", for which `connect` would read the gateway's own files
 and variables."""

@@ -21,9 +21,8 @@ from holdfast.errors import (
     Unauthenticated,
     Unavailable,
 )
-from holdfast.gateways._server.claims import KEY_ID
 from holdfast_kvstore.bearer import GATEWAY_TOKEN
-from holdfast_kvstore.objects.access import KEY_IDS_PER_CALL_MAX, token_of
+from holdfast_kvstore.objects.access import KEY_ID, KEY_IDS_PER_CALL_MAX, token_of
 from holdfast_kvstore.secret import load_secret
 
 _KEYS_MAX = 16_384

@@ -11,9 +11,10 @@ import structlog
 
 from holdfast import GatewayClient
 from holdfast.errors import HoldfastError, InvalidArgument
-from holdfast.gateways._server.claims import KEY_ID, loggable_tenant
+from holdfast.gateways._server.claims import loggable_tenant
 from holdfast.gateways._server.config import Upstream
 from holdfast_kvstore.audit import REPORTED_MAX
+from holdfast_kvstore.objects.access import KEY_ID
 from holdfast_proto import audit_pb2 as pb
 
 _INTERVAL_S = 0.5

@@ -72,7 +72,7 @@ class Coordinator:
         """Returns the group for a JoinGroup request, and its member if that comes from another.
 
         The groups that share its topics are closed if it cannot simply join one of them, and their
-        members then find their places anew. Raises KafkaError.
+        members then join again. Raises KafkaError.
         """
         topics = subscribed(request.protocol_type, (it.metadata for it in request.protocols))
         usable, now_s = self.find(tenant, request.group_id, scope), time.monotonic()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
+from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice, strictness
 from holdfast_kvstore.errors import AlreadyExists, InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.redundancy import Redundancy
@@ -86,7 +86,9 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
 def delete(change: Change, command: records.TopicCommand) -> records.Result:
     """Garbage collection removes the topic's rows and data afterwards."""
     topic, writer = _open(change, command, Action.MANAGE), change.writer
-    if _rank(topic.audit) > _rank(change.tenant_of_number(topic.tenant_number).default_audit):
+    if strictness(topic.audit) > strictness(
+        change.tenant_of_number(topic.tenant_number).default_audit
+    ):
         # A new topic of this name would start at the lower level.
         _caller(change, command).require_tenant_key("deleting an audited topic")
     writer.delete(tables.u64_key(tables.TOPICS, topic.id))
@@ -134,16 +136,12 @@ def _open(change: Change, command: records.TopicCommand, action: Action) -> pb.T
     return topics.open_topic(change.reader, _caller(change, command), command.request.topic, action)
 
 
-def _rank(audit_level: str) -> int:
-    return AUDIT_LEVELS.index(audit_level or "off")
-
-
 def _set_audit_level(change: Change, command: records.TopicCommand, topic: pb.TopicRecord) -> None:
     if not command.request.HasField("audit"):
         return
     level = command.request.audit
     check_choice("audit", level, AUDIT_LEVELS)
-    if _rank(level) < _rank(topic.audit):
+    if strictness(level) < strictness(topic.audit):
         _caller(change, command).require_tenant_key("lowering the audit level")
     change.audit_note = f"audit_level={topic.audit or 'off'}->{level}"
     topic.audit = "" if level == "off" else level

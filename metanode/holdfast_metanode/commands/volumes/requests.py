@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
+from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice, strictness
 from holdfast_kvstore.errors import AlreadyExists, InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import CHANGES_KEPT_DEFAULT, CHANGES_KEPT_MAX, VOLUMES_MAX
@@ -75,7 +75,7 @@ def _set_audit_level(
         return
     check_choice("audit", request.audit, AUDIT_LEVELS)
     old = volume.audit or "off"
-    if AUDIT_LEVELS.index(request.audit) < AUDIT_LEVELS.index(old):
+    if strictness(request.audit) < strictness(old):
         caller.require_tenant_key("lowering the audit level")
     volume.audit = "" if request.audit == "off" else request.audit
     change.audit_note = f"audit_level={old}->{request.audit}"
@@ -106,21 +106,17 @@ def draft_volume(
         name=name,
         created_at_ms=change.now_ms,
         changes_kept=CHANGES_KEPT_DEFAULT,
-        audit=max(source.audit if source else "", default, key=_strictness),
+        audit=max(source.audit if source else "", default, key=strictness),
     )
     if caller.key is not None and is_bound(change, caller):
         former = key_history.former_limits(change.reader, volume)
         volume.creator = "" if former.ByteSize() else caller.key.id
-        volume.audit = max(volume.audit, former.audit, key=_strictness)
+        volume.audit = max(volume.audit, former.audit, key=strictness)
         for field in _QUOTAS:
             quotas = [getattr(it, field) for it in (former, source) if it is not None]
             setattr(volume, field, min(filter(None, quotas), default=0))
     apply_settings(change, caller, volume, request)
     return volume
-
-
-def _strictness(level: str) -> int:
-    return AUDIT_LEVELS.index(level or "off")
 
 
 def store_volume(change: Change, volume: ns.VolumeRecord, parent_layer: int) -> None:

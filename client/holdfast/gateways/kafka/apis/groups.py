@@ -148,9 +148,11 @@ async def list_groups(call: Call, request: Request) -> Response:
 
     def visible(cluster: Cluster) -> dict[str, Group]:
         found = {name: Group() for name in cluster.streams.groups()}
+        scope: tuple[str, ...] = ()
         for name, parts in topics.items():
             with suppress(PermissionDenied):
-                scope = cluster.streams.check_group(name)
+                if not scope or name not in found:  # The cluster has checked those that it lists.
+                    scope = cluster.streams.check_group(name)
                 if usable := [group for group, names in parts if covers(scope, names)]:
                     found[name] = usable[0]
         return found

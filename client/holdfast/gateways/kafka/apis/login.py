@@ -7,12 +7,12 @@ import asyncio
 from kio.schema.errors import ErrorCode
 
 from holdfast.errors import InvalidArgument, PermissionDenied, Unauthenticated
-from holdfast.gateways._server.claims import KEY_ID, is_well_formed
+from holdfast.gateways._server.claims import is_well_formed
 from holdfast.gateways._server.refusals import Refusal
 from holdfast.gateways.kafka.codec import MalformedError, Request, Response
 from holdfast.gateways.kafka.errors import KafkaError
 from holdfast.gateways.kafka.session import Call
-from holdfast_kvstore.objects.access import token_of
+from holdfast_kvstore.objects.access import KEY_ID, token_of
 
 _FAILURE_DELAY_S = 0.2
 _REFUSED = (

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from holdfast.errors import Unauthenticated
-from holdfast.gateways._server.claims import KEY_ID
 from holdfast.gateways._server.refusals import Refusal
 from holdfast.gateways.s3.auth.authenticator import Identity
 from holdfast.gateways.s3.protocol.errors import S3Error
 from holdfast.gateways.s3.protocol.request import Request
+from holdfast_kvstore.objects.access import KEY_ID
 
 
 def refusal_of(request: Request, identity: Identity | None, error: Exception) -> Refusal | None:
