@@ -26,18 +26,32 @@ impl State {
 
     /// An extent for a class that can evict nothing of its own, because all is pinned, read or
     /// being written: from the stalest of its tenant's other classes that can give one, however
-    /// recent.
+    /// recent. A tenant that has no extent, while no other has more than one, takes the stalest.
     pub(super) fn extent_for_starved(&mut self, class: u32, put: &Put<'_>) -> Option<u32> {
         let tenant = self.classes[class as usize].tenant;
-        if let Some(donor) = self.tenant_above_share(tenant, self.tenants.get(tenant).extents)
-            && let Some(extent) = self.extent_above_share(donor, put)
-        {
+        let own_extents = self.tenants.get(tenant).extents;
+        let donor = self.tenant_above_share(tenant, own_extents);
+        if let Some(extent) = donor.and_then(|donor| self.extent_above_share(donor, put)) {
             return Some(extent);
         }
-        let siblings = self.classes_by_staleness(tenant).into_iter().rev();
-        siblings
+        let sources = match (own_extents, donor) {
+            (0, None) => self.all_classes_by_staleness(),
+            _ => self.classes_by_staleness(tenant),
+        };
+        sources
+            .into_iter()
+            .rev()
             .filter(|&number| number != class)
             .find_map(|number| self.classes[number as usize].extent_to_give(&self.extents))
+    }
+
+    /// The classes of all tenants that have extents, the one not used for longest last.
+    fn all_classes_by_staleness(&mut self) -> Vec<u32> {
+        let mut classes: Vec<u32> = (0..self.classes.len() as u32)
+            .filter(|&number| !self.classes[number as usize].extents.is_empty())
+            .collect();
+        classes.sort_by_cached_key(|&number| self.staleness(number));
+        classes
     }
 
     /// An extent of a tenant above its share: one that nothing holds, from the class whose blocks

@@ -79,7 +79,11 @@ fn a_put_leaves_an_extent_alone_that_others_took_while_it_was_emptying_it() {
     drop(state);
     engine.delete(1, &left, &mut vec![false; left.len()]);
     fill(&engine, &spec(3, 256), 4096);
-    // Every tenant has its share now, so that none gives anything.
+    // Every tenant has its share now and has pinned it, so that none gives anything.
+    let ids: Vec<_> = keys(8192).iter().map(|key| key.id).collect();
+    for space in [1, 3] {
+        engine.pin(space, &ids, 1000, 0, &mut vec![false; ids.len()]);
+    }
     assert!(matches!(engine.state().advance_put(&mut put), Step::Done));
     assert!(matches!(put.results[..], [KeyResult::Busy]));
     assert_eq!(engine.stats().blocks, 8192);
