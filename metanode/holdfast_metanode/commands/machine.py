@@ -28,8 +28,11 @@ from holdfast_metanode.store.applied import APPLIED, read_applied
 from holdfast_metanode.store.interface import Checkpoint, Store, Writer
 from holdfast_proto import command_pb2 as records
 
+CHANGE_LOG = -1
+"""Stands for a volume's change log where the number of a partition is expected."""
 _LOCAL = (
     "write_files",
+    "write_group",
     "append_audit",
     "change_audit",
     "merge_segments",
@@ -69,7 +72,8 @@ class StateMachine:
         self.cluster_changes = 0
         """Counts the entries applied by this object, except those on files and audit records."""
         self.appended_to: set[tuple[int, int]] = set()
-        """The partitions that have got records. The caller of `apply` takes them out."""
+        """The partitions that have got records, and (id, CHANGE_LOG) for each volume whose record
+        was written. The caller of `apply` takes them out."""
         self.fingerprints: deque[tuple[int, int]] = deque(maxlen=_FINGERPRINTS_KEPT)
         """The index of each recent entry, and the store's fingerprint after it. Never empty."""
         self._open()
@@ -109,7 +113,10 @@ class StateMachine:
                 for entry in entries:
                     assert entry.index == position.index + 1, "entries apply without a gap"
                     command = records.Command.FromString(entry.data)
-                    results.append(self._apply_one(writer, command) if entry.data else b"")
+                    if command.HasField("write_group"):
+                        results.append(self._apply_group(writer, command.write_group))
+                    else:
+                        results.append(self._apply_one(writer, command) if entry.data else b"")
                     self.cluster_changes += command.WhichOneof("operation") not in _LOCAL
                     position.index, position.term = entry.index, entry.term
                     if entry.configuration:
@@ -134,6 +141,10 @@ class StateMachine:
         self._writing.clear()
         self._reading.clear()
         self._open()
+
+    def _apply_group(self, writer: Writer, group: records.WriteGroup) -> bytes:
+        parts = [self._apply_one(writer, records.Command.FromString(it)) for it in group.parts]
+        return records.Result(group=records.WriteGroup(parts=parts)).SerializeToString()
 
     def _apply_one(self, writer: Writer, command: records.Command) -> bytes:
         counters = records.CountersRecord.FromString(writer.get(tables.COUNTERS) or b"")
@@ -165,6 +176,7 @@ class StateMachine:
         counters.commands += 1
         change.put_counters(counters)
         ledger.settle()
+        self.appended_to.update((volume, CHANGE_LOG) for volume in ledger.written_volumes)
         if command.WhichOneof("operation") in _CENSUS_STEPS and keeps_accounts(change):
             census.advance(writer)
         return data

@@ -71,6 +71,8 @@ class Ledger:
         self._id_rows: Counter[int] = Counter()
         self._audit_bytes: Counter[int] = Counter()
         self._naming_rows: dict[bytes, bytes] = {}
+        self.written_volumes: set[int] = set()
+        """The ids of the volumes whose records were stored or deleted."""
 
     @property
     def is_active(self) -> bool:
@@ -91,6 +93,8 @@ class Ledger:
     def put(self, key: bytes, value: bytes) -> bytes | None:
         """See `Writer.put`."""
         previous = self._writer.put(key, value)
+        if key[:1] == tables.VOLUMES:
+            self.written_volumes.add(tables.u64_of(key))
         if self._census is not None and (rule := owners.rule_of(key)) is not None:
             sign = int(self._is_complete or key < self._counted_below)
             self.charge(rule, key, value, sign)
@@ -103,6 +107,8 @@ class Ledger:
     def delete(self, key: bytes) -> bytes | None:
         """See `Writer.delete`."""
         previous = self._writer.delete(key)
+        if key[:1] == tables.VOLUMES:
+            self.written_volumes.add(tables.u64_of(key))
         is_counted = previous is not None and (self._is_complete or key < self._counted_below)
         if is_counted and (rule := owners.rule_of(key)) is not None:
             self.charge(rule, key, previous or b"", -1)
