@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import structlog
 
-from holdfast_kvstore.errors import HoldfastError, Internal, InvalidArgument, to_wire
+from holdfast_kvstore.errors import HoldfastError, Internal, to_wire
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_kvstore.sites import not_now
@@ -27,8 +27,10 @@ from holdfast_metanode.commands.files import (
     write,
 )
 from holdfast_metanode.commands.files.audit import BatchAudit
-from holdfast_metanode.commands.files.context import Batch
+from holdfast_metanode.commands.files.context import Batch, FileOperation
+from holdfast_metanode.commands.files.operations import Operation
 from holdfast_metanode.commands.files.sharing import SharingGate
+from holdfast_metanode.commands.files.translation import copy_paths_back, translate, unknown_kind
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.change import Change
@@ -106,18 +108,23 @@ def _apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     add_result = outcome.batch.results.add
     audit = None
     gate = SharingGate(batch) if batch.writer.get(tables.LOCAL_SITE) else None
-    for operation in command.operations:
+    for message in command.operations:
         result = add_result()
         try:
-            _apply_one(batch, gate, operation, result)
+            operation = translate(message)
+            declared = FILE_OPERATIONS[type(operation)]
+            if declared is delete.undelete and not has_level(batch.writer, levels.RECOVERY):
+                raise unknown_kind(message)
+            _apply_one(batch, gate, declared, operation, result)
         except HoldfastError as error:
             if gate is not None:
-                gate.note_failure(operation, error)
+                gate.note_failure(message.volume, error)
             set_error(result, error)
         else:
-            if batch.is_audited and (declared := FILE_OPERATIONS[operation.kind]).is_audited:
+            if batch.is_audited and declared.is_audited:
                 audit = audit or BatchAudit(batch, command.caller)
-                audit.record(operation, result, is_copy=declared.source_needs == (Action.READ,))
+                copy_paths_back(operation, message)
+                audit.record(message, result, is_copy=declared.source_needs == (Action.READ,))
         if batch.work > _WORK_MAX:
             break
     if gate is not None and gate.held_back:
@@ -131,12 +138,13 @@ def _apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
 
 
 def _apply_one(
-    batch: Batch, gate: SharingGate | None, operation: ns.WriteOperation, result: ns.OperationResult
+    batch: Batch,
+    gate: SharingGate | None,
+    declared: FileOperation,
+    operation: Operation,
+    result: ns.OperationResult,
 ) -> None:
-    declared = FILE_OPERATIONS.get(operation.kind)
-    is_new = declared is delete.undelete
-    if declared is None or (is_new and not has_level(batch.writer, levels.RECOVERY)):
-        raise InvalidArgument(f"file operation {operation.kind} is not known")
+    target, context = operation.target, operation.context
     if declared.grows:
         batch.check_room()
     else:
@@ -148,14 +156,14 @@ def _apply_one(
         if gate.allocate_at_former_home(operation, result):
             return
         gate.check(operation)
-    if operation.session:
-        batch.locks(operation.volume).session(operation.session)
-    if operation.parent and declared.needs:
-        tree = batch.editor(operation.volume).tree
-        tree.check_parent(encode_literal(operation.path), operation.parent)
+    if context.session:
+        batch.locks(target.volume).session(context.session)
+    if target.parent and declared.needs:
+        tree = batch.editor(target.volume).tree
+        tree.check_parent(encode_literal(target.path), target.parent)
     if key is not None and key.scope.rules:
         permissions.check_effects(batch, declared, operation)
-    batch.origin, batch.hops = operation.origin, operation.hops
+    batch.origin, batch.hops = context.origin, context.hops
     declared.handler(batch, operation, result)
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import Any, TypeVar
 
 from holdfast_kvstore.errors import FailedPrecondition, StorageFull
 from holdfast_kvstore.objects.access import Action
+from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
 from holdfast_metanode.state.audit.files import audit_level
@@ -26,9 +28,8 @@ from holdfast_proto import namespace_pb2 as ns
 STORE_FULL = (
     "the metadata store is full: delete files, or raise raft.state_bytes_max on every metadata node"
 )
-_Kind = ns.WriteOperation
-_RENEWALS = (_Kind.RENEW, _Kind.RENEW_SESSION)
-_REMOVALS = (_Kind.DELETE, _Kind.ABORT_UPLOAD, _Kind.TRUNCATE)
+_RENEWALS = (ops.Renew, ops.RenewSession)
+_REMOVALS = (ops.Delete, ops.AbortUpload, ops.Truncate)
 _SLICE_ROWS_BYTES = 160
 
 
@@ -78,15 +79,15 @@ class Batch:
         if self._allowance.is_full(self.change.growth.metadata_bytes):
             raise self._allowance.refusal()
 
-    def check_margin(self, operation: ns.WriteOperation) -> None:
+    def check_margin(self, operation: ops.Operation) -> None:
         """Raises QuotaExceeded if the tenant is overdrawn, unless `operation` removes or renews."""
-        is_unlock = operation.kind == operation.LOCK and operation.lock.mode == ns.FileLock.UNLOCK
-        if operation.kind in _REMOVALS:
+        is_unlock = isinstance(operation, ops.Lock) and operation.lock.mode == ns.FileLock.UNLOCK
+        if isinstance(operation, _REMOVALS):
             self._has_removed = True
             if not self._may_remove:
                 raise self._allowance.refusal_of_delete()
         elif (
-            operation.kind not in _RENEWALS
+            not isinstance(operation, _RENEWALS)
             and not is_unlock
             and self._allowance.is_overdrawn(self.change.growth.metadata_bytes)
         ):
@@ -159,33 +160,34 @@ class Batch:
             catalog.put_usage(self.writer, self.caller.tenant_number, self.usage)
 
 
-Handler = Callable[[Batch, ns.WriteOperation, ns.OperationResult], None]
+_Operation = TypeVar("_Operation", bound=ops.Operation)
+Handler = Callable[[Batch, _Operation, ns.OperationResult], None]
 """Fills in the result, or raises a HoldfastError before it has changed anything."""
 
 
 @dataclass(frozen=True, slots=True)
 class FileOperation:
-    """One kind of `WriteOperation`."""
+    """The declaration of one kind of operation."""
 
-    kind: int
+    kind: type[ops.Operation]
     needs: tuple[Action, ...]
-    """What an access key must permit on the operation's `path`."""
+    """What an access key must permit on the path of the operation's target."""
     source_needs: tuple[Action, ...]
-    """The same for its `source`."""
+    """The same for its source."""
     grows: bool
     """Whether it is refused while the metadata store is full."""
     is_audited: bool
     """Whether it is a change that an audited volume records."""
-    handler: Handler
+    handler: Handler[Any]
 
 
 def declare(
-    kind: int,
+    kind: type[_Operation],
     *,
     needs: tuple[Action, ...],
     source_needs: tuple[Action, ...] = (),
     grows: bool = True,
     audited: bool = True,
-) -> Callable[[Handler], FileOperation]:
+) -> Callable[[Handler[_Operation]], FileOperation]:
     """Turns the decorated handler into a `FileOperation`. `needs` has no default on purpose."""
     return lambda handler: FileOperation(kind, needs, source_needs, grows, audited, handler)

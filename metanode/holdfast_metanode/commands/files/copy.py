@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import ConditionFailed, Unsupported
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal, shortened
+from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
@@ -17,40 +18,41 @@ from holdfast_metanode.state.sites.residency import check_copy
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ns.WriteOperation.COPY, needs=(Action.CREATE,), source_needs=(Action.READ,))
-def copy(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Copy, needs=(Action.CREATE,), source_needs=(Action.READ,))
+def copy(batch: Batch, operation: ops.Copy, result: ns.OperationResult) -> None:
     """The copy of an object has only the attributes that the operation gives it."""
-    editor, source = batch.editor(operation.volume), find_source(batch, operation)
-    _, replaced = rules.find_replaced(editor, operation)
+    editor, source = batch.editor(operation.target.volume), find_source(batch, operation)
+    _, replaced = rules.find_replaced(editor, operation.target)
     inode = new_inode(source.kind, batch.now_ms)
     for field in ("size", "target", "inline", "extents"):
         setattr(inode, field, getattr(source, field))
-    if not operation.as_object:
+    if not operation.target.as_object:
         inode.mode, inode.uid, inode.gid = source.mode, source.uid, source.gid
         for field in ("metadata", "tags", "xattrs"):
             getattr(inode, field).update(getattr(source, field))
     rules.set_attributes(inode, operation.attributes)
     limits = []
     if source.kind == SYMLINK and editor.confines_links:
-        tree = batch.tree(operation.source_volume or operation.volume)
-        link = tree.find_file(operation.source.encode())
-        limits = [links.limit_of(tree, link), link_limit(batch, operation)]
-    links.confine(editor, rules.store_file(editor, operation, inode, replaced, result), *limits)
+        tree = batch.tree(operation.source.volume)
+        link = tree.find_file(operation.source.path.encode())
+        limits = [links.limit_of(tree, link), link_limit(batch, operation.target)]
+    node = rules.store_file(editor, operation.target, operation.etag, inode, replaced, result)
+    links.confine(editor, node, *limits)
 
 
-def find_source(batch: Batch, operation: ns.WriteOperation) -> ns.Inode:
+def find_source(batch: Batch, operation: ops.FromSource) -> ns.Inode:
     """The source may be in a snapshot, or in another volume of the same redundancy."""
-    target = batch.editor(operation.volume).volume
-    tree = batch.tree(operation.source_volume or operation.volume)
+    target = batch.editor(operation.target.volume).volume
+    tree = batch.tree(operation.source.volume)
     check_copy(batch.writer, tree.volume, target)
-    path = encode_literal(operation.source)
-    if operation.as_object:
-        source = as_file(find_version(tree, path, rules.version_of(operation)).inode)
+    path = encode_literal(operation.source.path)
+    if operation.target.as_object:
+        source = as_file(find_version(tree, path, operation.source.version).inode)
     else:
         source = tree.find_file(path).inode
-    if operation.source_etag not in ("", source.etag):
+    if operation.source.etag not in ("", source.etag):
         raise ConditionFailed(
-            f"the source {shortened(operation.source)} has changed",
+            f"the source {shortened(operation.source.path)} has changed",
             reason="source",
             etag=source.etag,
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import ConditionFailed, InvalidArgument, IsADirectory, NotEmpty
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal, shortened
+from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
@@ -16,20 +17,22 @@ from holdfast_proto import namespace_pb2 as ns
 _SWEPT_AT_ONCE = 1000
 
 
-@declare(ns.WriteOperation.DELETE, needs=(Action.DELETE_CURRENT,), grows=False)
-def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Delete, needs=(Action.DELETE_CURRENT,), grows=False)
+def delete(batch: Batch, operation: ops.Delete, result: ns.OperationResult) -> None:
     """A tree disappears at once. Garbage collection then removes or archives a large one."""
-    editor, path = batch.editor(operation.volume), encode_literal(operation.path)
+    editor, path = batch.editor(operation.target.volume), encode_literal(operation.target.path)
     if not path:
         raise InvalidArgument("the root directory cannot be deleted: delete the volume instead")
-    if operation.as_object:
-        remove = _delete_version if operation.HasField("version") else _delete_object
-        remove(batch, operation, result)
+    if operation.target.as_object:
+        if operation.target.version is None:
+            _delete_object(batch, operation, result)
+        else:
+            _delete_version(batch, operation, operation.target.version, result)
         return
-    node = editor.tree.find_guarded(path, operation.inode)
-    rules.check_conditions(operation, node)
+    node = editor.tree.find_guarded(path, operation.target.inode)
+    rules.check_conditions(operation.target, node)
     inode = node.inode
-    if operation.parent and node.path != path:
+    if operation.target.parent and node.path != path:
         raise IsADirectory(f"{node.quoted} is a directory")
     is_tree = inode.kind == DIRECTORY and inode.size > 0
     if is_tree and not operation.recursive:
@@ -39,12 +42,12 @@ def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
     if (editor.volume.versioning and inode.etag) or (is_kept and not inode.implicit):
         versions.add_delete_marker(editor, node.path, node)
     editor.count(-bytes_freed(inode), -(not inode.implicit))
-    editor.detach(node.path, keep_parent=operation.parent != 0)
+    editor.detach(node.path, keep_parent=operation.target.parent != 0)
     remaining = inode.links - 1
     editor.unlink(node.number, inode)
     editor.log.append("delete", node)
     node.describe(result.entry)
-    if operation.parent:
+    if operation.target.parent:
         result.entry.inode.ctime_ns = batch.now_ms * 1_000_000
     result.entry.inode.links = remaining
     if is_tree:
@@ -53,14 +56,16 @@ def delete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
         batch.other_work += orphans.sweep_orphans(editor, _SWEPT_AT_ONCE)
 
 
-@declare(ns.WriteOperation.UNDELETE, needs=(Action.CREATE,))
-def undelete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Undelete, needs=(Action.CREATE,))
+def undelete(batch: Batch, operation: ops.Undelete, result: ns.OperationResult) -> None:
     """Removes a key's current delete marker, and makes the version below it current again."""
-    editor, key = batch.editor(operation.volume), encode_literal(operation.path)
-    marker = versions.find_archived(editor.tree, key, operation.version)
+    editor, key = batch.editor(operation.target.volume), encode_literal(operation.target.path)
+    marker = versions.find_archived(editor.tree, key, operation.target.version or 0)
     is_marker = marker is not None and marker.node.inode.delete_marker
     if marker is None or not (is_marker and versions.is_latest(editor.tree, marker.node)):
-        raise ConditionFailed(f"this is not the delete marker of {shortened(operation.path)}")
+        raise ConditionFailed(
+            f"this is not the delete marker of {shortened(operation.target.path)}"
+        )
     deleted = next(versions.archived_versions(editor.tree, key, marker.rank - 1), None)
     versions.drop_archived(editor, marker)
     node = versions.restore_newest(editor, key, with_links=True)
@@ -71,24 +76,26 @@ def undelete(batch: Batch, operation: ns.WriteOperation, result: ns.OperationRes
             setattr(node.inode, field, getattr(deleted.node.inode, field))
         editor.update(node.number, node.inode)
     elif node.inode.kind == SYMLINK:
-        links.confine(editor, node, links.limit_of(editor.tree, node), link_limit(batch, operation))
+        links.confine(
+            editor, node, links.limit_of(editor.tree, node), link_limit(batch, operation.target)
+        )
     editor.log.append("mkdir" if node.inode.kind == DIRECTORY else "put", node)
     node.describe(result.entry)
 
 
-def _delete_object(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+def _delete_object(batch: Batch, operation: ops.Delete, result: ns.OperationResult) -> None:
     """A missing object is no error. The result is the delete marker, if one is added.
 
     A conditional delete of a missing object changes nothing. It fails if it describes an object,
     and a delete marker has taken that one's place.
     """
-    editor, key = batch.editor(operation.volume), operation.path.encode()
+    editor, key = batch.editor(operation.target.volume), operation.target.path.encode()
     node = objects.find_object(editor.tree, key)
     if node is not None:
         _check_conditions(operation, node)
     elif operation.if_ctime_ns:
         raise ConditionFailed("the object was deleted meanwhile")
-    elif operation.if_match or _describes_object(operation):
+    elif operation.target.if_match or _describes_object(operation):
         newest = next(versions.archived_versions(editor.tree, key), None)
         if newest is not None and _describes_object(operation):
             raise ConditionFailed("the object's current version is a delete marker")
@@ -102,24 +109,26 @@ def _delete_object(batch: Batch, operation: ns.WriteOperation, result: ns.Operat
         _remove(editor, node)
 
 
-def _describes_object(operation: ns.WriteOperation) -> bool:
-    has_field = operation.HasField("if_size") or operation.HasField("if_mtime_s")
-    return has_field or operation.if_match not in ("", "*")
+def _describes_object(operation: ops.Delete) -> bool:
+    has_field = operation.if_size is not None or operation.if_mtime_s is not None
+    return has_field or operation.target.if_match not in ("", "*")
 
 
-def _delete_version(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+def _delete_version(
+    batch: Batch, operation: ops.Delete, version: int, result: ns.OperationResult
+) -> None:
     """The result is the version that was deleted, if it existed."""
-    editor, key = batch.editor(operation.volume), operation.path.encode()
+    editor, key = batch.editor(operation.target.volume), operation.target.path.encode()
     current = objects.find_object(editor.tree, key)
-    if current is not None and current.inode.version == operation.version:
+    if current is not None and current.inode.version == version:
         if operation.if_noncurrent:
             raise ConditionFailed(f"this version of {current.quoted} is the current one")
         _check_conditions(operation, current)
-        rules.describe(editor.tree, operation, current, result)
+        rules.describe(editor.tree, operation.target, current, result)
         _remove(editor, current)
-    elif archived := versions.find_archived(editor.tree, key, operation.version):
+    elif archived := versions.find_archived(editor.tree, key, version):
         _check_conditions(operation, archived.node)
-        rules.describe(editor.tree, operation, archived.node, result)
+        rules.describe(editor.tree, operation.target, archived.node, result)
         versions.drop_archived(editor, archived)
     if result.entry.is_latest and (restored := versions.restore_newest(editor, key)):
         editor.log.append("put", restored)
@@ -132,12 +141,12 @@ def _remove(editor: Editor, node: Node) -> None:
     editor.log.append("attributes" if stays else "delete", node)
 
 
-def _check_conditions(operation: ns.WriteOperation, node: Node) -> None:
-    rules.check_conditions(operation, node)
+def _check_conditions(operation: ops.Delete, node: Node) -> None:
+    rules.check_conditions(operation.target, node)
     file = objects.as_file(node.inode)
     if (
-        (operation.HasField("if_size") and operation.if_size != file.size)
-        or (operation.HasField("if_mtime_s") and operation.if_mtime_s != file.mtime_ns // 10**9)
+        operation.if_size not in (None, file.size)
+        or operation.if_mtime_s not in (None, file.mtime_ns // 10**9)
         or operation.if_ctime_ns not in (0, file.ctime_ns)
     ):
         raise ConditionFailed(f"{node.quoted} has another size or time", etag=file.etag)

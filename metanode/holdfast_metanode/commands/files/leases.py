@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, WRITE_SECRET_BYTES, slice_id_of
+from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.rules import check_growth, find_replaced
 from holdfast_metanode.state.namespace import catalog
@@ -18,19 +19,19 @@ ALLOCATED_MAX = 16_385
 _RENEWED_MAX = 4096
 
 
-@declare(ns.WriteOperation.ALLOCATE, needs=(Action.CREATE,), audited=False)
-def allocate(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Allocate, needs=(Action.CREATE,), audited=False)
+def allocate(batch: Batch, operation: ops.Allocate, result: ns.OperationResult) -> None:
     """Leases new slices, and returns their write secrets.
 
     A put that could not be committed now is refused before its upload. `size` is that of such a
     put. Without shapes, this only checks it.
     """
-    editor = batch.editor(operation.volume)
+    editor = batch.editor(operation.target.volume)
     volume, shapes = editor.volume, operation.shapes
     check_shapes(volume, shapes, ALLOCATED_MAX)
     if operation.size or not shapes:
         check_file_size(operation.size)
-        _, replaced = find_replaced(editor, operation)
+        _, replaced = find_replaced(editor, operation.target)
         check_growth(editor, operation.size, replaced)
     lease_slices(batch, volume, shapes, result)
 
@@ -56,8 +57,8 @@ def lease_slices(
     catalog.count_in_pool(batch.writer, owner.tenant_number, owner.redundancy, slices=len(shapes))
 
 
-@declare(ns.WriteOperation.RENEW, needs=(), grows=False, audited=False)
-def renew(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Renew, needs=(), grows=False, audited=False)
+def renew(batch: Batch, operation: ops.Renew, result: ns.OperationResult) -> None:
     """Keeps slices for another grace period, and returns those that have expired.
 
     Knowing the id of a slice is the permission to renew it.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import AlreadyExists
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal
+from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import creator_of
@@ -13,23 +14,23 @@ from holdfast_metanode.state.namespace.tree import DIRECTORY, is_directory_path,
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ns.WriteOperation.MKDIR, needs=(Action.CREATE,))
-def mkdir(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Mkdir, needs=(Action.CREATE,))
+def mkdir(batch: Batch, operation: ops.Mkdir, result: ns.OperationResult) -> None:
     """Without `if_absent`, an existing directory is accepted, and stops being implicit.
 
     A path without the final "/" is refused if a file has it.
     """
-    editor = batch.editor(operation.volume)
-    path = encode_literal(operation.path)
+    editor = batch.editor(operation.target.volume)
+    path = encode_literal(operation.target.path)
     if not is_directory_path(path):
         if (file := editor.tree.exact(path)) is not None:
             raise AlreadyExists(f"{file.quoted} already exists, and is not a directory")
-        path = encode_literal(operation.path + "/")
+        path = encode_literal(operation.target.path + "/")
     node = editor.tree.exact(path)
-    rules.check_conditions(operation, node)
+    rules.check_conditions(operation.target, node)
     if node is None:
         inode = new_inode(DIRECTORY, batch.now_ms)
-        inode.creator = creator_of(batch, operation)
+        inode.creator = creator_of(batch, operation.target)
         rules.set_attributes(inode, operation.attributes)
         existing, _ = editor.tree.deepest_directory(path)
         editor.charge(0, path.count(b"/", len(existing)))

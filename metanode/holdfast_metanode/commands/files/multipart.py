@@ -7,6 +7,7 @@ from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import PARTS_MAX
+from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.copy import find_source
@@ -20,18 +21,18 @@ _UPLOAD_BYTES_MAX = 48 << 10
 _PART_XATTR_BYTES_MAX = 512
 
 
-@declare(ns.WriteOperation.CREATE_UPLOAD, needs=(Action.CREATE,))
-def create_upload(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.CreateUpload, needs=(Action.CREATE,))
+def create_upload(batch: Batch, operation: ops.CreateUpload, result: ns.OperationResult) -> None:
     """Starts an upload, and notes the attributes of the future file."""
-    uploads = batch.uploads(operation.volume)
-    rules.new_path(operation)
+    uploads = batch.uploads(operation.target.volume)
+    rules.new_path(operation.target)
     rules.set_attributes(ns.Inode(), operation.attributes)
     upload = ns.UploadRecord(
         id=batch.new_id().hex(),
-        path=operation.path,
+        path=operation.target.path,
         created_at_ms=batch.now_ms,
         attributes=operation.attributes,
-        creator=creator_of(batch, operation),
+        creator=creator_of(batch, operation.target),
     )
     if not upload.attributes.set_metadata:
         upload.attributes.metadata.clear()
@@ -44,16 +45,16 @@ def create_upload(batch: Batch, operation: ns.WriteOperation, result: ns.Operati
     result.uploads.append(upload)
 
 
-@declare(ns.WriteOperation.PUT_PART, needs=(Action.CREATE,))
-def put_part(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.PutPart, needs=(Action.CREATE,))
+def put_part(batch: Batch, operation: ops.PutPart, result: ns.OperationResult) -> None:
     """Adds a part, or replaces the one of the same number."""
-    batch.uploads(operation.volume).get(operation.upload, operation.path)
-    extents = batch.slices.extents_of(operation.pieces, operation.volume, 0)
+    batch.uploads(operation.target.volume).get(operation.upload, operation.target.path)
+    extents = batch.slices.extents_of(operation.pieces, operation.target.volume, 0)
     _store_part(batch, operation, extents, extents[-1].end if extents else 0, result)
 
 
-@declare(ns.WriteOperation.COPY_PART, needs=(Action.CREATE,), source_needs=(Action.READ,))
-def copy_part(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.CopyPart, needs=(Action.CREATE,), source_needs=(Action.READ,))
+def copy_part(batch: Batch, operation: ops.CopyPart, result: ns.OperationResult) -> None:
     """As `put_part`, with a range of another file, whose data is shared."""
     source, start = find_source(batch, operation), operation.offset
     if start + operation.size > source.size:
@@ -67,31 +68,34 @@ def copy_part(batch: Batch, operation: ns.WriteOperation, result: ns.OperationRe
 
 def _store_part(
     batch: Batch,
-    operation: ns.WriteOperation,
+    operation: ops.PutPart | ops.CopyPart,
     extents: list[Extent],
     size: int,
     result: ns.OperationResult,
 ) -> None:
-    uploads = batch.uploads(operation.volume)
-    upload = uploads.get(operation.upload, operation.path)
-    if not 1 <= operation.part <= PARTS_MAX:
-        raise InvalidArgument(f"the part number is {operation.part}, and must be 1 to {PARTS_MAX}")
-    if operation.attributes.ByteSize() > _PART_XATTR_BYTES_MAX:
+    uploads = batch.uploads(operation.target.volume)
+    upload = uploads.get(operation.upload, operation.target.path)
+    number, attributes = operation.part.number, operation.part.attributes
+    if not 1 <= number <= PARTS_MAX:
+        raise InvalidArgument(f"the part number is {number}, and must be 1 to {PARTS_MAX}")
+    if attributes.ByteSize() > _PART_XATTR_BYTES_MAX:
         raise InvalidArgument(f"the attributes of a part exceed {_PART_XATTR_BYTES_MAX} bytes")
     part = new_inode(FILE, batch.now_ms)
     part.extents, part.size = rules.packed(extents), size
-    part.etag = rules.checked_etag(operation) or batch.new_id().hex()
-    part.xattrs.update(operation.attributes.xattrs)
-    uploads.put_part(upload, operation.part, part)
-    Node(upload.path.encode(), operation.part, part).describe(result.entry)
+    part.etag = rules.checked_etag(operation.part.etag) or batch.new_id().hex()
+    part.xattrs.update(attributes.xattrs)
+    uploads.put_part(upload, number, part)
+    Node(upload.path.encode(), number, part).describe(result.entry)
 
 
-@declare(ns.WriteOperation.COMPLETE_UPLOAD, needs=(Action.CREATE,))
-def complete_upload(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.CompleteUpload, needs=(Action.CREATE,))
+def complete_upload(
+    batch: Batch, operation: ops.CompleteUpload, result: ns.OperationResult
+) -> None:
     """Joins the named parts, or all of them if none is named. The others are dropped."""
-    editor, uploads = batch.editor(operation.volume), batch.uploads(operation.volume)
-    upload = uploads.get(operation.upload, operation.path)
-    _, replaced = rules.find_replaced(editor, operation)
+    editor, uploads = batch.editor(operation.target.volume), batch.uploads(operation.target.volume)
+    upload = uploads.get(operation.upload, operation.target.path)
+    _, replaced = rules.find_replaced(editor, operation.target)
     stored = dict(uploads.parts(upload))
     batch.other_work += len(stored)
     extents: list[Extent] = []
@@ -107,11 +111,11 @@ def complete_upload(batch: Batch, operation: ns.WriteOperation, result: ns.Opera
     rules.set_attributes(inode, operation.attributes)
     released = sum(part.size for part in stored.values())
     # The file takes its references before the parts give up theirs.
-    rules.store_file(editor, operation, inode, replaced, result, released)
+    rules.store_file(editor, operation.target, operation.etag, inode, replaced, result, released)
     uploads.remove(upload)
 
 
-def _chosen(operation: ns.WriteOperation, stored: dict[int, ns.Inode]) -> list[ns.Inode]:
+def _chosen(operation: ops.CompleteUpload, stored: dict[int, ns.Inode]) -> list[ns.Inode]:
     last = 0
     for wanted in operation.parts:
         if wanted.number <= last:
@@ -124,8 +128,8 @@ def _chosen(operation: ns.WriteOperation, stored: dict[int, ns.Inode]) -> list[n
     return [stored[wanted.number] for wanted in operation.parts] or list(stored.values())
 
 
-@declare(ns.WriteOperation.ABORT_UPLOAD, needs=(Action.CREATE,), grows=False)
-def abort_upload(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.AbortUpload, needs=(Action.CREATE,), grows=False)
+def abort_upload(batch: Batch, operation: ops.AbortUpload, result: ns.OperationResult) -> None:
     """Drops an upload and its parts."""
-    uploads = batch.uploads(operation.volume)
-    uploads.remove(uploads.get(operation.upload, operation.path))
+    uploads = batch.uploads(operation.target.volume)
+    uploads.remove(uploads.get(operation.upload, operation.target.path))

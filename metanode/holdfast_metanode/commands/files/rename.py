@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import InvalidArgument, IsADirectory, NotADirectory, NotEmpty
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_file_path, encode_literal
+from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
@@ -15,19 +16,19 @@ from holdfast_metanode.state.namespace.versions import begin_version
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ns.WriteOperation.RENAME, needs=(Action.CREATE,), source_needs=(Action.DELETE_CURRENT,))
-def rename(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Rename, needs=(Action.CREATE,), source_needs=(Action.DELETE_CURRENT,))
+def rename(batch: Batch, operation: ops.Rename, result: ns.OperationResult) -> None:
     """A file replaces a file, and a directory replaces an empty directory."""
-    editor = batch.editor(operation.volume)
-    if not operation.source or not operation.path:
+    editor = batch.editor(operation.target.volume)
+    if not operation.source.path or not operation.target.path:
         raise InvalidArgument("the root directory cannot be renamed or replaced")
-    editor.tree.check_parent(encode_literal(operation.source), operation.source_parent)
-    source = editor.tree.find_guarded(operation.source.encode(), operation.inode)
+    editor.tree.check_parent(encode_literal(operation.source.path), operation.source.parent)
+    source = editor.tree.find_guarded(operation.source.path.encode(), operation.source.inode)
     is_directory = source.inode.kind == DIRECTORY
     find = _directory_target if is_directory else _file_target
-    path, replaced = find(editor.tree, operation.path)
-    rules.check_conditions(operation, replaced)
-    is_posix = operation.parent != 0
+    path, replaced = find(editor.tree, operation.target.path)
+    rules.check_conditions(operation.target, replaced)
+    is_posix = operation.target.parent != 0
     # POSIX leaves two links to one file as they are.
     if path == source.path or (is_posix and replaced and replaced.number == source.number):
         source._replace(path=path).describe(result.entry)
@@ -42,7 +43,7 @@ def rename(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
         editor.count(-bytes_freed(replaced.inode), -1)
     limits = []
     if source.inode.kind != FILE and editor.confines_links:
-        limits = [links.limit_of(editor.tree, source), link_limit(batch, operation)]
+        limits = [links.limit_of(editor.tree, source), link_limit(batch, operation.target)]
     editor.attach(path, source.number, replaced)
     editor.detach(source.path, keep_parent=is_posix)
     node = Node(path, source.number, editor.tree.inode(source.number))

@@ -23,6 +23,7 @@ from holdfast_kvstore.objects.names import (
     encode_literal,
     shortened,
 )
+from holdfast_metanode.commands.files.operations import Data, Target
 from holdfast_metanode.state.namespace import catalog, objects, versions
 from holdfast_metanode.state.namespace.editor import Editor, bytes_freed
 from holdfast_metanode.state.namespace.listing import describe_object
@@ -34,74 +35,69 @@ _MODE_MAX = 0o7777
 # ---------------------------------------------------------------------------- finding
 
 
-def check_conditions(operation: ns.WriteOperation, found: Node | None) -> None:
+def check_conditions(target: Target, found: Node | None) -> None:
     """Raises AlreadyExists or ConditionFailed unless `if_absent` and `if_match` hold.
 
     The ETag "*" matches whatever exists.
     """
-    if found is not None and operation.if_absent:
+    if found is not None and target.if_absent:
         raise AlreadyExists(f"{found.quoted} already exists")
-    if not (wanted := operation.if_match):
+    if not (wanted := target.if_match):
         return
     etag = "" if found is None else objects.as_file(found.inode).etag
     if found is None or wanted not in (etag, "*"):
         actual = "it does not exist" if found is None else f"its ETag is {etag!r}"
         raise ConditionFailed(
-            f"{shortened(operation.path)} does not match the ETag {shortened(wanted)}: {actual}",
+            f"{shortened(target.path)} does not match the ETag {shortened(wanted)}: {actual}",
             etag=etag,
         )
 
 
-def new_path(operation: ns.WriteOperation) -> bytes:
+def new_path(target: Target) -> bytes:
     """Returns the path of a new file or object. Raises InvalidArgument."""
-    is_key = operation.as_object and operation.path
-    return encode_literal(operation.path) if is_key else encode_file_path(operation.path)
+    is_key = target.as_object and target.path
+    return encode_literal(target.path) if is_key else encode_file_path(target.path)
 
 
-def find_replaced(editor: Editor, operation: ns.WriteOperation) -> tuple[bytes, Node | None]:
+def find_replaced(editor: Editor, target: Target) -> tuple[bytes, Node | None]:
     """Returns the path of a new file and what it replaces, if the conditions hold."""
-    path = new_path(operation)
+    path = new_path(target)
     replaced = objects.find_object(editor.tree, path)
-    if replaced is not None or operation.if_match:
-        check_conditions(operation, replaced)
+    if replaced is not None or target.if_match:
+        check_conditions(target, replaced)
     return path, replaced
 
 
-def free_path(editor: Editor, operation: ns.WriteOperation) -> bytes:
+def free_path(editor: Editor, target: Target) -> bytes:
     """Returns the path of a new file. Raises AlreadyExists, also for a directory of that name."""
-    path = encode_file_path(operation.path)
+    path = encode_file_path(target.path)
     if found := editor.tree.exact(path) or editor.tree.exact(path + b"/"):
         raise AlreadyExists(f"{found.quoted} already exists")
     return path
 
 
-def find_target(tree: Tree, operation: ns.WriteOperation) -> Node:
+def find_target(tree: Tree, target: Target) -> Node:
     """Returns what an operation changes, if its guard and conditions hold."""
-    path = encode_literal(operation.path)
-    if operation.as_object:
-        node = versions.find_version(tree, path, version_of(operation))
+    path = encode_literal(target.path)
+    if target.as_object:
+        node = versions.find_version(tree, path, target.version)
     else:
-        node = tree.find_guarded(path, operation.inode, operation.by_number)
-    check_conditions(operation, node)
+        node = tree.find_guarded(path, target.inode, target.by_number)
+    check_conditions(target, node)
     return node
 
 
-def find_regular_file(editor: Editor, operation: ns.WriteOperation) -> Node:
+def find_regular_file(editor: Editor, target: Target) -> Node:
     """Returns the file that an operation changes in place, if its guard and conditions hold."""
-    path = encode_literal(operation.path)
-    node = editor.tree.find_guarded(path, operation.inode, operation.by_number)
+    path = encode_literal(target.path)
+    node = editor.tree.find_guarded(path, target.inode, target.by_number)
     if node.inode.kind == DIRECTORY:
         raise IsADirectory(f"{node.quoted} is a directory")
     if node.inode.kind != FILE or node.inode.special:
         what = "special file" if node.inode.special else "symbolic link"
         raise InvalidArgument(f"{node.quoted} is a {what}, not a regular file")
-    check_conditions(operation, node)
+    check_conditions(target, node)
     return node
-
-
-def version_of(operation: ns.WriteOperation) -> int | None:
-    """Returns the version that an operation names, if any."""
-    return operation.version if operation.HasField("version") else None
 
 
 # ---------------------------------------------------------------------------- checking
@@ -147,9 +143,8 @@ def _set_xattrs(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
     inode.xattrs.update(xattrs)
 
 
-def checked_etag(operation: ns.WriteOperation) -> str:
+def checked_etag(etag: str) -> str:
     """Returns the ETag that the caller chose, which may be empty. Raises InvalidArgument."""
-    etag = operation.etag
     if (
         len(etag) > ETAG_CHARACTERS_MAX
         or not (etag.isascii() and etag.isprintable())
@@ -161,9 +156,9 @@ def checked_etag(operation: ns.WriteOperation) -> str:
     return etag
 
 
-def check_inline(operation: ns.WriteOperation, offset: int) -> None:
-    """Raises InvalidArgument unless the operation's inline data may be written at `offset`."""
-    if operation.pieces or offset + len(operation.inline) > INLINE_BYTES_MAX:
+def check_inline(data: Data, offset: int) -> None:
+    """Raises InvalidArgument unless the inline data may be written at `offset`."""
+    if data.pieces or offset + len(data.inline) > INLINE_BYTES_MAX:
         raise InvalidArgument(
             f"inline data must lie within the first {INLINE_BYTES_MAX} bytes, without other data"
         )
@@ -197,22 +192,23 @@ def check_growth(editor: Editor, size: int, replaced: Node | None) -> None:
 
 def store_file(
     editor: Editor,
-    operation: ns.WriteOperation,
+    target: Target,
+    etag: str,
     inode: ns.Inode,
     replaced: Node | None,
     result: ns.OperationResult,
     counted_bytes: int = 0,
 ) -> Node:
-    """Creates or replaces the file at the operation's path. Raises before it changes anything.
+    """Creates or replaces the file at the target's path. Raises before it changes anything.
 
     `counted_bytes` are part of the usage now, and the caller is about to release them.
     """
-    path, etag = operation.path.encode(), operation.etag and checked_etag(operation)
+    path, etag = target.path.encode(), etag and checked_etag(etag)
     check_growth(editor, inode.size - counted_bytes, replaced)
     inode.etag, inode.stored_at_ms = etag or editor.log.next_etag(), editor.now_ms
     inode.version = versions.begin_version(editor, path, replaced)
     node = objects.set_object(editor, path, inode, replaced)
-    describe(editor.tree, operation, node, result)
+    describe(editor.tree, target, node, result)
     editor.log.append("put", node)
     return node
 
@@ -254,11 +250,9 @@ def store_content(
     editor.log.append("write", node)
 
 
-def describe(
-    tree: Tree, operation: ns.WriteOperation, node: Node, result: ns.OperationResult
-) -> None:
+def describe(tree: Tree, target: Target, node: Node, result: ns.OperationResult) -> None:
     """Fills in the result's entry, as an object if the operation asks for that."""
-    if operation.as_object:
+    if target.as_object:
         describe_object(tree, node, result.entry)
     else:
         node.describe(result.entry)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from holdfast_kvstore.errors import Expired, HoldfastError, PermissionDenied, Unsupported
 from holdfast_kvstore.sites import ADOPT, MOVED, ROUTE, not_now
+from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.commands.files.leases import ALLOCATED_MAX, check_shapes, lease_slices
 from holdfast_metanode.state.namespace import catalog
@@ -11,8 +12,7 @@ from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import before_change, check_served
 from holdfast_proto import namespace_pb2 as ns
 
-_Kind = ns.WriteOperation
-_INVISIBLE = (_Kind.LOCK, _Kind.OPEN_SESSION, _Kind.RENEW_SESSION)
+_INVISIBLE = (ops.Lock, ops.OpenSession, ops.RenewSession)
 """They change nothing that another site caches."""
 
 
@@ -25,46 +25,45 @@ class SharingGate:
         self.held_back: dict[int, HoldfastError] = {}
         """By volume. Its later operations are held back too, so that they stay in order."""
 
-    def check(self, operation: ns.WriteOperation) -> None:
+    def check(self, operation: ops.Operation) -> None:
         """Raises unless the operation may be applied. This recalls read leases."""
-        if operation.volume in self.held_back:
-            raise self.held_back[operation.volume]
-        batch, kind = self._batch, operation.kind
-        if not operation.volume:  # It renews slices, or is for a topic.
-            if batch.caller.site and kind != _Kind.RENEW:
+        number = operation.target.volume
+        if number in self.held_back:
+            raise self.held_back[number]
+        batch, kind = self._batch, type(operation)
+        if not number:  # It renews slices, or is for a topic.
+            if batch.caller.site and kind is not ops.Renew:
                 raise PermissionDenied("only volumes are shared with other sites")
             return
         try:
-            if kind == _Kind.ALLOCATE:  # It changes no file, but checks the conditions of a put.
-                check_served(batch.writer, batch.editor(operation.volume).volume, batch.now_ms)
-            elif (passed := (operation.volume, kind not in _INVISIBLE)) not in self._passed:
-                volume = batch.caller.open_volume(batch.writer, operation.volume)
+            if kind is ops.Allocate:  # It changes no file, but checks the conditions of a put.
+                check_served(batch.writer, batch.editor(number).volume, batch.now_ms)
+            elif (passed := (number, kind not in _INVISIBLE)) not in self._passed:
+                volume = batch.caller.open_volume(batch.writer, number)
                 self._check_site(volume)
                 before_change(batch.writer, volume, batch.now_ms, is_visible=passed[1])
                 self._passed.add(passed)
-            if operation.source_volume:
-                self._check_source(operation.source_volume)
+            if operation.context.other_volume:
+                self._check_source(operation.context.other_volume)
         except HoldfastError as error:
             if ROUTE in error.details:
-                self.held_back[operation.volume] = error
+                self.held_back[number] = error
             raise
 
-    def note_failure(self, operation: ns.WriteOperation, error: HoldfastError) -> None:
+    def note_failure(self, volume_id: int, error: HoldfastError) -> None:
         """Tells a writer whose slices are not known here that the previous home may have them."""
-        if isinstance(error, Expired) and operation.pieces and not error.details:
-            shared = records.find_shared(self._batch.writer, operation.volume)
+        if isinstance(error, Expired) and not error.details:
+            shared = records.find_shared(self._batch.writer, volume_id)
             if shared is not None and shared.sharing.previous_home:
                 error.details[ROUTE] = ADOPT
-                self.held_back[operation.volume] = not_now("an earlier write must be sent again")
+                self.held_back[volume_id] = not_now("an earlier write must be sent again")
 
-    def allocate_at_former_home(
-        self, operation: ns.WriteOperation, result: ns.OperationResult
-    ) -> bool:
+    def allocate_at_former_home(self, operation: ops.Operation, result: ns.OperationResult) -> bool:
         """Lets a write that began before a move finish its upload. Returns whether it is one."""
         batch = self._batch
-        if operation.kind != _Kind.ALLOCATE:
+        if not isinstance(operation, ops.Allocate):
             return False
-        volume = catalog.volume_of_id(batch.writer, operation.volume)
+        volume = catalog.volume_of_id(batch.writer, operation.target.volume)
         if not (volume and volume.is_away and volume.tenant_number == batch.caller.tenant_number):
             return False
         sharing = records.get_shared(batch.writer, volume.id)[1].sharing

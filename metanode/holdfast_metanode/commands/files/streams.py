@@ -16,6 +16,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import SUMMARY, Summary, holds_records
+from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.leases import check_shapes, lease_slices
 from holdfast_metanode.state import levels
@@ -24,13 +25,12 @@ from holdfast_metanode.state.streams.log import TopicLog
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
 
-_Kind = ns.WriteOperation
 _WORK_PER_BATCH = 4
 _SHAPES_MAX = 16
 
 
-@declare(_Kind.ALLOCATE_RECORDS, needs=(), audited=False)
-def allocate(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.AllocateRecords, needs=(), audited=False)
+def allocate(batch: Batch, operation: ops.AllocateRecords, result: ns.OperationResult) -> None:
     """Leases slices that only this topic can commit, and returns their write secrets."""
     log = _open_log(batch, operation)
     check_shapes(log.topic, operation.shapes, _SHAPES_MAX)
@@ -38,8 +38,8 @@ def allocate(batch: Batch, operation: ns.WriteOperation, result: ns.OperationRes
     lease_slices(batch, log.topic, operation.shapes, result)
 
 
-@declare(_Kind.APPEND_RECORDS, needs=())
-def append(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.AppendRecords, needs=())
+def append(batch: Batch, operation: ops.AppendRecords, result: ns.OperationResult) -> None:
     """Gives offsets to record batches that lie end to end, inline or in one new slice.
 
     Each batch succeeds or fails on its own.
@@ -47,7 +47,7 @@ def append(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
     log = _open_log(batch, operation)
     summaries, stored = _checked(batch, log.topic, operation)
     log.check_room(sum(summary.nbytes for summary in summaries), is_inline=stored is None)
-    appender = _Appender(batch, log, operation.inline, stored)
+    appender = _Appender(batch, log, operation.data.inline, stored)
     position = 0
     for summary in summaries:
         appended = result.appended.add()
@@ -64,67 +64,67 @@ def append(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
     batch.other_work += _WORK_PER_BATCH * len(summaries)
 
 
-@declare(_Kind.NEW_PRODUCER, needs=(), grows=False, audited=False)
-def new_producer(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.NewProducer, needs=(), grows=False, audited=False)
+def new_producer(batch: Batch, operation: ops.NewProducer, result: ns.OperationResult) -> None:
     """Returns a new producer id. It has no state until it appends."""
     result.position = producers.new_producer_id(batch.writer, batch.now_ms)
 
 
-@declare(_Kind.COMMIT_OFFSET, needs=(), audited=False)
-def commit_offset(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.CommitOffset, needs=(), audited=False)
+def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.OperationResult) -> None:
     """Stores a group's position in one partition."""
     batch.caller.require_group(operation.group)
     topic = _open_topic(batch, operation, Action.READ)
     offset = pb.CommittedOffset(
-        offset=operation.offset, metadata=operation.offset_metadata, committed_at_ms=batch.now_ms
+        offset=operation.offset, metadata=operation.metadata, committed_at_ms=batch.now_ms
     )
     offsets.commit(batch.writer, topic, operation.group, operation.partition, offset)
     batch.other_work += _WORK_PER_BATCH
 
 
-@declare(_Kind.STORE_MEMBERSHIP, needs=(), audited=False)
+@declare(ops.StoreMembership, needs=(), audited=False)
 def store_membership(
-    batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult
+    batch: Batch, operation: ops.StoreMembership, result: ns.OperationResult
 ) -> None:
     """Stores the members of a group. Those of topics that the key may not read are left alone."""
     caller = batch.caller
     caller.require_group(operation.group)
     if caller.key is not None and batch.change.cluster().level >= levels.RECOVERY:
-        limits.check_membership(operation.group, operation.inline)
+        limits.check_membership(operation.group, operation.members)
         stored = memberships.read(batch.writer, caller.tenant_number, operation.group, batch.now_ms)
-        batch.other_work += (len(stored) + len(operation.inline)) >> 6
-        if not memberships.is_open_to(caller, operation.inline):
+        batch.other_work += (len(stored) + len(operation.members)) >> 6
+        if not memberships.is_open_to(caller, operation.members):
             raise PermissionDenied("the key may not read all topics of the group's members")
         if not memberships.is_open_to(caller, stored):
             return
     memberships.store(
-        batch.writer, caller.tenant_number, operation.group, operation.inline, batch.now_ms
+        batch.writer, caller.tenant_number, operation.group, operation.members, batch.now_ms
     )
     batch.other_work += _WORK_PER_BATCH
 
 
-def _open_log(batch: Batch, operation: ns.WriteOperation) -> TopicLog:
+def _open_log(batch: Batch, operation: ops.OnTopic) -> TopicLog:
     topic = _open_topic(batch, operation, Action.WRITE)
     return TopicLog(batch.change, topic, batch.slices, batch.usage)
 
 
-def _open_topic(batch: Batch, operation: ns.WriteOperation, action: Action) -> pb.TopicRecord:
-    topic = topics.open_topic(batch.writer, batch.caller, operation.path, action)
-    if operation.topic not in (0, topic.id):
+def _open_topic(batch: Batch, operation: ops.OnTopic, action: Action) -> pb.TopicRecord:
+    topic = topics.open_topic(batch.writer, batch.caller, operation.target.path, action)
+    if operation.topic_id not in (0, topic.id):
         raise NotFound(f"topic {topic.name!r} was deleted and created again", reason="no_topic")
     return topic
 
 
 def _checked(
-    batch: Batch, topic: pb.TopicRecord, operation: ns.WriteOperation
+    batch: Batch, topic: pb.TopicRecord, operation: ops.AppendRecords
 ) -> tuple[list[Summary], Extent | None]:
     """Returns the batches of an append, and where they lie unless they are inline."""
-    count, rest = divmod(len(operation.batches), SUMMARY.size)
-    if rest or count > limits.BATCHES_PER_OPERATION_MAX or len(operation.pieces) > 1:
+    count, rest = divmod(len(operation.summaries), SUMMARY.size)
+    if rest or count > limits.BATCHES_PER_OPERATION_MAX or len(operation.data.pieces) > 1:
         raise InvalidArgument("an append has too many record batches or slices")
-    summaries = list(map(Summary._make, SUMMARY.iter_unpack(operation.batches)))
-    stored = next(iter(batch.slices.extents_of(operation.pieces, topic.id, 0)), None)
-    inline, position = memoryview(operation.inline), 0
+    summaries = list(map(Summary._make, SUMMARY.iter_unpack(operation.summaries)))
+    stored = next(iter(batch.slices.extents_of(operation.data.pieces, topic.id, 0)), None)
+    inline, position = memoryview(operation.data.inline), 0
     is_valid = len(inline) <= (0 if stored else limits.INLINE_BYTES_MAX)
     for each in summaries:
         is_valid &= 0 < each.records < 1 << 31 and each.nbytes > 0

@@ -7,6 +7,7 @@ from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import RANGES_MAX, RETURNED_EXTENTS_MAX
+from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.state.namespace.slices import check_file_size
@@ -14,38 +15,44 @@ from holdfast_metanode.state.namespace.tree import Node
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ns.WriteOperation.WRITE, needs=(Action.WRITE,))
-def write(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Write, needs=(Action.WRITE,))
+def write(batch: Batch, operation: ops.Write, result: ns.OperationResult) -> None:
     """Overwrites a range. A gap before it reads as zeros."""
-    node = rules.find_regular_file(batch.editor(operation.volume), operation)
+    node = rules.find_regular_file(batch.editor(operation.target.volume), operation.target)
     _write_at(batch, operation, node, operation.offset, result)
 
 
-@declare(ns.WriteOperation.APPEND, needs=(Action.WRITE,))
-def append(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Append, needs=(Action.WRITE,))
+def append(batch: Batch, operation: ops.Append, result: ns.OperationResult) -> None:
     """Writes at the end that the file has when the command is applied."""
-    node = rules.find_regular_file(batch.editor(operation.volume), operation)
+    node = rules.find_regular_file(batch.editor(operation.target.volume), operation.target)
     offset = node.inode.size
     _write_at(batch, operation, node, offset, result)
     result.position = offset
 
 
 def _write_at(
-    batch: Batch, operation: ns.WriteOperation, node: Node, offset: int, result: ns.OperationResult
+    batch: Batch,
+    operation: ops.Write | ops.Append,
+    node: Node,
+    offset: int,
+    result: ns.OperationResult,
 ) -> None:
     inode = node.inode
-    new = batch.slices.extents_of(operation.pieces, operation.volume, offset)
-    if operation.inline:
-        rules.check_inline(operation, offset)
-        end = offset + len(operation.inline)
-        _write_inline(inode, offset, operation.inline)
+    new = batch.slices.extents_of(operation.data.pieces, operation.target.volume, offset)
+    if operation.data.inline:
+        rules.check_inline(operation.data, offset)
+        end = offset + len(operation.data.inline)
+        _write_inline(inode, offset, operation.data.inline)
     elif new:
         end = new[-1].end
     else:
         node.describe(result.entry)
         return
     extents = layout.splice(layout.unpack(inode.extents), offset, end, new)
-    rules.store_content(batch.editor(operation.volume), node, extents, max(inode.size, end), result)
+    rules.store_content(
+        batch.editor(operation.target.volume), node, extents, max(inode.size, end), result
+    )
 
 
 def _write_inline(inode: ns.Inode, offset: int, data: bytes) -> None:
@@ -58,31 +65,31 @@ def _cut(inode: ns.Inode, extents: list[Extent], size: int) -> list[Extent]:
     return layout.clip(extents, 0, size)
 
 
-@declare(ns.WriteOperation.UPDATE, needs=(Action.WRITE,))
-def update(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Update, needs=(Action.WRITE,))
+def update(batch: Batch, operation: ops.Update, result: ns.OperationResult) -> None:
     """Cuts the file, writes ranges in order, and sets its size and attributes, all at once.
 
     The result has the new layout, unless that is large.
     """
-    editor = batch.editor(operation.volume)
-    node = rules.find_regular_file(editor, operation)
+    editor = batch.editor(operation.target.volume)
+    node = rules.find_regular_file(editor, operation.target)
     if len(operation.ranges) > RANGES_MAX:
         raise InvalidArgument(f"an update can write at most {RANGES_MAX} ranges")
     inode = node.inode
     extents, size = layout.unpack(inode.extents), inode.size
-    if operation.HasField("kept_bytes"):
+    if operation.kept_bytes is not None:
         size = min(size, operation.kept_bytes)
         extents = _cut(inode, extents, size)
     is_rewritten = size == 0
-    if operation.inline:
-        rules.check_inline(operation, operation.offset)
-        _write_inline(inode, operation.offset, operation.inline)
-        end = operation.offset + len(operation.inline)
-        layout.splice(extents, operation.offset, end, [])
+    if operation.data.inline:
+        rules.check_inline(operation.data, operation.inline_offset)
+        _write_inline(inode, operation.inline_offset, operation.data.inline)
+        end = operation.inline_offset + len(operation.data.inline)
+        layout.splice(extents, operation.inline_offset, end, [])
         size = max(size, end)
     size = _write_ranges(batch, operation, inode, extents, size)
     check_file_size(size := max(size, operation.size_min))
-    if operation.HasField("new_size"):
+    if operation.new_size is not None:
         check_file_size(size := operation.new_size)
         extents = _cut(inode, extents, size)
     result.previous_etag = inode.etag
@@ -92,10 +99,10 @@ def update(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResul
 
 
 def _write_ranges(
-    batch: Batch, operation: ns.WriteOperation, inode: ns.Inode, extents: list[Extent], size: int
+    batch: Batch, operation: ops.Update, inode: ns.Inode, extents: list[Extent], size: int
 ) -> int:
     """Changes `extents` in place, and returns the new size. A hole does not extend the file."""
-    data, added = batch.slices.extents_of(operation.pieces, operation.volume, 0), 0
+    data, added = batch.slices.extents_of(operation.data.pieces, operation.target.volume, 0), 0
     batch.other_work += len(operation.ranges)
     for written in operation.ranges:
         start = size if written.at_end else written.offset
@@ -115,26 +122,26 @@ def _write_ranges(
     return size
 
 
-@declare(ns.WriteOperation.TRUNCATE, needs=(Action.WRITE,), grows=False)
-def truncate(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Truncate, needs=(Action.WRITE,), grows=False)
+def truncate(batch: Batch, operation: ops.Truncate, result: ns.OperationResult) -> None:
     """Sets the size. What is added reads as zeros."""
-    editor = batch.editor(operation.volume)
-    node = rules.find_regular_file(editor, operation)
+    editor = batch.editor(operation.target.volume)
+    node = rules.find_regular_file(editor, operation.target)
     check_file_size(operation.size)
     extents = _cut(node.inode, layout.unpack(node.inode.extents), operation.size)
     rules.store_content(editor, node, extents, operation.size, result, None, not operation.size)
 
 
-@declare(ns.WriteOperation.COMPACT, needs=(Action.WRITE, Action.READ))
-def compact(batch: Batch, operation: ns.WriteOperation, result: ns.OperationResult) -> None:
+@declare(ops.Compact, needs=(Action.WRITE, Action.READ))
+def compact(batch: Batch, operation: ops.Compact, result: ns.OperationResult) -> None:
     """Replaces a range by a contiguous copy of it, unless it has changed since it was read.
 
     The content stays the same, and so do the ETag, the times and the change log.
     """
-    editor = batch.editor(operation.volume)
-    node = rules.find_regular_file(editor, operation)
+    editor = batch.editor(operation.target.volume)
+    node = rules.find_regular_file(editor, operation.target)
     inode, start = node.inode, operation.offset
-    new = batch.slices.extents_of(operation.pieces, operation.volume, start)
+    new = batch.slices.extents_of(operation.pieces, operation.target.volume, start)
     if not new:
         raise InvalidArgument("a compaction needs data")
     end, extents = new[-1].end, layout.unpack(inode.extents)
