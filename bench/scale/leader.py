@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import holdfast
 from bench.cpu import cpu_seconds
-from holdfast_datanode.cluster.metadata_client import MetadataClient
+from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_kvstore.secret import load_secret
 from holdfast_proto import meta_pb2 as meta
 
@@ -19,7 +19,7 @@ def leader_costs() -> dict[str, float]:
     """Returns the CPU time of a heartbeat, and the growth of the state for each file."""
     with holdfast.local(arena_mib=64) as local, local.connect() as cluster:
         member, node = local.members[0], local.admin.status().nodes[0]
-        client = MetadataClient([local.address], load_secret(f"file:{local.secret_path}"))
+        client = MembershipClient([local.address], load_secret(f"file:{local.secret_path}"))
         request = meta.HeartbeatRequest(id=node.id, incarnation=node.incarnation, load=node.load)
         before_s = cpu_seconds(member.pid)
         for _ in range(_HEARTBEATS):

@@ -198,12 +198,8 @@ class Cluster(SqlClient, VectorIndexes):
         """
         check_lookup_name("name of a space", name)
         session = self._live()
-        request = pb.DeleteSpaceRequest(
-            client_id=session.metadata.client_id,
-            sequence=session.metadata.next_sequence(),
-            name=name,
-        )
-        session.metadata.call(DELETE_SPACE, request, session.timeouts.metadata_s)
+        request = pb.DeleteSpaceRequest(name=name)
+        session.metadata.change(DELETE_SPACE, request, session.timeouts.metadata_s)
         session.watch.renew_tickets()
 
     def volume(

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from threading import RLock, Thread
 
 from holdfast._native_errors import translated
+from holdfast_kvstore.waiting import Signal, current_loop
 from holdfast_native import Client, NativeError, Operation
 
 _LOG = logging.getLogger("holdfast")
@@ -97,6 +98,21 @@ class Completions:
             raise translated(error) from error
         if not watched:
             _called(callback)
+
+    def give_way(self, operation: Operation, timeout_s: float) -> None:
+        """Suspends a call that runs on an event loop until `operation` has ended."""
+        if (loop := current_loop()) is None:
+            return
+        ended = Signal()
+        with self._lock:
+            if not operation.notify():
+                return
+            self._settle[operation.token] = _both(self._settle.get(operation.token), ended.set)
+        self.watch(loop)
+        try:
+            ended.wait(timeout_s)
+        finally:
+            self.unwatch(loop)
 
     def close(self) -> None:
         """Settles what is left and ends the thread at its next look.

@@ -9,7 +9,6 @@ from holdfast._cluster import Cluster
 from holdfast._context import Context
 from holdfast._limits import Limits, Timeouts
 from holdfast._meta.credentials import TenantCredential, checked_key
-from holdfast._meta.members import Members
 from holdfast._meta.tls import Tls
 from holdfast._session import Target, Transport
 from holdfast.errors import (
@@ -19,6 +18,7 @@ from holdfast.errors import (
 from holdfast_kvstore.addresses import split_addresses
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.config_aliases import both_names_given
+from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.objects.access import ANY_TENANT, split_token
 from holdfast_kvstore.secret import load_api_key
 from holdfast_native import rdma_devices

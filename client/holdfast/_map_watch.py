@@ -12,7 +12,6 @@ from threading import Condition, Thread
 from typing import Protocol
 
 from holdfast._completions import Completions
-from holdfast._meta.metadata import MetadataClient, Watch
 from holdfast._meta.metadata_methods import WATCH_MAP
 from holdfast._meta.space_binding import SpaceBinding
 from holdfast.errors import (
@@ -24,6 +23,8 @@ from holdfast.errors import (
     Unauthenticated,
 )
 from holdfast_kvstore.map_delta import patch_map
+from holdfast_kvstore.metadata.calls import Watch
+from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_native import Client, NativeError
 from holdfast_proto import meta_pb2 as pb
 

@@ -18,10 +18,9 @@ from holdfast._limits import Limits, Timeouts
 from holdfast._map_watch import MapWatch
 from holdfast._meta.credentials import TenantCredential
 from holdfast._meta.fault_tolerance import FaultTolerance
-from holdfast._meta.metadata import MetadataClient
 from holdfast._meta.metadata_methods import AUTHENTICATE, GET_MAP, OPEN_SPACE
 from holdfast._meta.space_binding import SpaceBinding
-from holdfast._meta.tls import Tls
+from holdfast._meta.tls import Tls, pems_of
 from holdfast._native_errors import translated
 from holdfast._rdma import RdmaDriver, Verbs, find_verbs
 from holdfast.errors import (
@@ -36,6 +35,7 @@ from holdfast.errors import (
 from holdfast_kvstore.cluster_map import HOLE
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.map_codec import decode_map
+from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.native_map import install_map, install_node_ca
 from holdfast_kvstore.spaces import DURABLE
 from holdfast_kvstore.tickets import is_restricted
@@ -75,7 +75,7 @@ class Session:
         """Authenticates and reads the map. Raises Unauthenticated, Unavailable,
         DeadlineExceeded."""
         self.timeouts = target.timeouts
-        self.metadata = MetadataClient(target.addresses, target.credential, target.tls)
+        self.metadata = MetadataClient(target.addresses, target.credential, pems_of(target.tls))
         self._process = os.getpid()
         self._lock = Lock()
         self._bindings: dict[int, SpaceBinding] = {}
@@ -163,10 +163,8 @@ class Session:
     def open_space(self, request: pb.OpenSpaceRequest) -> SpaceBinding:
         """Opens a space at the metadata cluster and makes it usable in the native client."""
         self.check_usable()
-        request.client_id = self.metadata.client_id
-        request.sequence = self.metadata.next_sequence()
         request.knows_durable = True
-        reply = self.metadata.call(OPEN_SPACE, request, self._metadata_s)
+        reply = self.metadata.change(OPEN_SPACE, request, self._metadata_s)
         if request.storage_class == DURABLE != reply.space.storage_class:
             raise VersionSkew("durable spaces on the metadata nodes", "level 4", "an older build")
         fault_tolerance = (
@@ -186,14 +184,12 @@ class Session:
         """Renews the ticket of an open space by its number and returns the lifetime in seconds.
         Calls on a space that was deleted, or deleted and recreated, fail from then on."""
         request = pb.OpenSpaceRequest(
-            client_id=self.metadata.client_id,
-            sequence=self.metadata.next_sequence(),
             number=binding.number,
             name=binding.name,  # for older members, which ignore the number
             knows_durable=True,
         )
         try:
-            reply = self.metadata.call(OPEN_SPACE, request, self._metadata_s)
+            reply = self.metadata.change(OPEN_SPACE, request, self._metadata_s)
         except NotFound:
             self._drop(
                 binding,

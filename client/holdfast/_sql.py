@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from holdfast._meta.credentials import Headers
 from holdfast._meta.gateway_client import GatewayInfo
 from holdfast._meta.tls import Tls
 from holdfast._session import Target
@@ -32,6 +31,7 @@ from holdfast_kvstore.bearer import AUTHORIZATION
 from holdfast_kvstore.checks import check_deadline, check_integer, check_text
 from holdfast_kvstore.errors import from_wire
 from holdfast_kvstore.flight import NAMESPACE_HEADER, NO_SCHEMA_HEADER, VOLUME_HEADER, url_of
+from holdfast_kvstore.metadata.calls import Headers
 from holdfast_kvstore.randomness import RANDOM
 from holdfast_proto import flight_pb2 as pb
 

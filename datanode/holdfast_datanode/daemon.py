@@ -19,7 +19,7 @@ from holdfast_datanode.cluster.catch_up import CatchUp
 from holdfast_datanode.cluster.knowledge import store_knowledge
 from holdfast_datanode.cluster.load import load_of
 from holdfast_datanode.cluster.membership import Description, Membership
-from holdfast_datanode.cluster.metadata_client import MetadataClient
+from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_datanode.cluster.old_image import OldImage
 from holdfast_datanode.cluster.peer_tickets import PeerTickets
 from holdfast_datanode.cluster.trust import SyncState, Trust
@@ -130,7 +130,7 @@ class DataNode:
         with taking_long():
             self._master_keys = load_master_keys(config.encryption)
         directory = parts.enter_context(DataDirectory(config.data_directory))
-        metadata = MetadataClient(config.members, secret, authority)
+        metadata = MembershipClient(config.members, secret, authority)
         parts.callback(metadata.close)
         membership = Membership(
             metadata, directory, config.metadata_deadline_ms, on_fatal=self._end_with

@@ -34,6 +34,8 @@ SECRET_BYTES_MAX = 4_096
 """Longest secret that is accepted."""
 NONCE_BYTES = 16
 """Bytes of a nonce; drawn at random for each request."""
+SIGNATURE_HEADER = "holdfast-signature"
+"""The metadata that carries a credential."""
 CLOCK_HEADER = "holdfast-clock"
 """The metadata in which a data node tells its time of day, in Unix milliseconds."""
 UPGRADE_GUIDE = 'see "Secret files with comments" in docs/operations/upgrading.md'

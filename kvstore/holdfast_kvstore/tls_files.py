@@ -67,7 +67,12 @@ def is_signed_by(chain: bytes, authorities: bytes) -> bool:
 
 def only_certificates(pem: bytes) -> bytes:
     """Returns `pem` without anything else that its file holds, such as a private key."""
-    return b"".join(block + b"\n" for block in _CERTIFICATE.findall(pem))
+    return b"".join(block + b"\n" for block in each_certificate(pem))
+
+
+def each_certificate(pem: bytes) -> list[bytes]:
+    """Returns the PEM text of each certificate."""
+    return _CERTIFICATE.findall(pem)
 
 
 def expiry_s(chain: bytes) -> float:
@@ -75,9 +80,9 @@ def expiry_s(chain: bytes) -> float:
     return min(certificate.not_valid_after_utc.timestamp() for certificate in _parse(chain))
 
 
-def is_unknown_issuer(grpc_details: str) -> bool:
-    """Whether a gRPC error says that no trusted CA signed the server's certificate."""
-    return _UNKNOWN_ISSUER.search(grpc_details) is not None
+def is_unknown_issuer(message: str) -> bool:
+    """Whether an error says that no trusted CA signed the server's certificate."""
+    return _UNKNOWN_ISSUER.search(message) is not None
 
 
 def _issued(authority: x509.Certificate, certificate: x509.Certificate) -> bool:

@@ -12,9 +12,9 @@ import pytest
 
 import holdfast
 from holdfast._map_watch import MapWatch
-from holdfast._meta.metadata import Watch
 from holdfast._meta.space_binding import SpaceBinding
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_kvstore.metadata.channels import GrpcWatch
 from holdfast_proto import meta_pb2 as pb
 
 LONG_S = 1000.0
@@ -40,7 +40,7 @@ class Rig:
 
     def __init__(self) -> None:
         self.metadata = SimpleNamespace(
-            stream=lambda *_: Watch("host:1", Silence()),
+            stream=lambda *_: GrpcWatch("host:1", Silence()),
             members=SimpleNamespace(failed=lambda _: None),
             close=lambda: None,
         )
@@ -130,7 +130,7 @@ def test_a_fault_of_what_is_closed_beneath_the_watch_is_no_fault(
     session: Any = rig
     watch = MapWatch(session, LONG_S)
 
-    def closed_meanwhile(*_: object) -> Watch[pb.MapReply]:
+    def closed_meanwhile(*_: object) -> GrpcWatch[pb.MapReply]:
         watch.stop()
         raise ValueError("Cannot invoke RPC: Channel closed!")
 

@@ -13,9 +13,8 @@ from typing import Any, NoReturn, Self
 import grpc
 import msgpack
 
-from holdfast_datanode.cluster.metadata_client import SIGNATURE_KEY
 from holdfast_kvstore.errors import HoldfastError, NotFound, to_wire
-from holdfast_kvstore.secret import ReplayCache, Secret, body_digest, verify
+from holdfast_kvstore.secret import SIGNATURE_HEADER, ReplayCache, Secret, body_digest, verify
 from holdfast_proto import meta_pb2, meta_pb2_grpc
 
 CLUSTER_ID = bytes(range(16))
@@ -125,7 +124,7 @@ class MembershipService(meta_pb2_grpc.MembershipServicer):
         metadata = dict(context.invocation_metadata())
         verify(
             SECRET,
-            str(metadata[SIGNATURE_KEY]),
+            str(metadata[SIGNATURE_HEADER]),
             f"/holdfast.v1.Membership/{name}",
             body_digest(request.SerializeToString(deterministic=True)),
             now_s=int(time.time()),

@@ -14,8 +14,8 @@ import pytest
 
 import holdfast
 from holdfast._meta.credentials import TenantCredential
-from holdfast._meta.metadata import MetadataClient
 from holdfast._meta.metadata_methods import AUTHENTICATE
+from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_proto import meta_pb2 as pb
 from tests.client.blocks import check_blocks, put_blocks
 from tests.faults import frames

@@ -17,11 +17,12 @@ import numpy.typing as npt
 import holdfast
 import holdfast_native
 from holdfast._meta.credentials import TenantCredential
-from holdfast._meta.metadata import MetadataClient
 from holdfast._meta.metadata_methods import AUTHENTICATE, OPEN_SPACE
+from holdfast._meta.tls import pems_of
 from holdfast._rdma import find_verbs
 from holdfast._rdma.device import Device
 from holdfast._rdma.queue_pair import SIGNAL_EVERY, Endpoint, QueuePair
+from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_proto import meta_pb2 as pb
 from ops.soft_roce.cluster import ClusterAccess
 from ops.soft_roce.waiting import wait_for
@@ -70,13 +71,10 @@ class Rights:
 def rights(access: ClusterAccess, authority: Path, space: str, keys: list[bytes]) -> Rights:
     """What the metadata cluster gives to whoever has the tenant's key."""
     credential = TenantCredential(access.tenant, access.key)
-    metadata = MetadataClient([access.address], credential, holdfast.Tls(authority))
+    metadata = MetadataClient([access.address], credential, pems_of(holdfast.Tls(authority)))
     try:
         who = metadata.call(AUTHENTICATE, pb.AuthenticateRequest(), LIMIT_S)
-        request = pb.OpenSpaceRequest(
-            client_id=metadata.client_id, sequence=metadata.next_sequence(), name=space
-        )
-        opened = metadata.call(OPEN_SPACE, request, LIMIT_S)
+        opened = metadata.change(OPEN_SPACE, pb.OpenSpaceRequest(name=space), LIMIT_S)
     finally:
         metadata.close()
     info = opened.space

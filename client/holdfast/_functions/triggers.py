@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from holdfast._meta.metadata_methods import Method
 from holdfast._volumes.namespace import Namespace
 from holdfast_kvstore.checks import check_text
+from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.triggers import KINDS, check_spec, check_trigger_name, next_tick_ms
 from holdfast_proto.triggers_pb2 import TriggerPage, TriggerRecord, TriggerRequest, TriggerSpec
 

@@ -55,11 +55,19 @@ class Pending(Generic[R]):
         if self._result is _NOTHING:
             if timeout is not None:
                 self._wait(timeout)
+            else:
+                self._give_way()
             found = self._call.finish(self._operation)
             with self._lock:
                 if self._result is _NOTHING:
                     self._result = found
         return cast(R, self._result)
+
+    def _give_way(self) -> None:
+        try:
+            self._completions.give_way(self._operation, self._call.arguments[-1] / 1000)
+        except NativeError as error:
+            raise translated(error) from error
 
     def _wait(self, timeout_s: float) -> None:
         check_timeout(timeout_s)

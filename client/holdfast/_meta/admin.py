@@ -12,16 +12,16 @@ from holdfast._meta import metadata_methods as methods
 from holdfast._meta.audit.log import AuditLog
 from holdfast._meta.backup_admin import BackupAdmin
 from holdfast._meta.credentials import ClusterCredential, TokenCredential
-from holdfast._meta.members import check_address
-from holdfast._meta.metadata import MetadataClient
-from holdfast._meta.metadata_methods import Method, Reply
 from holdfast._meta.policy_admin import PolicyAdmin
 from holdfast._meta.scan_report import ScanReport, scan
 from holdfast._meta.site_admin import SiteAdmin
-from holdfast._meta.tls import Tls
+from holdfast._meta.tls import Tls, pems_of
 from holdfast.errors import FailedPrecondition, InvalidArgument, Unauthenticated
 from holdfast_kvstore.addresses import split_addresses
 from holdfast_kvstore.checks import check_integer, check_lookup_name, check_text
+from holdfast_kvstore.metadata.calls import Method, Reply
+from holdfast_kvstore.metadata.client import MetadataClient
+from holdfast_kvstore.metadata.members import check_address
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.qos import check_qos
 from holdfast_kvstore.secret import Secret, load_secret, naming_origin
@@ -75,7 +75,7 @@ class AdminClient:
             if secret is None
             else ClusterCredential(secret)
         )
-        self._metadata = MetadataClient(addresses, credential, tls)
+        self._metadata = MetadataClient(addresses, credential, pems_of(tls), only_grpc=True)
         self._deadline_s = deadline_s
 
     @property
@@ -221,10 +221,7 @@ class AdminClient:
         self, name: str, *, quota_bytes: int | None = None, quota_files: int | None = None
     ) -> pb.TenantReply:
         """Sets the cluster-wide quota for all volumes of a tenant; 0 means none, None unchanged."""
-        tenant = self._tenant(name)
-        request = pb.VolumeQuotaRequest(
-            client_id=tenant.client_id, sequence=tenant.sequence, name=name
-        )
+        request = pb.VolumeQuotaRequest(name=self._tenant(name).name)
         for what, value in (("quota_bytes", quota_bytes), ("quota_files", quota_files)):
             if value is not None:
                 check_integer(what, value, 0, _UINT64_MAX)
@@ -361,10 +358,9 @@ class AdminClient:
         self._metadata.close()
 
     def _call(self, method: Method[Reply], request: Message) -> Reply:
-        if "sequence" in request.DESCRIPTOR.fields_by_name:  # A change, to be applied only once.
-            client_id, sequence = self._metadata.client_id, self._metadata.next_sequence()
-            request.MergeFrom(type(request)(client_id=client_id, sequence=sequence))
         try:
+            if "sequence" in request.DESCRIPTOR.fields_by_name:
+                return self._metadata.change(method, request, self._deadline_s)
             return self._metadata.call(method, request, self._deadline_s)
         except Unauthenticated as error:
             if self._secret is None:

@@ -10,9 +10,9 @@ from typing import BinaryIO, Protocol
 from google.protobuf.message import Message
 
 from holdfast._meta import metadata_methods as methods
-from holdfast._meta.metadata_methods import Method, Reply
 from holdfast_kvstore import backup_file
 from holdfast_kvstore.errors import AlreadyExists, HoldfastError, InvalidArgument
+from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_proto import recovery_pb2 as pb
 
 KEEP_S = 7 * 86_400

@@ -6,7 +6,6 @@ import os
 import re
 import time
 from collections.abc import Callable
-from typing import Protocol
 
 from holdfast._meta.audit.origin import CLIENT_ADDRESS
 from holdfast.errors import InvalidArgument
@@ -18,19 +17,19 @@ from holdfast_kvstore.audit import (
 )
 from holdfast_kvstore.bearer import AUTHORIZATION
 from holdfast_kvstore.checks import check_text
+from holdfast_kvstore.metadata.calls import Headers
 from holdfast_kvstore.objects.access import ANY_TENANT
-from holdfast_kvstore.secret import NONCE_BYTES, Secret, body_digest, load_api_key, sign
+from holdfast_kvstore.secret import (
+    NONCE_BYTES,
+    SIGNATURE_HEADER,
+    Secret,
+    body_digest,
+    load_api_key,
+    sign,
+)
 from holdfast_kvstore.spaces import check_name
 
 _REFERENCES = ("file:", "env:")
-Headers = tuple[tuple[str, str], ...]
-
-
-class Credential(Protocol):
-    """What goes with each call."""
-
-    def headers(self, method: str, body: bytes) -> Headers:
-        """gRPC metadata for one call of `method` with the serialised `body`."""
 
 
 def checked_key(key: str) -> str:
@@ -119,7 +118,7 @@ class TokenCredential:
 
 
 class ClusterCredential:
-    """A signature of each request, made with the cluster's secret: for operators."""
+    """A signature of each request, made with the cluster's secret: for operators, over gRPC."""
 
     def __init__(self, secret: Secret, now_s: Callable[[], float] = time.time) -> None:
         self._secret = secret
@@ -129,7 +128,7 @@ class ClusterCredential:
         """A fresh signature; it opens this one request, once."""
         nonce = os.urandom(NONCE_BYTES)
         text = sign(self._secret, method, body_digest(body), int(self._now_s()), nonce)
-        return (("holdfast-signature", text), *_client_address())
+        return ((SIGNATURE_HEADER, text), *_client_address())
 
 
 class BearerCredential:

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from holdfast._meta import metadata_methods as methods
 from holdfast._meta.admin import DEADLINE_S
 from holdfast._meta.credentials import BearerCredential
-from holdfast._meta.metadata import MetadataClient
-from holdfast._meta.tls import Tls
+from holdfast._meta.tls import Tls, pems_of
 from holdfast_kvstore.addresses import split_addresses
+from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_proto import audit_pb2
 from holdfast_proto import gateway_pb2 as pb
 
@@ -45,7 +45,7 @@ class GatewayClient:
     ) -> None:
         if isinstance(addresses, str):
             addresses = split_addresses(addresses)
-        self._metadata = MetadataClient(addresses, BearerCredential(token), tls)
+        self._metadata = MetadataClient(addresses, BearerCredential(token), pems_of(tls))
         self._deadline_s = deadline_s
 
     def find_access_keys(self, key_ids: Iterable[str]) -> set[str]:

@@ -2,29 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Generic, TypeVar
-
-from google.protobuf.message import Message
-
+from holdfast_kvstore.metadata.calls import Method
 from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import audit_pb2, clock_pb2, gateway_pb2, recovery_pb2, residency_pb2, sites_pb2
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as streams
 
-Reply = TypeVar("Reply", bound=Message)
 _PREFIX = "/holdfast.v1."
-
-
-@dataclass(frozen=True, slots=True)
-class Method(Generic[Reply]):
-    """One gRPC method."""
-
-    path: str
-    """Full name, as gRPC writes it."""
-    reply: type[Reply]
-
 
 AUTHENTICATE = Method(_PREFIX + "Tenancy/Authenticate", pb.AuthenticateReply)
 OPEN_SPACE = Method(_PREFIX + "Tenancy/OpenSpace", pb.OpenSpaceReply)
@@ -40,7 +25,7 @@ WATCH_MAP = Method(_PREFIX + "Tenancy/WatchMap", pb.MapReply)
 CONFIRM_TIME = Method(_PREFIX + "Clocks/ConfirmTime", clock_pb2.ConfirmTimeReply)
 
 WRITE_FILES = Method(_PREFIX + "Namespace/Write", ns.BatchResults)
-READ_FILES = Method(_PREFIX + "Namespace/Read", ns.BatchResults)
+READ_FILES = Method(_PREFIX + "Namespace/Read", ns.BatchResults, is_read=True)
 LIST_VOLUMES = Method(_PREFIX + "Namespace/ListVolumes", ns.VolumePage)
 CREATE_VOLUME = Method(_PREFIX + "Namespace/CreateVolume", ns.VolumeRecord)
 DESCRIBE_VOLUME = Method(_PREFIX + "Namespace/DescribeVolume", ns.VolumeRecord)
@@ -60,7 +45,7 @@ LIST_TOPICS = Method(_PREFIX + "Streams/ListTopics", streams.TopicPage)
 UPDATE_TOPIC = Method(_PREFIX + "Streams/UpdateTopic", streams.TopicRecord)
 DELETE_TOPIC = Method(_PREFIX + "Streams/DeleteTopic", streams.TopicRecord)
 DELETE_RECORDS = Method(_PREFIX + "Streams/DeleteRecords", streams.TopicRecord)
-FETCH = Method(_PREFIX + "Streams/Fetch", streams.FetchReply)
+FETCH = Method(_PREFIX + "Streams/Fetch", streams.FetchReply, is_read=True)
 LIST_OFFSETS = Method(_PREFIX + "Streams/ListOffsets", streams.TopicPage)
 DELETE_OFFSETS = Method(_PREFIX + "Streams/DeleteOffsets", streams.TopicRecord)
 READ_MEMBERSHIP = Method(_PREFIX + "Streams/ReadMembership", streams.StoredMembership)

@@ -9,6 +9,7 @@ import grpc
 
 from holdfast.errors import ConfigInvalid
 from holdfast_kvstore.config_aliases import both_names_given
+from holdfast_kvstore.metadata.calls import TlsPems
 from holdfast_kvstore.tls_files import read_certificates, read_private_key
 
 
@@ -58,9 +59,18 @@ class Tls:
 
         Raises ConfigInvalid for a file that is missing or not PEM, and for a mismatched key.
         """
-        trusted = read_certificates(self.ca_file, "CA file")
-        if self.certificate is None or self.private_key is None:
-            return grpc.ssl_channel_credentials(trusted)
-        certificate = read_certificates(self.certificate, "certificate file")
-        key = read_private_key(self.private_key, "key file", self.certificate, certificate)
-        return grpc.ssl_channel_credentials(trusted, key, certificate)
+        return _read(self).grpc_credentials()
+
+
+def pems_of(tls: Tls | None) -> TlsPems | None:
+    """Reads the files, if there are any. Raises the errors of `Tls.credentials`."""
+    return None if tls is None else _read(tls)
+
+
+def _read(tls: Tls) -> TlsPems:
+    trusted = read_certificates(tls.ca_file, "CA file")
+    if tls.certificate is None or tls.private_key is None:
+        return TlsPems(trusted, ca_path=tls.ca_file)
+    certificate = read_certificates(tls.certificate, "certificate file")
+    key = read_private_key(tls.private_key, "key file", tls.certificate, certificate)
+    return TlsPems(trusted, key, certificate, tls.ca_file)

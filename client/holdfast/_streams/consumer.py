@@ -11,6 +11,7 @@ from holdfast._streams.streams import Streams
 from holdfast._streams.values import Fetched
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.streams.limits import FETCH_WAIT_MS_MAX
 from holdfast_kvstore.streams.records import Record, decode_batches
 
 _LOG = logging.getLogger("holdfast")
@@ -89,7 +90,7 @@ class Consumer:
     def __iter__(self) -> Iterator[Record]:
         """Yields records without end. A commit covers those that have been yielded."""
         while True:
-            for record in self._next(1.0):
+            for record in self._next(FETCH_WAIT_MS_MAX / 1000):
                 if self._positions[record.partition or 0] == record.offset:  # unless it has sought
                     self._pass(record)
                     yield record

@@ -25,6 +25,8 @@ from holdfast_proto import streams_pb2 as pb
 
 Wanted = tuple[str, int, int, int]
 _BYTES_MAX = 256 << 20
+_EARLY_S = 0.01
+"""A wait that ends this much before its time is not continued."""
 _OFFSET = struct.Struct(">q")
 _NO_FILE = ns.NamedInode()
 
@@ -91,12 +93,13 @@ def _ask(
 ) -> tuple[pb.FetchReply, Lease]:
     """Returns the first reply with a segment or an error, or the last one."""
     end_s = monotonic() + wait_s
-    wait_s_max = min(limits.FETCH_WAIT_MS_MAX / 1000, namespace.session.timeouts.metadata_s / 4)
     while True:
         began_s, left_s = now_s(), max(0.0, end_s - monotonic())
-        request.wait_ms = round(1000 * min(left_s, wait_s_max))
+        request.wait_ms = min(round(1000 * left_s), limits.FETCH_WAIT_MS_MAX)
         reply = namespace.call(methods.FETCH, request)
-        if left_s <= wait_s_max or any(it.segments or it.HasField("error") for it in reply.items):
+        # A member of an earlier release waits for a second at most.
+        is_over = monotonic() > end_s - _EARLY_S
+        if is_over or any(it.segments or it.HasField("error") for it in reply.items):
             namespace.leases.grace_s = reply.grace_ms / 1000
             # Segments that are dropped or merged meanwhile stay readable for the grace period.
             return reply, Lease(namespace.leases, (), began_s)

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import fields
 
 from holdfast._meta import metadata_methods as methods
-from holdfast._meta.metadata_methods import Method
 from holdfast._streams import fetching
 from holdfast._streams.appending import Appender, Item, StagedBatches, check_partition
 from holdfast._streams.values import Appended, Fetched, GroupOffset, TopicInfo, info_of
@@ -14,6 +13,7 @@ from holdfast._volumes.namespace import Namespace
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound, VersionSkew
 from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.checks import check_integer, check_text
+from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.redundancy import Redundancy
 from holdfast_kvstore.streams.limits import (
     METADATA_BYTES_MAX,

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
-from concurrent.futures import Executor
-from contextvars import copy_context
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from holdfast._volumes.data.device_view import run_delegated, with_device_views
-from holdfast._volumes.values import POLL_S, Change, Entry
+from holdfast._volumes.data.device_view import DeviceView, run_delegated, with_device_views
+from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.values import FOLLOW_S, Change, Entry
+from holdfast_kvstore.waiting import in_thread, interruptible, on_loop
 
 if TYPE_CHECKING:
     from holdfast._volumes.volume import Volume
@@ -23,12 +22,15 @@ class VolumeAio:
     """`await volume.aio.put(...)`: the calls of `Volume`, with the same arguments.
 
     `list` and `changes` are asynchronous iterators, and the calls of `volume.batch` are named
-    `put_many` and so on. Up to 64 calls of a cluster object run at a time, and share batches.
-    Cancelling a call that has begun waits for its end, so nothing uses its memory afterwards.
+    `put_many` and so on. Calls run on the caller's event loop, and share batches. Only a call with
+    a file object, an iterator or a GPU array gets a thread, because those may block.
+
+    Cancelling a call that has begun waits for its end, so nothing uses its memory afterwards. A
+    wait for changes ends at once.
     """
 
-    def __init__(self, volume: Volume, executor: Executor) -> None:
-        self._executor = executor
+    def __init__(self, volume: Volume, namespace: Namespace) -> None:
+        self._namespace = namespace
         self.get = self._awaitable(volume.get)
         self.read_into = self._awaitable(volume.read_into)
         self.stat = self._awaitable(volume.stat)
@@ -46,7 +48,7 @@ class VolumeAio:
         self.delete = self._awaitable(volume.delete)
         self.undelete = self._awaitable(volume.undelete)
         self.list_page = self._awaitable(volume.list_page)
-        self.changes_page = self._awaitable(volume.changes_page)
+        self.changes_page = self._awaitable(volume.changes_page, may_idle=True)
         self.put_many = self._awaitable(volume.batch.put)
         self.get_many = self._awaitable(volume.batch.get)
         self.stat_many = self._awaitable(volume.batch.stat)
@@ -75,30 +77,40 @@ class VolumeAio:
     ) -> AsyncIterator[Change]:
         """See `Volume.changes`."""
         while True:
-            page = await self.changes_page(after)
+            page = await self.changes_page(after, wait_s=FOLLOW_S if follow else 0)
             for change in page.changes:
                 yield change
+            if not page.more and not follow:
+                return
             after = page.position
-            if not page.more:
-                if not follow:
-                    return
-                await asyncio.sleep(POLL_S)
 
     def _awaitable(
-        self, call: Callable[_Arguments, _Result]
+        self, call: Callable[_Arguments, _Result], *, may_idle: bool = False
     ) -> Callable[_Arguments, Coroutine[Any, Any, _Result]]:
-        executor = self._executor
+        """A call that `may_idle` takes no slot, because it would keep it for too long."""
+        namespace = self._namespace
+
+        def in_slot(work: Callable[[], _Result], may_block: bool) -> _Result:
+            with interruptible():
+                namespace.running_calls.take_until_end()
+                if may_block:
+                    namespace.large_transfers.take_until_end()
+            return in_thread(work) if may_block else work()
 
         @wraps(call)
         async def run(*args: _Arguments.args, **kwargs: _Arguments.kwargs) -> _Result:
-            ordered = partial(call, *with_device_views(args), **with_device_views(kwargs))
-            started = executor.submit(copy_context().run, run_delegated, ordered)
-            waited = asyncio.wrap_future(started)
-            try:
-                return await asyncio.shield(waited)
-            except asyncio.CancelledError:
-                if not started.cancel():
-                    await asyncio.gather(waited, return_exceptions=True)
-                raise
+            ordered = with_device_views((args, kwargs))
+            work = partial(run_delegated, partial(call, *ordered[0], **ordered[1]))
+            return await on_loop(work if may_idle else partial(in_slot, work, _may_block(ordered)))
 
         return run
+
+
+def _may_block(argument: Any) -> bool:
+    if type(argument) in (str, bytes, int):
+        return False
+    if isinstance(argument, list | tuple):
+        return any(map(_may_block, argument))
+    if type(argument) is dict:
+        return any(map(_may_block, argument.values()))
+    return isinstance(argument, DeviceView | Iterator) or hasattr(argument, "read")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from threading import Condition
+from threading import RLock
 from time import monotonic
 from typing import Generic, TypeVar
 
@@ -13,6 +13,7 @@ from holdfast.errors import DeadlineExceeded, HoldfastError, Internal, OutcomeUn
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX
 from holdfast_kvstore.sites import ROUTE, not_now
+from holdfast_kvstore.waiting import Loop, Signal, current_loop
 from holdfast_proto import namespace_pb2 as ns
 
 Operation = TypeVar("Operation", ns.WriteOperation, ns.ReadOperation)
@@ -31,10 +32,24 @@ class _Call(Generic[Operation]):
     is_done: bool = False
     failure: HoldfastError | None = None
     """Why the operations without an outcome got no response."""
+    signal: Signal | None = None
+
+    def wake(self) -> None:
+        if self.signal is not None:
+            self.signal.set()
+
+
+@dataclass(slots=True)
+class _Queue(Generic[Operation]):
+    calls: deque[_Call[Operation]] = field(default_factory=deque)
+    in_flight: int = 0
 
 
 class Batcher(Generic[Operation]):
-    """Has no thread of its own: one of the waiting callers sends for all of them.
+    """Has no thread of its own: the first of the waiting callers sends for all of them.
+
+    Threads share one queue, and each event loop has its own. A loop may be blocked or stopped, so
+    nobody else must depend on it.
 
     Args:
         send: Sends one batch, and returns the results of its first operations.
@@ -44,9 +59,8 @@ class Batcher(Generic[Operation]):
     def __init__(self, send: Callable[[list[Operation]], ns.BatchResults], wait_s: float) -> None:
         self._send: Callable[[list[Operation]], ns.BatchResults] = send
         self._wait_s = wait_s
-        self._changed = Condition()
-        self._queue: deque[_Call[Operation]] = deque()
-        self._in_flight = 0
+        self._lock = RLock()  # Reentrant, because a finalizer may end the call of a closed loop.
+        self._queues: dict[Loop | None, _Queue[Operation]] = {}
 
     def run(self, operations: Sequence[Operation]) -> list[Outcome]:
         """Runs the operations in order. Once one gets no response, the rest fail with it."""
@@ -80,65 +94,59 @@ class Batcher(Generic[Operation]):
             yield _Call(operations[first:], nbytes)
 
     def _complete(self, call: _Call[Operation]) -> None:
-        deadline_s = monotonic() + self._wait_s
-        with self._changed:
-            self._queue.append(call)
+        loop, deadline_s = current_loop(), monotonic() + self._wait_s
+        taken: list[_Call[Operation]] = []
+        with self._lock:
+            if (queue := self._queues.get(loop)) is None:
+                queue = self._queues[loop] = _Queue()
+            queue.calls.append(call)
         try:
-            while taken := self._wait_for_turn(call, deadline_s):
-                try:
-                    self._send_all(taken)
-                finally:
-                    with self._changed:
-                        self._in_flight -= 1
-                        for each in taken:
-                            each.is_done = True
-                        self._changed.notify_all()
+            if taken := self._wait_for_turn(queue, call, deadline_s):
+                self._send_all(taken)
         finally:
-            with self._changed:
+            with self._lock:
                 if call.is_queued:
-                    self._queue.remove(call)
+                    queue.calls.remove(call)
+                queue.in_flight -= bool(taken)
+                for each in taken:
+                    each.is_done = True
+                    each.wake()
+                _pass_turn(queue)
+                is_idle = not queue.calls and not queue.in_flight
+                if loop is not None and is_idle and self._queues.get(loop) is queue:
+                    del self._queues[loop]
 
-    def _wait_for_turn(self, call: _Call[Operation], deadline_s: float) -> list[_Call[Operation]]:
-        """Returns calls to send, or none once `call` has ended."""
-        with self._changed:
-            while not call.is_done:
+    def _wait_for_turn(
+        self, queue: _Queue[Operation], call: _Call[Operation], deadline_s: float
+    ) -> list[_Call[Operation]]:
+        """Returns calls to send, among them `call`, or none once `call` has ended."""
+        while True:
+            with self._lock:
+                if call.is_done:
+                    return []
                 if not call.is_queued:
-                    self._changed.wait(self._wait_s)  # its sender has a deadline
-                elif self._in_flight < _IN_FLIGHT_MAX:
-                    self._in_flight += 1
-                    return self._take()
-                elif monotonic() < deadline_s:
-                    self._changed.wait(deadline_s - monotonic())
-                else:
+                    wait_s = self._wait_s  # Its sender has a deadline.
+                elif queue.in_flight < _IN_FLIGHT_MAX and queue.calls[0] is call:
+                    return _take(queue)
+                elif (wait_s := deadline_s - monotonic()) <= 0:
                     call.failure = DeadlineExceeded(
                         f"the operation was not sent within {self._wait_s:g} s, because the "
                         "metadata cluster did not finish earlier ones"
                     )
-                    break
-        return []
-
-    def _take(self) -> list[_Call[Operation]]:
-        taken: list[_Call[Operation]] = []
-        count = nbytes = 0
-        while self._queue:
-            count += len(self._queue[0].operations)
-            nbytes += self._queue[0].nbytes
-            if taken and (count > BATCH_OPERATIONS_MAX or nbytes > _BATCH_BYTES_MAX):
-                break
-            taken.append(self._queue.popleft())
-            taken[-1].is_queued = False
-        return taken
+                    return []
+                call.signal = signal = Signal()
+            signal.wait(wait_s)
 
     def _send_all(self, calls: list[_Call[Operation]]) -> None:
         operations = [operation for call in calls for operation in call.operations]
         outcomes: list[Outcome] = []
-        failure: HoldfastError = OutcomeUnknown("the thread that sent this operation was stopped")
+        failure: HoldfastError = OutcomeUnknown("the caller that sent this operation was stopped")
         try:
             while len(outcomes) < len(operations):
                 results = self._send(operations[len(outcomes) :]).results
                 if not results:
                     raise Internal("the metadata node responded to a batch without any result")
-                outcomes += map(_outcome, results)
+                outcomes += map(outcome_of, results)
         except HoldfastError as error:
             failure = error
         finally:
@@ -150,7 +158,28 @@ class Batcher(Generic[Operation]):
                     call.failure = failure
 
 
-def _outcome(result: ns.OperationResult) -> Outcome:
+def _take(queue: _Queue[Operation]) -> list[_Call[Operation]]:
+    taken: list[_Call[Operation]] = []
+    count = nbytes = 0
+    while queue.calls:
+        count += len(queue.calls[0].operations)
+        nbytes += queue.calls[0].nbytes
+        if taken and (count > BATCH_OPERATIONS_MAX or nbytes > _BATCH_BYTES_MAX):
+            break
+        taken.append(queue.calls.popleft())
+        taken[-1].is_queued = False
+    queue.in_flight += 1
+    _pass_turn(queue)
+    return taken
+
+
+def _pass_turn(queue: _Queue[Operation]) -> None:
+    if queue.calls and queue.in_flight < _IN_FLIGHT_MAX:
+        queue.calls[0].wake()
+
+
+def outcome_of(result: ns.OperationResult) -> Outcome:
+    """Returns a result, or the error that it holds."""
     if result.HasField("error"):
         return from_wire(result.error.code, result.error.message, result.error.details)
     return result

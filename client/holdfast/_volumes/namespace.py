@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import cached_property
+from math import ceil
+from threading import BoundedSemaphore
+from time import monotonic
 from typing import ClassVar
 
 from google.protobuf.message import Message
@@ -13,15 +14,17 @@ from google.protobuf.message import Message
 from holdfast._kv.space import Space
 from holdfast._meta import metadata_methods as methods
 from holdfast._meta.audit.origin import CLIENT_ADDRESS, CLIENT_HOPS
-from holdfast._meta.metadata_methods import Method, Reply
 from holdfast._session import Session
-from holdfast._volumes.batcher import Batcher, Operation, Outcome, checked
+from holdfast._volumes.batcher import Batcher, Operation, Outcome, checked, outcome_of, route_of
 from holdfast._volumes.data.spares import Spares
 from holdfast._volumes.leases import Lease, Leases
 from holdfast._volumes.sites.router import NOT_APPLIED, VOLUME_CALLS, Router
+from holdfast._volumes.values import POLL_S
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unsupported, VersionSkew
 from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.metadata.calls import Method, Reply
+from holdfast_kvstore.waiting import Slots, interruptible, sleep
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.sites_pb2 import SharingRequest
@@ -36,7 +39,10 @@ _Change = (
     | TopicRequest
     | TriggerRequest
 )
-_ASYNC_THREADS_MAX = 64
+_WAIT_S_MAX = 5.0
+"""Of one read that waits. A longer wait takes several, so that a member that hangs is noticed."""
+_WAITING_READS_MAX = 256
+"""Each has a connection. Further followers poll, and share batches."""
 
 
 class Namespace:
@@ -54,11 +60,15 @@ class Namespace:
         self.leases = Leases(self._writes.run)
         self.spares = Spares()
         self.router = Router(self, self._writes, self._reads)
-
-    @cached_property
-    def executor(self) -> ThreadPoolExecutor:
-        """Runs the asyncio forms of calls."""
-        return ThreadPoolExecutor(_ASYNC_THREADS_MAX, "holdfast-volume")
+        self._can_wait = False
+        """Whether the member that served the last read knows `wait_ms`."""
+        self._waiting_reads = BoundedSemaphore(_WAITING_READS_MAX)
+        self.running_calls = Slots(1024)
+        """For the asyncio calls of a loop: enough to fill the batches in flight."""
+        self.large_transfers = Slots(64)
+        """For those that move much data: together they stay within the default `Limits`."""
+        self._single_calls = Slots(64)
+        self._opening = Slots(4)
 
     # ------------------------------------------------------------------------ files
 
@@ -93,23 +103,54 @@ class Namespace:
         """Returns the result of one read, or raises its error."""
         return checked(self.read_all([operation])[0])
 
+    def read_changes(self, query: ns.ReadOperation, wait_s: float) -> ns.OperationResult:
+        """Reads a change log, and waits for up to `wait_s` while it has nothing to return."""
+        end_s = monotonic() + wait_s
+        while True:
+            began_s = monotonic()
+            result = self._read_waiting(query, min(end_s - began_s, _WAIT_S_MAX))
+            if result.changes or result.more or monotonic() >= end_s:
+                return result
+            query.position = result.position
+            with interruptible():  # There is a pause only if the member has not waited.
+                sleep(min(began_s + POLL_S, end_s) - monotonic())
+
+    def _read_waiting(self, query: ns.ReadOperation, wait_s: float) -> ns.OperationResult:
+        home = self.router.home_of(query.volume)
+        may_wait = wait_s > 0 and self._can_wait and (home is None or home.location.is_local)
+        if not may_wait or not self._waiting_reads.acquire(blocking=False):
+            return self.read(query)
+        batch = ns.ReadBatch(operations=_with_client_address([query]), wait_ms=ceil(1000 * wait_s))
+        try:
+            with interruptible():
+                outcome = outcome_of(self.read_here(batch).results[0])
+        finally:
+            self._waiting_reads.release()
+        return self.read(query) if route_of(outcome) else checked(outcome)
+
     def _send_writes(self, operations: list[ns.WriteOperation]) -> ns.BatchResults:
         reply = self.change(methods.WRITE_FILES, ns.WriteBatch(operations=operations))
         self.leases.grace_s = reply.grace_ms / 1000
         return reply
 
     def _send_reads(self, operations: list[ns.ReadOperation]) -> ns.BatchResults:
-        reply = self.call(methods.READ_FILES, ns.ReadBatch(operations=operations))
+        return self.read_here(ns.ReadBatch(operations=operations))
+
+    def read_here(self, batch: ns.ReadBatch) -> ns.BatchResults:
+        """Sends a batch of reads to this site."""
+        reply = self.call(methods.READ_FILES, batch)
+        self._can_wait = reply.can_wait
         self.leases.grace_s = reply.grace_ms / 1000
         return reply
 
     def space(self, number: int) -> Space:
         """Returns one of the hidden spaces that hold the chunks of files."""
-        space = self._spaces.get(number)
-        if space is None:
-            binding = self.session.open_space(pb.OpenSpaceRequest(number=number))
-            space = self._spaces[number] = Space(self.session, binding)
-        return space
+        if number not in self._spaces:
+            with self._opening.taken():
+                if number not in self._spaces:
+                    binding = self.session.open_space(pb.OpenSpaceRequest(number=number))
+                    self._spaces[number] = Space(self.session, binding)
+        return self._spaces[number]
 
     # ------------------------------------------------------------------------ calls
 
@@ -120,9 +161,13 @@ class Namespace:
         return self._call_here(method, request)
 
     def _call_here(self, method: Method[Reply], request: Message) -> Reply:
-        self.session.check_usable()
+        session = self.session
+        session.check_usable()
         try:
-            return self.session.metadata.call(method, request, self.session.timeouts.metadata_s)
+            if method.is_read or method is methods.WRITE_FILES:
+                return session.metadata.call(method, request, session.timeouts.metadata_s)
+            with self._single_calls.taken():
+                return session.metadata.call(method, request, session.timeouts.metadata_s)
         except Unsupported:
             raise VersionSkew("volumes on the metadata nodes", "level 8", "an older one") from None
 
@@ -134,10 +179,9 @@ class Namespace:
     @contextmanager
     def changing(self, request: _Change) -> Iterator[None]:
         """Numbers a request. If it gets no response in this context, its outcome is unknown."""
-        request.client_id = self.session.metadata.client_id
-        request.sequence = self.session.metadata.next_sequence()
         try:
-            yield
+            with self.session.metadata.numbered(request):
+                yield
         except HoldfastError as error:
             if not error.retryable or error.details.get("reason") == NOT_APPLIED:
                 raise

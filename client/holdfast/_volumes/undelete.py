@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import islice
-from threading import Event
 from time import monotonic
 
 from holdfast._volumes.namespace import Namespace
@@ -19,6 +18,7 @@ from holdfast.errors import (
 )
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX
 from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.waiting import sleep
 from holdfast_proto import namespace_pb2 as ns
 
 _SWEEP_S_MAX = 600
@@ -39,7 +39,7 @@ def wait_for_sweep(is_deleting: Callable[[], bool]) -> None:
             raise DeadlineExceeded(
                 f"a deleted tree is still being archived after {_SWEEP_S_MAX} s: try again later"
             )
-        Event().wait(POLL_S)
+        sleep(POLL_S)
 
 
 def undelete(namespace: Namespace, volume: int, path: str, since_ns: int | None) -> int:

@@ -10,7 +10,9 @@ from holdfast._volumes.access_rules import AccessRule
 from holdfast_proto import namespace_pb2 as ns
 
 POLL_S = 0.1
-"""The interval at which a followed change log is read while it has no new entries."""
+"""The interval between reads that wait for something, if the metadata node cannot wait."""
+FOLLOW_S = 3600
+"""The longest wait for one page of a change log."""
 EntryKind = Literal["file", "directory", "symlink"]
 _KINDS: dict[int, EntryKind] = {
     ns.INODE_KIND_FILE: "file",

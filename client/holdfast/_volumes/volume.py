@@ -6,13 +6,11 @@ import base64
 import builtins
 from collections.abc import Callable, Iterator
 from functools import cached_property, partial
-from threading import Event
 from typing import Any, Literal, Unpack
 
 from holdfast._kv.space import Space
 from holdfast._memory.region import Region
 from holdfast._meta import metadata_methods as methods
-from holdfast._meta.metadata_methods import Method
 from holdfast._volumes.aio import VolumeAio
 from holdfast._volumes.batch import VolumeBatch
 from holdfast._volumes.check import check_volume
@@ -26,7 +24,7 @@ from holdfast._volumes.sites.prefetch import Prefetch, PrefetchReport
 from holdfast._volumes.undelete import undelete, unix_ns, wait_for_sweep
 from holdfast._volumes.uploads import Upload, scan_uploads
 from holdfast._volumes.values import (
-    POLL_S,
+    FOLLOW_S,
     Change,
     ChangePage,
     CheckReport,
@@ -37,7 +35,8 @@ from holdfast._volumes.values import (
     info_of,
 )
 from holdfast.errors import FailedPrecondition, InvalidArgument
-from holdfast_kvstore.checks import check_integer, check_text
+from holdfast_kvstore.checks import check_integer, check_text, checked_ms
+from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.objects.limits import PAGE_MAX
 from holdfast_kvstore.objects.names import check_volume_name, encode_prefix
 from holdfast_proto import namespace_pb2 as ns
@@ -93,7 +92,7 @@ class Volume(Files):
     @cached_property
     def aio(self) -> VolumeAio:
         """The same calls for asyncio."""
-        return VolumeAio(self, self._namespace.executor)
+        return VolumeAio(self, self._namespace)
 
     @cached_property
     def objects(self) -> Objects:
@@ -229,21 +228,25 @@ class Volume(Files):
         def changes(page: ChangePage) -> Iterator[Change]:
             yield from page.changes
             while page.more or follow:
-                if not page.more:
-                    Event().wait(POLL_S)
-                page = self.changes_page(page.position)
+                page = self.changes_page(page.position, wait_s=FOLLOW_S if follow else 0)
                 yield from page.changes
 
         return changes(page)
 
-    def changes_page(self, after: int | None = None, *, limit: int = PAGE_MAX) -> ChangePage:
-        """Returns one page of `changes`, of up to `limit` changes (at most 1,000)."""
+    def changes_page(
+        self, after: int | None = None, *, limit: int = PAGE_MAX, wait_s: float = 0
+    ) -> ChangePage:
+        """Returns one page of `changes`, of up to `limit` changes (at most 1,000).
+
+        While there is no change behind `after`, it waits for up to `wait_s` (at most an hour).
+        """
+        checked_ms("wait_s", wait_s, 1000 * FOLLOW_S)
         check_integer("limit", limit, 1, PAGE_MAX)
         query = ns.ReadOperation(kind=ns.ReadOperation.CHANGES, volume=self._id, limit=limit)
         if after is not None:
             check_integer("after", after, 0, 2**63 - 1)
             query.position = after
-        result = self._namespace.read(query)
+        result = self._namespace.read_changes(query, wait_s)
         changes = [
             Change(
                 c.position, c.kind, c.path, c.source, c.etag, c.size, c.time_ms, c.inode, c.origin

@@ -12,14 +12,14 @@ from holdfast._connect import connect
 from holdfast._limits import Timeouts
 from holdfast._meta import metadata_methods as methods
 from holdfast._meta.credentials import BearerCredential
-from holdfast._meta.metadata import MetadataClient
-from holdfast._meta.tls import Tls
+from holdfast._meta.tls import Tls, pems_of
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import Lease, Leases, now_s
 from holdfast._volumes.namespace import Namespace
 from holdfast.errors import InvalidArgument
 from holdfast_kvstore.addresses import split_addresses
+from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_kvstore.secret import Secret
 from holdfast_kvstore.sites import LINK_TOKEN
@@ -35,7 +35,7 @@ class LocalSite:
         self._address, self._tls = address, tls
         self._token = LINK_TOKEN.issue(secret, int(time.time()), LINK_TOKEN.life_days_max * 86_400)
         credential = BearerCredential(lambda: self._token)
-        self._metadata = MetadataClient(split_addresses(address), credential, tls)
+        self._metadata = MetadataClient(split_addresses(address), credential, pems_of(tls))
         self._lock = Lock()
         self._tenants: dict[str, Cluster] = {}
         self._clock = (0, now_s())

@@ -15,7 +15,7 @@ import structlog
 from holdfast_datanode.cluster.denials import Denial, Denials
 from holdfast_datanode.cluster.knowledge import load_knowledge
 from holdfast_datanode.cluster.load import USAGE_ROWS_PER_HEARTBEAT, space_loads, tenant_loads
-from holdfast_datanode.cluster.metadata_client import MetadataClient
+from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_datanode.cluster.traffic import TrafficMeter
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.identity import DataDirectory, Identity
@@ -73,7 +73,7 @@ class Membership:
 
     def __init__(
         self,
-        metadata: MetadataClient,
+        metadata: MembershipClient,
         directory: DataDirectory,
         deadline_ms: int,
         on_fatal: Callable[[HoldfastError], None],
@@ -196,7 +196,7 @@ class Membership:
             self._identity = joined
         self._description = description
         self.joined = reply
-        self._metadata.learn_members(reply.member_addresses)
+        self._metadata.members.learn(reply.member_addresses)
         if reply.heartbeat_interval_ms:
             self._interval_s = reply.heartbeat_interval_ms / 1000
         _log.info("joined", node=joined.node, incarnation=description.incarnation)

@@ -32,7 +32,7 @@ INLINE_BYTES_MAX = 16 << 10
 SEGMENT_BYTES = 1 << 20
 """A segment is no larger, unless it is a single batch."""
 FETCH_ITEMS_MAX = 2048
-FETCH_WAIT_MS_MAX = 1000
+FETCH_WAIT_MS_MAX = 5000
 """Of one call. A longer wait takes several, so that a metadata node that hangs is noticed."""
 
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")

@@ -6,8 +6,8 @@ import gc
 import threading
 import weakref
 
-from holdfast._meta.fork_gate import FORK_S_MAX, ForkGate
-from holdfast._meta.metadata import Watch
+from holdfast_kvstore.metadata.channels import GrpcWatch
+from holdfast_kvstore.metadata.fork_gate import FORK_S_MAX, ForkGate
 from holdfast_proto import meta_pb2 as pb
 
 PATIENCE_S = 120.0
@@ -72,7 +72,7 @@ def test_a_call_outwaits_a_fork_that_waits_for_as_long_as_it_may() -> None:
 
 def test_a_cancelled_watch_is_not_kept() -> None:
     stream = Stream()
-    watch = Watch("127.0.0.1:1", stream)
+    watch = GrpcWatch("127.0.0.1:1", stream)
     known = weakref.ref(watch)
     watch.cancel()
     del watch

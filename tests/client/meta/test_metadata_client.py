@@ -15,9 +15,9 @@ import pytest
 
 import holdfast
 from holdfast._meta.credentials import ClusterCredential, TenantCredential
-from holdfast._meta.metadata import ATTEMPT_S, MetadataClient
 from holdfast._meta.metadata_methods import DESCRIBE_SPACE, OPEN_SPACE, STATUS, WATCH_MAP
 from holdfast.local_cluster.layout import free_ports
+from holdfast_kvstore.metadata.client import ATTEMPT_S, MetadataClient
 from holdfast_kvstore.secret import ReplayCache, Secret, body_digest, verify
 from holdfast_proto import meta_pb2 as pb
 from tests.client.meta.fake_members import Answer, FakeMember
@@ -139,9 +139,9 @@ def test_a_retry_repeats_client_id_and_sequence(member: Make) -> None:
         return pb.OpenSpaceReply().SerializeToString()
 
     client = client_of(member(answer).address)
-    request = pb.OpenSpaceRequest(client_id=client.client_id, sequence=client.next_sequence())
-    client.call(OPEN_SPACE, request, 5)
-    assert seen == [(client.client_id, 1)] * 3
+    request = pb.OpenSpaceRequest()
+    client.change(OPEN_SPACE, request, 5)
+    assert request.client_id and seen == [(request.client_id, 1)] * 3
     client.close()
 
 

@@ -5,6 +5,7 @@ Garbage collection runs only when a test asks for a step, so a test can look bet
 
 import os
 from collections import Counter
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import holdfast
@@ -34,7 +35,7 @@ class InProcess(Namespace):
     """Stands for a cluster. `DictTransfer` must take the place of `Transfer`."""
 
     def __init__(self, store=None):
-        metadata = SimpleNamespace(client_id=b"", next_sequence=lambda: 0)
+        metadata = SimpleNamespace(numbered=nullcontext)
         session = SimpleNamespace(
             timeouts=holdfast.Timeouts(), metadata=metadata, check_usable=bool, cluster_id=b""
         )

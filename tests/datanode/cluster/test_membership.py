@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from holdfast_datanode.cluster.membership import Description, Membership
-from holdfast_datanode.cluster.metadata_client import MetadataClient
+from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.identity import DataDirectory, Identity
 from holdfast_kvstore.errors import (
@@ -49,7 +49,7 @@ class Rig:
 
     def __init__(self, folder: Path, *members: str, authority: bytes | None = None) -> None:
         self.directory = DataDirectory(folder)
-        self.metadata = MetadataClient(members, SECRET, authority)
+        self.metadata = MembershipClient(members, SECRET, authority)
         self.fatal: list[HoldfastError] = []
         self.membership = Membership(
             self.metadata, self.directory, DEADLINE_MS, on_fatal=self.fatal.append
@@ -141,7 +141,7 @@ def test_a_join_goes_on_to_a_member_that_answers(
 ) -> None:
     rig = Rig(tmp_path, NOBODY, service.address)
     assert rig.membership.join(DESCRIPTION, DEADLINE_MS).node == 42
-    assert rig.metadata.preferred == service.address
+    assert rig.metadata.members.current() == service.address
     rig.close()
 
 
@@ -149,8 +149,8 @@ def test_a_follower_names_the_leader(tmp_path: Path, service: MembershipService)
     with MembershipService(refuse=lambda _: NotLeader(service.address)) as follower:
         rig = Rig(tmp_path, follower.address)
         assert rig.membership.join(DESCRIPTION, DEADLINE_MS).node == 42
-        assert rig.metadata.preferred == service.address
-        assert service.address in rig.metadata.members
+        assert rig.metadata.members.current() == service.address
+        assert service.address in rig.metadata.members.all()
         rig.close()
 
 

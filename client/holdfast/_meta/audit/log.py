@@ -21,7 +21,6 @@ from holdfast._meta.audit.values import (
     value_of,
 )
 from holdfast._meta.audit.verification import parse_checkpoint, verify_logs
-from holdfast._meta.metadata_methods import Method, Reply
 from holdfast.errors import HoldfastError, InvalidArgument, Unsupported, VersionSkew
 from holdfast_kvstore.audit import (
     AUDIT_LEVELS,
@@ -30,6 +29,7 @@ from holdfast_kvstore.audit import (
     check_choice,
 )
 from holdfast_kvstore.checks import check_integer, check_text
+from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_proto import audit_pb2 as pb
 
 _POLL_S = 0.25

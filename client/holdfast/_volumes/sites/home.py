@@ -71,7 +71,7 @@ class Home:
     def _send_reads(self, operations: list[ns.ReadOperation]) -> ns.BatchResults:
         batch = ns.ReadBatch(operations=operations)
         if self.location.is_local:
-            return self._noted(self._namespace.call(methods.READ_FILES, batch))
+            return self._noted(self._namespace.read_here(batch))
         return self._noted(self.forward(pb.SiteCall(read=batch)).batch)
 
     def _noted(self, reply: ns.BatchResults) -> ns.BatchResults:

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from threading import Event, Lock
+from threading import Lock
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import Message
 
 from holdfast._meta import metadata_methods as methods
-from holdfast._meta.metadata_methods import Method, Reply
 from holdfast._volumes.batcher import Batcher, Operation, Outcome, route_of
 from holdfast._volumes.leases import Lease
 from holdfast._volumes.sites.home import Home
 from holdfast.errors import Expired, HoldfastError, Unavailable, Unsupported, VersionSkew
+from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.sites import ADOPT, LEASE_MS, MOVED
+from holdfast_kvstore.waiting import current_loop, sleep
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
@@ -52,7 +53,7 @@ class _Patience:
         """Raises Unavailable with the message of `error` when the time is up."""
         if monotonic() > self._end_s:
             raise Unavailable(error.message, reason=NOT_APPLIED) from None
-        Event().wait(self._pause_s)
+        sleep(self._pause_s)
         self._pause_s = min(1.5 * self._pause_s, _PAUSE_S_MAX)
 
 
@@ -186,7 +187,7 @@ class Router:
                 patience = patience or _Patience(max(metadata_s, is_change * _CHANGE_WAIT_S))
                 home = self._follow(error, 0, home, patience)
                 if getattr(request, "sequence", 0):
-                    request.sequence = self._namespace.session.metadata.next_sequence()
+                    request.sequence += 1
 
     def _call_elsewhere(self, home: Home, kind: str, request: Message) -> Any:
         call = pb.SiteCall()
@@ -216,6 +217,8 @@ class Router:
     def _fresh_home(self, number: int) -> Home | None:
         home = self.home_of(number)
         if home and not home.location.is_local and monotonic() - home.located_at_s > _LOCATION_S:
+            if current_loop() is not None:  # The loop's other calls need not ask as well.
+                home.located_at_s = monotonic()
             return self._locate(home.location.volume, number)
         return home
 

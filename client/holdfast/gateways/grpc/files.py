@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 
-from holdfast import Entry, Volume
+from holdfast import ChangePage, Entry, Volume
 from holdfast.gateways._server.rpc.service import Call, Methods
 from holdfast.gateways.grpc.call import on_volume
 from holdfast.gateways.grpc.messages import attributes_of, message_of, optional
 from holdfast_kvstore.objects.limits import PAGE_MAX
 from holdfast_proto import storage_pb2 as pb
 
-_POLL_S = 0.1
-"""The interval at which a followed change log is read while it has no new entries."""
+_WAIT_S = 60.0
+_CHECK_S = 0.1
+"""How often a call that waits for changes checks that its caller and the gateway are there."""
 
 
 def _truncate(volume: Volume, request: pb.TruncateRequest) -> pb.Entry:
@@ -98,8 +100,19 @@ def _changes(call: Call, request: pb.ChangesRequest) -> Iterator[pb.Change]:
             yield message_of(pb.Change, change)
         if not page.more and not request.follow:
             return
-        call.pause(0 if page.more else _POLL_S)
-        page = volume.changes_page(page.position)
+        call.pause(0)
+        if page.more:
+            page = volume.changes_page(page.position)
+        else:
+            page = asyncio.run(_next_page(call, volume, page.position))
+
+
+async def _next_page(call: Call, volume: Volume, position: int) -> ChangePage:
+    """Uses the asyncio form, because that can be cancelled."""
+    waiting = asyncio.create_task(volume.aio.changes_page(position, wait_s=_WAIT_S))
+    while not (await asyncio.wait([waiting], timeout=_CHECK_S))[0]:
+        call.pause(0)
+    return waiting.result()
 
 
 METHODS: Methods = {

@@ -5,7 +5,7 @@ from threading import Event
 
 import pytest
 
-from holdfast_datanode.cluster.metadata_client import MetadataClient
+from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_proto.meta_pb2 import JoinRequest
 from tests.datanode.membership_service import SECRET, MembershipService
 
@@ -20,5 +20,5 @@ class SlowService(MembershipService):
 
 @pytest.mark.slow
 def test_a_join_that_outlasts_the_first_attempts_succeeds_within_its_deadline():
-    with SlowService() as service, closing(MetadataClient([service.address], SECRET)) as client:
+    with SlowService() as service, closing(MembershipClient([service.address], SECRET)) as client:
         assert client.join(JoinRequest(), 30_000, Event()).id == service.new_id

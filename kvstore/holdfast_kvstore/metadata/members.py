@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from threading import Lock
 
-from holdfast.errors import InvalidArgument
+from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.randomness import RANDOM
 
 MEMBERS_MAX = 64
 """Addresses that are kept; a cluster has 5 members at most, the rest is history."""
+REDRAW_S = 3.0
+"""The least time between two draws of the member that serves reads."""
+QUIET_S = 30.0
+"""Reads return to the leader when no member has been busy for this long. A member at which they
+have failed is not drawn for as long."""
 
 
 class Members:
@@ -19,6 +26,9 @@ class Members:
         self._lock = Lock()
         self._addresses: list[str] = []
         self._next = 0
+        self._reader: str | None = None
+        self._drawn_at_s = self._busy_at_s = -math.inf
+        self._failed_at_s: dict[str, float] = {}
         given = list(addresses)
         for address in given:
             check_address(address)
@@ -28,8 +38,30 @@ class Members:
 
     def current(self) -> str:
         """The member to ask now."""
+        return self._addresses[self._next]
+
+    def reader(self, now_s: float) -> str:
+        """The member to ask for a read now."""
+        reader = self._reader
+        return reader if reader and now_s - self._busy_at_s < QUIET_S else self.current()
+
+    def spread_reads(self, now_s: float) -> None:
+        """Notes that the member which serves reads is busy, and may draw another."""
         with self._lock:
-            return self._addresses[self._next]
+            self._busy_at_s = now_s
+            if now_s - self._drawn_at_s >= REDRAW_S:
+                failed = {it for it, at_s in self._failed_at_s.items() if now_s - at_s < QUIET_S}
+                healthy = [it for it in self._addresses if it not in failed]
+                self._reader, self._drawn_at_s = RANDOM.choice(healthy) if healthy else None, now_s
+
+    def stop_reading_at(self, address: str, now_s: float, *, has_failed: bool) -> bool:
+        """Returns whether reads had been moved to `address`, and moves them back."""
+        with self._lock:
+            if has_failed:
+                self._failed_at_s[address] = now_s
+            if was_reader := self._reader == address:
+                self._reader = None
+            return was_reader
 
     def all(self) -> tuple[str, ...]:
         """Every address, in the order of first mention."""

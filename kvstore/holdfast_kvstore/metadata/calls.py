@@ -1,0 +1,88 @@
+"""What describes a call to the metadata cluster, whichever protocol carries it."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Generic, Protocol, TypeVar
+
+import grpc
+from google.protobuf.message import Message
+
+from holdfast_kvstore.tls_files import each_certificate
+
+Reply = TypeVar("Reply", bound=Message)
+Reply_co = TypeVar("Reply_co", bound=Message, covariant=True)
+Headers = tuple[tuple[str, str], ...]
+CLOSED_MEANWHILE = "the cluster object was closed during this call"
+
+
+@dataclass(frozen=True, slots=True)
+class Method(Generic[Reply]):
+    """One method of the metadata nodes."""
+
+    path: str
+    """Full name, as gRPC writes it."""
+    reply: type[Reply]
+    is_read: bool = False
+    """Whether followers take it from a busy leader. Its request then has the field `wait_ms`."""
+
+
+class Credential(Protocol):
+    """What goes with each call."""
+
+    def headers(self, method: str, body: bytes) -> Headers:
+        """Returns the headers for a call of `method` with the serialized `body`.
+
+        On a framed connection, `method` is `frames.SIGNED_NAME` and the body is empty.
+        """
+
+
+class Watch(Protocol[Reply_co]):
+    """The responses of a streaming call. Its reader must close it, however it has ended."""
+
+    address: str
+    cancelled: bool
+
+    def __iter__(self) -> Watch[Reply_co]: ...
+
+    def __next__(self) -> Reply_co:
+        """Raises StopIteration, or a HoldfastError."""
+
+    def cancel(self) -> None:
+        """Ends it from any thread. Its reader gets an error."""
+
+    def close(self) -> None:
+        """Ends it and frees it."""
+
+
+@dataclass(frozen=True, slots=True)
+class TlsPems:
+    """The content of a client's TLS files."""
+
+    trusted: bytes
+    private_key: bytes | None = field(default=None, repr=False)
+    certificate: bytes | None = None
+    ca_path: Path | None = None
+    """Where `trusted` was read, for error messages."""
+
+    def grpc_credentials(self) -> grpc.ChannelCredentials:
+        """Returns them in gRPC's form."""
+        return grpc.ssl_channel_credentials(self.trusted, self.private_key, self.certificate)
+
+    def context(self) -> ssl.SSLContext:
+        """Returns a context that verifies the server's certificate and host name."""
+        # Python's default context refuses certificates that gRPC accepts.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        for certificate in each_certificate(self.trusted):
+            with suppress(ssl.SSLError):  # System bundles contain malformed ones.
+                context.load_verify_locations(cadata=certificate.decode("ascii", "ignore"))
+        if self.private_key and self.certificate:
+            # The ssl module reads keys only from files, and this one exists only in memory.
+            with os.fdopen(os.memfd_create("holdfast-tls"), "wb", buffering=0) as file:
+                file.write(self.private_key + b"\n" + self.certificate)
+                context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        return context

@@ -1,0 +1,275 @@
+"""Calls to the metadata cluster, with redirects, retries and deadlines."""
+
+from __future__ import annotations
+
+import os
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from threading import Event
+from time import monotonic
+from typing import Any, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from holdfast_kvstore.errors import (
+    Busy,
+    Closed,
+    DeadlineExceeded,
+    HoldfastError,
+    Internal,
+    NotLeader,
+    OutcomeUnknown,
+    Unavailable,
+)
+from holdfast_kvstore.metadata.calls import (
+    CLOSED_MEANWHILE,
+    Credential,
+    Method,
+    Reply,
+    TlsPems,
+    Watch,
+)
+from holdfast_kvstore.metadata.channels import Channels
+from holdfast_kvstore.metadata.connection import NEEDS_TLS, OnlyGrpcError
+from holdfast_kvstore.metadata.members import Members
+from holdfast_kvstore.metadata.pool import Pool
+from holdfast_kvstore.randomness import RANDOM
+from holdfast_kvstore.tls_files import is_unknown_issuer
+from holdfast_kvstore.waiting import Signal, current_loop, in_thread
+
+ATTEMPT_S = 2.0
+"""The time limit of a call's first attempts at a member."""
+RETRIED = (Unavailable, DeadlineExceeded, OutcomeUnknown)
+"""The errors after which a call is sent again."""
+_PAUSE_S_MIN, _PAUSE_S_MAX = 0.02, 0.5
+_CLIENT_ID_BYTES = 16
+_GRPC_S = 30.0
+"""For how long a member that lacks the framed protocol is not asked for it again."""
+_SIGNS_OF_TLS = (NEEDS_TLS, "Socket closed")
+"""The second is what gRPC says, among others, of a server that uses TLS when asked without."""
+_Result = TypeVar("_Result")
+_clients: weakref.WeakSet[MetadataClient] = weakref.WeakSet()
+
+
+class MetadataClient:
+    """Makes calls as one caller. Thread-safe.
+
+    `call` blocks a thread, and is asynchronous under `waiting.on_loop`. Either way, the caller does
+    its own I/O. A call asks the member that answered last. If that one fails or follows, it asks
+    the next one or the leader, until the deadline.
+
+    Args:
+        addresses: The members. Raises InvalidArgument unless each is `host:port`.
+        credential: Supplies the headers of each call.
+        tls: With it, every connection uses TLS.
+        attempt_s: The time limit of the first attempts at a member.
+        only_grpc: Do not use the framed protocol.
+    """
+
+    def __init__(
+        self,
+        addresses: Iterable[str],
+        credential: Credential,
+        tls: TlsPems | None = None,
+        *,
+        attempt_s: float = ATTEMPT_S,
+        only_grpc: bool = False,
+    ) -> None:
+        self.members = Members(addresses)
+        self._tls = tls
+        self._attempt_s = attempt_s
+        self._only_grpc = only_grpc
+        self._pool = Pool(credential, tls.context() if tls and not only_grpc else None)
+        self._channels = Channels(credential, tls)
+        self._grpc_until_s: dict[str, float] = {}
+        self._numberings: list[tuple[bytes, int]] = []
+        """The client ids that are not in use, and the last sequence of each."""
+        self._pauses: set[Signal] = set()
+        self._is_closed = False
+        _clients.add(self)
+        weakref.finalize(self, self._pool.close).atexit = False
+
+    @contextmanager
+    def numbered(self, request: Any) -> Iterator[None]:
+        """Sets `client_id` and `sequence`, so that a command applies once however often it is sent.
+
+        Members keep only the last few results of a client id, so the command has its id to itself
+        in this context. It may raise its sequence to become a new command.
+        """
+        try:
+            client_id, last = self._numberings.pop()
+        except IndexError:
+            client_id, last = os.urandom(_CLIENT_ID_BYTES), 0
+        request.client_id, request.sequence = client_id, last + 1
+        try:
+            yield
+        finally:
+            self._numberings.append((client_id, request.sequence))
+
+    def change(self, method: Method[Reply], request: Message, deadline_s: float) -> Reply:
+        """As `call`, for a command that must be numbered."""
+        with self.numbered(request):
+            return self.call(method, request, deadline_s)
+
+    def call(
+        self, method: Method[Reply], request: Any, deadline_s: float, cancelled: Event | None = None
+    ) -> Reply:
+        """Makes one call. The `wait_ms` of a read is added to the deadline.
+
+        Raises the cluster's error, or Closed once the client is closed or `cancelled` is set. If no
+        member gives a final answer in time, it raises one of `RETRIED`, caused by the last failure.
+        """
+        wait_s = request.wait_ms / 1000 if method.is_read else 0.0
+        wait_end_s = monotonic() + wait_s
+        end_s, pause_s, redirected = wait_end_s + deadline_s, _PAUSE_S_MIN, False
+        last: HoldfastError | None = None
+        timeouts: dict[str, int] = {}
+        untrusted: set[str] = set()
+        while (now_s := monotonic()) < end_s:
+            if self._is_closed or (cancelled is not None and cancelled.is_set()):
+                raise Closed("the cluster object is closed: connect again")
+            address = self.members.reader(now_s) if method.is_read else self.members.current()
+            # Attempts are short at first, so that a member that hangs does not use up the deadline.
+            # Each starts the work over, so with a fixed limit a slow call would never succeed.
+            limit_s = self._attempt_s * 2 ** max(0, timeouts.get(address, 0) - 1)
+            if wait_s:
+                request.wait_ms = round(1000 * max(0.0, wait_end_s - now_s))
+            try:
+                attempt_end_s = min(end_s, max(now_s, wait_end_s) + limit_s)
+                return self._attempt(address, method, request, attempt_end_s)
+            except RETRIED as error:
+                failure: HoldfastError = error
+            if self._is_closed:
+                raise Closed(CLOSED_MEANWHILE)
+            is_timeout = isinstance(failure, DeadlineExceeded)
+            timeouts[address] = timeouts.get(address, 0) + is_timeout
+            if last is None or not is_timeout:  # A later attempt that ran out of time says less.
+                last = failure
+            if is_unknown_issuer(failure.message):
+                untrusted.add(address)
+                if untrusted.issuperset(self.members.all()):
+                    break
+            # Never twice in a row without a pause, because two members may name each other.
+            redirected = self.turn_from(address, failure) and not redirected
+            if not redirected:
+                resume_s = min(monotonic() + pause_s * RANDOM.uniform(0.5, 1.0), end_s)
+                self.reconnect(address, failure, resume_s - monotonic())
+                self._pause(resume_s - monotonic())
+                pause_s = min(pause_s * 2, _PAUSE_S_MAX)
+        raise self._gave_up(method, deadline_s, last) from last
+
+    def stream(self, method: Method[Reply], request: Message, life_s: float) -> Watch[Reply]:
+        """Starts a streaming call at the present member, for a thread. It is not repeated.
+
+        Raises Closed. If the member is not reached, it turns to the next and raises why.
+        """
+        address, body = self.members.current(), request.SerializeToString()
+        if not self._uses_grpc(address):
+            try:
+                return self._pool.stream(address, method, body, self._attempt_s, life_s)
+            except OnlyGrpcError:
+                self._grpc_until_s[address] = monotonic() + _GRPC_S
+            except RETRIED:
+                self.members.failed(address)
+                raise
+        return self._channels.stream(address, method, body, life_s)
+
+    def turn_from(self, address: str, error: HoldfastError) -> bool:
+        """Chooses the member to ask after `error`, and returns whether to ask it at once."""
+        if error.details.get("reason") == Busy.THROTTLED:
+            return False
+        is_redirect = isinstance(error, NotLeader)
+        was_reader = self.members.stop_reading_at(address, monotonic(), has_failed=not is_redirect)
+        if is_redirect and (leader := error.details.get("leader_address")) and leader != address:
+            self.members.prefer(leader)
+            return True
+        self.members.failed(address)
+        return was_reader
+
+    def reconnect(self, address: str, failure: HoldfastError, timeout_s: float) -> None:
+        """Spends up to `timeout_s` on a gRPC channel that `failure` says is not connected.
+        Raises Closed."""
+        if failure.details.get("reason") == Unavailable.UNREACHED and self._uses_grpc(address):
+            self._grpc_until_s.pop(address, None)  # It may come back with a later release.
+            _blocking(partial(self._channels.reconnect, address, timeout_s))
+
+    def close(self) -> None:
+        """Ends the calls in progress, and closes every connection."""
+        self._is_closed = True
+        for pause in list(self._pauses):
+            pause.set()
+        self._pool.close()
+        self._channels.close()
+
+    def _attempt(
+        self, address: str, method: Method[Reply], request: Message, end_s: float
+    ) -> Reply:
+        body, reply = request.SerializeToString(), None
+        if not self._uses_grpc(address):
+            try:
+                reply, is_busy = self._pool.call(address, method.path, body, end_s)
+            except OnlyGrpcError:
+                self._grpc_until_s[address] = monotonic() + _GRPC_S
+            else:
+                if is_busy and method.is_read:
+                    self.members.spread_reads(monotonic())
+        if reply is None:
+            timeout_s = end_s - monotonic()
+            reply = _blocking(partial(self._channels.call, address, method.path, body, timeout_s))
+        try:
+            return method.reply.FromString(reply)
+        except DecodeError:
+            raise Internal(f"metadata node {address} sent a malformed response") from None
+
+    def _uses_grpc(self, address: str) -> bool:
+        until_s = self._grpc_until_s.get(address)
+        return self._only_grpc or (until_s is not None and monotonic() < until_s)
+
+    def _pause(self, seconds: float) -> None:
+        self._pauses.add(closed := Signal())
+        try:
+            if not self._is_closed:
+                closed.wait(seconds)
+        finally:
+            self._pauses.discard(closed)
+
+    def _gave_up(
+        self, method: Method[Reply], deadline_s: float, last: HoldfastError | None
+    ) -> HoldfastError:
+        name = method.path.rpartition("/")[2]
+        if isinstance(last, Busy):
+            return Busy(f"{name} was refused for {deadline_s:g} s: {last.message}", **last.details)
+        asked = ", ".join(self.members.all())
+        why = f": {last.message}" if last is not None else ""
+        text = f"{name} got no response within {deadline_s:g} s from metadata nodes {asked}{why}"
+        if self._tls and last is not None and is_unknown_issuer(last.message):
+            return Unavailable(
+                f"CA file {self._tls.ca_path} did not sign the certificates of the metadata nodes "
+                f"at {asked}: use this cluster's CA certificate",
+                reason=Unavailable.UNTRUSTED,
+            )
+        if not isinstance(last, Unavailable):
+            return DeadlineExceeded(text)
+        if last.details.get("reason") != Unavailable.UNREACHED:
+            return Unavailable(text)
+        if self._tls is None and any(sign in last.message for sign in _SIGNS_OF_TLS):
+            text += (
+                "; if the cluster uses TLS, pass --ca-cert (HOLDFAST_CA_CERT; in Python "
+                "tls=holdfast.Tls(...))"
+            )
+        return Unavailable(text, reason=Unavailable.UNREACHED)
+
+
+def _blocking(call: Callable[[], _Result]) -> _Result:
+    return call() if current_loop() is None else in_thread(call)
+
+
+def _after_fork_in_child() -> None:
+    for client in list(_clients):
+        client._pool.after_fork_in_child()
+        client._numberings.clear()
+
+
+os.register_at_fork(after_in_child=_after_fork_in_child)

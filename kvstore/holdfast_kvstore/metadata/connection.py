@@ -1,0 +1,227 @@
+"""The client's end of one connection of the framed protocol."""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import ssl
+from contextlib import suppress
+from functools import partial
+from threading import RLock
+from time import monotonic
+from typing import Any
+
+from holdfast_kvstore.addresses import split_address
+from holdfast_kvstore.errors import DeadlineExceeded, Unauthenticated, Unavailable
+from holdfast_kvstore.metadata import frames
+from holdfast_kvstore.metadata.calls import Credential, Headers
+from holdfast_kvstore.metadata.frames import Kind
+from holdfast_kvstore.secret import SIGNATURE_HEADER
+from holdfast_kvstore.waiting import in_thread, wait_for_descriptor
+
+NEEDS_TLS = "it accepts only TLS"
+_RECEIVE_BYTES = 64 << 10
+"""More than a TLS record, so that no received bytes wait where `poll` does not see them."""
+_SOCKET_OPTIONS = (
+    (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
+    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 30),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
+)
+
+
+class OnlyGrpcError(Exception):
+    """The member has accepted the connection, but does not know the framed protocol."""
+
+
+class Connection:
+    """Has one user at a time, and any thread may `abort` it. `end_s` is a monotonic deadline.
+
+    Methods raise Unavailable if the connection fails, and DeadlineExceeded.
+    """
+
+    def __init__(self, address: str) -> None:
+        self.address = address
+        self.is_reusable = False
+        """Whether the last call has ended, and the member will take another."""
+        self.is_lost = False
+        self.idle_since_s = 0.0
+        self._lock = RLock()  # Reentrant, because a finalizer may abort.
+        self._socket: socket.socket
+        self._is_open = self._is_aborted = False
+        self._parser = frames.FrameParser()
+        self._headers: Headers | None = None
+        self._signature: str | None = None
+
+    def open(self, tls: ssl.SSLContext | None, end_s: float) -> None:
+        """Connects, and exchanges the prefaces. Raises OnlyGrpcError."""
+        host, port = split_address(self.address)
+        try:
+            self._connect(host, port, end_s)
+            self._exchange_prefaces(tls is not None, end_s)
+            if tls is not None:
+                self._shake_hands(tls, host, end_s)
+        except (OSError, UnicodeError) as error:
+            raise self._lost(error) from None
+
+    def send_call(self, credential: Credential, method: str, request: bytes, end_s: float) -> None:
+        """Starts a call."""
+        self.is_reusable = False
+        data = frames.call_frame(method, request, end_s - monotonic())
+        if (headers := credential.headers(frames.SIGNED_NAME, b"")) != self._headers:
+            self._headers, named = headers, dict(headers)
+            if SIGNATURE_HEADER in named:  # The member verifies only a connection's first one.
+                named[SIGNATURE_HEADER] = self._signature = (
+                    self._signature or named[SIGNATURE_HEADER]
+                )
+            data = frames.headers_frame(named) + data
+        try:
+            self._send(data, end_s)
+        except ConnectionError:
+            pass  # The member may have said why it closed the connection, and `receive` finds out.
+        except OSError as error:
+            raise self._lost(error) from None
+
+    def receive(self, end_s: float) -> tuple[Kind, bytes]:
+        """Returns the next reply or item of the call, or raises the member's error."""
+        parser = self._parser
+        try:
+            while (found := parser.take()) is None:
+                if not (data := self._receive(_RECEIVE_BYTES, end_s)):
+                    raise self._lost("it closed the connection")
+                parser.feed(data)
+            kind = found[0]
+            if kind is Kind.REPLY or kind is Kind.BUSY_REPLY or kind is Kind.ITEM:
+                self.is_reusable = kind is not Kind.ITEM
+                return found
+            if kind is not Kind.ERROR:
+                raise frames.FrameError(f"it responded with a frame of type {kind.name}")
+            refusal = frames.parse_error(found[1])
+        except (OSError, frames.FrameError) as error:
+            raise self._lost(error) from None
+        self.is_reusable = not isinstance(refusal, Unauthenticated)
+        try:
+            raise refusal
+        finally:
+            del refusal  # Its traceback holds this frame.
+
+    def has_hung_up(self) -> bool:
+        """Returns whether the member has closed this idle connection."""
+        poller = select.poll()
+        poller.register(self._socket, select.POLLRDHUP)
+        return bool(poller.poll(0))
+
+    def abort(self) -> None:
+        """Makes the present wait and every later one fail at once."""
+        with self._lock:
+            self._is_aborted = True
+            if self._is_open:
+                with suppress(OSError):
+                    # The method of a TLS socket would also take the TLS layer from its user.
+                    socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """Frees the socket. The member notices even if a forked process has a copy of it."""
+        with self._lock:
+            self.abort()
+            self.drop()
+
+    def drop(self) -> None:
+        """Frees this process's copy of the socket. It takes no lock, so a forked child may."""
+        if self._is_open:
+            self._is_open = False
+            self._socket.close()
+
+    def _connect(self, host: str, port: int, end_s: float) -> None:
+        targets, code = self._resolve(host, port, end_s), 0
+        for index, (family, *_, target) in enumerate(targets):
+            with self._lock:
+                self.drop()
+                self._socket, self._is_open = socket.socket(family), True
+            self._socket.setblocking(False)
+            for option in _SOCKET_OPTIONS:
+                self._socket.setsockopt(*option)
+            self._socket.connect_ex(target)
+            left = len(targets) - index
+            self._wait(monotonic() + (end_s - monotonic()) / left, to_write=True)
+            if code := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                continue
+            with suppress(OSError):  # The wait has timed out, or there is no route.
+                self._socket.getpeername()
+                return
+        if monotonic() >= end_s:
+            raise self._timed_out()
+        raise self._lost(os.strerror(code) if code else "there is no route to it")
+
+    def _resolve(self, host: str, port: int, end_s: float) -> list[Any]:
+        resolve = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
+        with suppress(socket.gaierror):
+            return resolve(flags=socket.AI_NUMERICHOST)
+        try:
+            return in_thread(resolve, end_s - monotonic())
+        except TimeoutError:
+            raise self._lost("its name was not resolved in time") from None
+
+    def _exchange_prefaces(self, uses_tls: bool, end_s: float) -> None:
+        ours, theirs = frames.TLS_PREFACE if uses_tls else frames.PLAIN_PREFACE, b""
+        with suppress(ConnectionError):
+            self._send(ours, end_s)
+            while (left := frames.PREFACE_BYTES - len(theirs)) and (
+                data := self._receive(left, end_s)
+            ):
+                theirs += data
+        if theirs == ours:
+            return
+        if theirs == frames.TLS_PREFACE:
+            raise self._lost(NEEDS_TLS)
+        if theirs == frames.PLAIN_PREFACE:
+            raise self._lost("it does not use TLS, but this client was given a CA certificate")
+        raise OnlyGrpcError
+
+    def _shake_hands(self, tls: ssl.SSLContext, host: str, end_s: float) -> None:
+        with self._lock:
+            self._socket = secured = tls.wrap_socket(
+                self._socket, server_hostname=host, do_handshake_on_connect=False
+            )
+        while True:
+            try:
+                return secured.do_handshake()
+            except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
+                self._wait(end_s, to_write=isinstance(error, ssl.SSLWantWriteError))
+
+    def _send(self, data: bytes, end_s: float) -> None:
+        rest: bytes | memoryview = data
+        while True:
+            try:
+                if (sent := self._socket.send(rest)) == len(rest):
+                    return
+                rest = memoryview(rest)[sent:]
+            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
+                self._wait(end_s, to_write=not isinstance(error, ssl.SSLWantReadError))
+
+    def _receive(self, nbytes: int, end_s: float) -> bytes:
+        while True:
+            self._wait(end_s)
+            try:
+                return self._socket.recv(nbytes)
+            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+                continue
+
+    def _wait(self, end_s: float, *, to_write: bool = False) -> None:
+        if self._is_aborted:
+            raise self._lost("the call was cancelled")
+        if (left_s := end_s - monotonic()) <= 0:
+            raise self._timed_out()
+        wait_for_descriptor(self._socket.fileno(), left_s, to_write=to_write)
+
+    def _timed_out(self) -> DeadlineExceeded:
+        return DeadlineExceeded(f"metadata node {self.address} did not respond in time")
+
+    def _lost(self, cause: object) -> Unavailable:
+        self.is_lost = True
+        return Unavailable(
+            f"the connection to metadata node {self.address} failed: {cause}",
+            reason=Unavailable.UNREACHED,
+        )

@@ -1,0 +1,160 @@
+"""One client's connections of the framed protocol, and the calls on them."""
+
+from __future__ import annotations
+
+import ssl
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from threading import RLock
+from time import monotonic
+
+from holdfast_kvstore.errors import Closed, HoldfastError, Internal
+from holdfast_kvstore.metadata.calls import CLOSED_MEANWHILE, Credential, Method, Reply
+from holdfast_kvstore.metadata.connection import Connection
+from holdfast_kvstore.metadata.frames import Kind
+
+_IDLE_MAX = 16
+"""The idle connections that are kept for each member."""
+_IDLE_S_MAX = 60.0
+_STREAM_GRACE_S = 0.25
+"""A member ends a stream at its deadline. Waiting for that keeps the connection usable."""
+
+
+class Pool:
+    """Each call has a connection to itself, and does its own I/O. Thread-safe.
+
+    Methods raise OnlyGrpcError, Closed, and the errors of `Connection`.
+    """
+
+    def __init__(self, credential: Credential, tls: ssl.SSLContext | None) -> None:
+        self._credential = credential
+        self._tls = tls
+        self._lock = RLock()  # Reentrant, because a finalizer may end a call.
+        self._idle: dict[str, deque[Connection]] = defaultdict(deque)
+        self._busy: set[Connection] = set()
+        self._is_closed = False
+
+    def call(self, address: str, method: str, request: bytes, end_s: float) -> tuple[bytes, bool]:
+        """Returns the response, and whether the member is busy."""
+        while True:
+            connection, is_new = self._take(address, end_s)
+            try:
+                connection.send_call(self._credential, method, request, end_s)
+                kind, body = connection.receive(end_s)
+                if kind is Kind.ITEM:
+                    raise Internal(f"metadata node {address} responded to {method} with a stream")
+                return body, kind is Kind.BUSY_REPLY
+            except HoldfastError:
+                if is_new or not connection.is_lost:
+                    raise
+                self._close_idle(address)  # The member has closed it, and probably the others.
+            finally:
+                self.give_back(connection)
+
+    def stream(
+        self, address: str, method: Method[Reply], request: bytes, connect_s: float, life_s: float
+    ) -> FramedWatch[Reply]:
+        """Starts a streaming call that lasts for up to `life_s`."""
+        connection, _ = self._take(address, monotonic() + connect_s, must_be_alive=True)
+        try:
+            end_s = monotonic() + life_s
+            connection.send_call(self._credential, method.path, request, end_s)
+        except BaseException:
+            self.give_back(connection)
+            raise
+        return FramedWatch(self, connection, method, end_s + _STREAM_GRACE_S)
+
+    def give_back(self, connection: Connection) -> None:
+        """Ends the use of a connection. It is closed unless its call has ended."""
+        connection.idle_since_s = now_s = monotonic()
+        with self._lock:
+            self._busy.discard(connection)
+            idle = self._idle[connection.address]
+            if connection.is_reusable and not self._is_closed:
+                idle.append(connection)
+            else:
+                connection.close()
+            while len(idle) > _IDLE_MAX or (idle and now_s - idle[0].idle_since_s > _IDLE_S_MAX):
+                idle.popleft().close()
+
+    def close(self) -> None:
+        """Ends the calls in progress, and closes every connection."""
+        with self._lock:
+            self._is_closed = True
+            for connection in list(self._busy):
+                connection.abort()
+            for address in list(self._idle):
+                self._close_idle(address)
+
+    def after_fork_in_child(self) -> None:
+        """Leaves the connections to the parent."""
+        for connections in (self._busy, *self._idle.values()):
+            for connection in connections:
+                connection.drop()
+        self._lock, self._idle, self._busy = RLock(), defaultdict(deque), set()
+
+    def _take(
+        self, address: str, end_s: float, *, must_be_alive: bool = False
+    ) -> tuple[Connection, bool]:
+        """Returns a connection, and whether it is new."""
+        with self._lock:
+            if self._is_closed:
+                raise Closed(CLOSED_MEANWHILE)
+            idle = self._idle[address]
+            while must_be_alive and idle and idle[-1].has_hung_up():
+                idle.pop().close()
+            is_new = not idle
+            connection = Connection(address) if is_new else idle.pop()
+            self._busy.add(connection)
+        if is_new:
+            try:
+                connection.open(self._tls, end_s)
+            except BaseException:
+                self.give_back(connection)
+                raise
+        return connection, is_new
+
+    def _close_idle(self, address: str) -> None:
+        with self._lock:
+            for connection in self._idle.pop(address, ()):
+                connection.close()
+
+
+class FramedWatch(Iterator[Reply]):
+    """See `Watch`."""
+
+    def __init__(
+        self, pool: Pool, connection: Connection, method: Method[Reply], end_s: float
+    ) -> None:
+        self.address = connection.address
+        self.cancelled = False
+        self._pool = pool
+        self._connection = connection
+        self._method = method
+        self._end_s = end_s
+        self._lock = RLock()
+        self._is_closed = False
+
+    def __iter__(self) -> FramedWatch[Reply]:
+        return self
+
+    def __next__(self) -> Reply:
+        kind, body = self._connection.receive(self._end_s)
+        if kind is not Kind.ITEM:
+            raise StopIteration
+        return self._method.reply.FromString(body)
+
+    def cancel(self) -> None:
+        """See `Watch.cancel`."""
+        with self._lock:
+            self.cancelled = True
+            if not self._is_closed:  # Otherwise the connection may carry another call.
+                self._connection.abort()
+
+    def close(self) -> None:
+        """See `Watch.close`."""
+        with self._lock:
+            was_closed, self._is_closed = self._is_closed, True
+        if not was_closed:
+            self._connection.is_reusable &= not self.cancelled
+            self._pool.give_back(self._connection)

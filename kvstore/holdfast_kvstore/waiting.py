@@ -1,0 +1,215 @@
+"""Waits that block a thread, but only suspend a call that runs on an event loop.
+
+Code that waits through this module is written once and has both forms. Called directly, it blocks.
+Under `await on_loop(...)` it runs in a greenlet on the loop's thread, and each wait gives way to
+the loop's other tasks. Such code must not hold a lock during a wait, or keep state by thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import ExitStack, contextmanager, suppress
+from contextvars import copy_context
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+Result = TypeVar("Result")
+Loop = asyncio.AbstractEventLoop
+
+
+@dataclass(slots=True)
+class _Task:
+    loop: Loop
+    suspend: Callable[[Signal], object]
+    """Returns when the signal is set."""
+    is_interruptible: bool = False
+    held: dict[Slots, ExitStack] = field(default_factory=dict)
+
+
+class _Running(threading.local):
+    task: _Task | None = None
+
+
+_running = _Running()
+
+
+def current_loop() -> Loop | None:
+    """Returns the loop to which waits give way, or None if they block this thread."""
+    return None if (task := _running.task) is None else task.loop
+
+
+async def on_loop(call: Callable[[], Result]) -> Result:
+    """Runs `call` on this loop, in a copy of the caller's context.
+
+    A cancellation takes effect when the call has ended, or waits within `interruptible`.
+    """
+    from greenlet import getcurrent, greenlet  # Blocking callers never load it.
+
+    task, runner = _Task(asyncio.get_running_loop(), getcurrent().switch), greenlet(call)
+    runner.gr_context = copy_context()
+    cancelled: asyncio.CancelledError | None = None
+    try:
+        while True:
+            _running.task = task
+            try:
+                if cancelled is not None and task.is_interruptible:
+                    outcome = runner.throw(asyncio.CancelledError)
+                else:
+                    outcome = runner.switch()
+            finally:
+                _running.task = None
+            if runner.dead:
+                return outcome  # type: ignore[no-any-return]
+            while not outcome.is_set and not (cancelled and task.is_interruptible):
+                try:
+                    await outcome._new_future()
+                except asyncio.CancelledError as error:
+                    cancelled = error
+    finally:
+        for held in task.held.values():
+            held.close()
+        if cancelled is not None:
+            raise cancelled from None
+
+
+@contextmanager
+def interruptible() -> Iterator[None]:
+    """Lets the cancellation of a call on a loop end the waits in this context."""
+    if (task := _running.task) is None:
+        yield
+        return
+    task.is_interruptible = True
+    try:
+        yield
+    finally:
+        task.is_interruptible = False
+
+
+class Signal:
+    """Wakes the caller that has created it, once. Any thread may set it."""
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self._task = _running.task
+        self._thread = threading.get_ident()
+        self._future: asyncio.Future[None] | None = None
+        self._unset = threading.Lock()
+        self._unset.acquire()
+
+    def set(self) -> None:
+        """Ends the wait."""
+        with suppress(RuntimeError):  # It was set before, or the loop is closed.
+            if self._task is None:
+                self.is_set = True
+                self._unset.release()
+            elif threading.get_ident() != self._thread:
+                self._task.loop.call_soon_threadsafe(self._wake)
+            else:
+                self._wake()
+
+    def wait(self, timeout_s: float | None) -> None:
+        """Returns when the signal is set, or after the timeout. It cannot be used again."""
+        if self._task is None:
+            self._unset.acquire(timeout=-1 if timeout_s is None else max(0.0, timeout_s))
+        elif timeout_s is None:
+            self._task.suspend(self)
+        else:
+            timer = self._task.loop.call_later(timeout_s, self._wake)
+            try:
+                self._task.suspend(self)
+            finally:
+                timer.cancel()
+
+    def _wake(self) -> None:
+        self.is_set = True
+        if self._future is not None and not self._future.done():
+            self._future.set_result(None)
+
+    def _new_future(self) -> asyncio.Future[None]:
+        self._future = asyncio.get_running_loop().create_future()
+        return self._future
+
+
+def sleep(seconds: float) -> None:
+    """Pauses the caller."""
+    Signal().wait(seconds)
+
+
+def wait_for_descriptor(descriptor: int, timeout_s: float, *, to_write: bool = False) -> None:
+    """Returns when a descriptor is readable or writable, or after the timeout."""
+    if (task := _running.task) is None:
+        poller = select.poll()
+        poller.register(descriptor, select.POLLOUT if to_write else select.POLLIN)
+        poller.poll(timeout_s * 1000)
+        return
+    loop, ready = task.loop, Signal()
+    (loop.add_writer if to_write else loop.add_reader)(descriptor, ready._wake)
+    try:
+        ready.wait(timeout_s)
+    finally:
+        (loop.remove_writer if to_write else loop.remove_reader)(descriptor)
+
+
+def in_thread(call: Callable[[], Result], timeout_s: float | None = None) -> Result:
+    """Runs what can only block on a new thread. Raises its error, or TimeoutError.
+
+    The loop's executor is not used, because its threads may all be waiting for the caller.
+    """
+    outcome, ended = Future[Result](), Signal()
+
+    def run() -> None:
+        try:
+            outcome.set_result(call())
+        except BaseException as error:
+            outcome.set_exception(error)
+        ended.set()
+
+    context = copy_context()
+    threading.Thread(target=context.run, args=(run,), name="holdfast-call", daemon=True).start()
+    ended.wait(timeout_s)
+    return outcome.result(0)
+
+
+class Slots:
+    """Limits how many calls of each loop do something at once. Threads pass freely.
+
+    Loops share nothing, because a loop that is blocked or stopped would never give its slots back.
+    """
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self._queues: dict[Loop, tuple[set[Signal], deque[Signal]]] = {}
+        """By loop: the holders, and those who wait."""
+
+    @contextmanager
+    def taken(self) -> Iterator[None]:
+        """Holds a slot in this context. Callers get theirs in order."""
+        if (loop := current_loop()) is None:
+            yield
+            return
+        holders, waiters = self._queues.setdefault(loop, (set(), deque()))
+        turn = Signal()
+        try:
+            if len(holders) < self._count:
+                holders.add(turn)
+            else:
+                waiters.append(turn)
+                turn.wait(None)  # The holders have deadlines.
+            yield
+        finally:
+            (holders if turn in holders else waiters).remove(turn)
+            if waiters and len(holders) < self._count:
+                holders.add(following := waiters.popleft())
+                following.set()
+            elif not holders:
+                del self._queues[loop]
+
+    def take_until_end(self) -> None:
+        """Holds a slot until the call on the loop ends, unless it has one already."""
+        if (task := _running.task) is not None and self not in task.held:
+            task.held.setdefault(self, ExitStack()).enter_context(self.taken())
