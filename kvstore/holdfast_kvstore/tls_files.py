@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
+import ssl
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -110,3 +112,19 @@ def _read(path: Path, what: str) -> bytes:
             return as_utf8(file.read(_FILE_BYTES_MAX))
     except OSError as error:
         raise ConfigInvalid(f"{what} {path} cannot be read: {error.strerror}") from None
+
+
+def server_context(alpn: tuple[str, ...], key: bytes, chain: bytes) -> ssl.SSLContext:
+    """Returns the TLS context of a server with a PEM key and chain. Raises ConfigInvalid."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    if alpn:
+        context.set_alpn_protocols(alpn)
+    # `ssl` reads only files, and this is the text that was validated.
+    with os.fdopen(os.memfd_create("tls"), "wb", buffering=0) as file:
+        file.write(key + b"\n" + chain)
+        try:
+            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        except ssl.SSLError as error:
+            raise ConfigInvalid(f"the certificate file cannot be used: {error}") from None
+    return context

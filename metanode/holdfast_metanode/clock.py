@@ -42,8 +42,8 @@ class SystemClock:
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
     def monotonic_ms(self) -> int:
-        """CLOCK_MONOTONIC, milliseconds."""
-        return time.monotonic_ns() // 1_000_000
+        """CLOCK_BOOTTIME too, because a leader's lease must expire while its machine sleeps."""
+        return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
     def unix_ms(self) -> int:
         """CLOCK_REALTIME, milliseconds."""

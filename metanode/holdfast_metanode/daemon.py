@@ -13,13 +13,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import grpc.aio
 import structlog
 import uvloop
 
-from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition, HoldfastError, Unavailable
+from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Unavailable
 from holdfast_kvstore.metrics_server import MetricsServer
-from holdfast_kvstore.reloading import Reloading, reloading_credentials
+from holdfast_kvstore.reloading import Reloading
 from holdfast_kvstore.request_metrics import RequestMetrics
 from holdfast_kvstore.secret import load_secret
 from holdfast_kvstore.text import printable
@@ -54,7 +53,8 @@ from holdfast_metanode.controller.two_homes import report_two_homes
 from holdfast_metanode.data_key import open_log, unlock
 from holdfast_metanode.metrics import MemberCollector
 from holdfast_metanode.qos.scheduler import OperationScheduler
-from holdfast_metanode.raft.channels import OPTIONS, Channels, TlsFiles
+from holdfast_metanode.raft.channels import Channels, TlsFiles
+from holdfast_metanode.raft.driver import HostDriver
 from holdfast_metanode.raft.host import HostConfig, RaftHost
 from holdfast_metanode.raft.interfaces import TurnReport
 from holdfast_metanode.raft.jobs import ThreadJobs
@@ -64,12 +64,10 @@ from holdfast_metanode.raft.proposer import Proposer
 from holdfast_metanode.raft.requests import Item
 from holdfast_metanode.raft.snapshots import SnapshotLimits
 from holdfast_metanode.raft.start import recover
-from holdfast_metanode.raft.thread import HostThread
+from holdfast_metanode.server.listener import raise_descriptor_limit
+from holdfast_metanode.server.server import Server
 from holdfast_metanode.services.activity import record_history
-from holdfast_metanode.services.interceptor import AuthInterceptor
 from holdfast_metanode.services.key_uses import KeyUses
-from holdfast_metanode.services.registry import Health, add_services
-from holdfast_metanode.services.timing import TimingInterceptor
 from holdfast_native import NativeError, RaftConfig, RaftLogInUseError
 
 _LOG = structlog.get_logger("daemon")
@@ -79,8 +77,6 @@ _HAND_OVER_S = 1.0
 _AUDIT_DRAIN_S = 0.5
 _REPAIRS_MAX = 8
 """After this many repairs, the process leaves the next start to its supervisor."""
-_ADDRESS_IS_OURS = ("grpc.so_reuseport", 0)
-"""Otherwise two members at one address would both start, and each get some of the callers."""
 
 
 class Metanode:
@@ -126,6 +122,7 @@ class Metanode:
         self._machine = StateMachine(self._store)
         self._notifier = WatchNotifier(self._machine)
         self._appends = AppendNotifier()
+        self._driver = HostDriver(self._fail)
         self._host = self._make_host()
         deadline_ms = config.raft.command_deadline_ms
         self._proposer = Proposer(
@@ -136,18 +133,10 @@ class Metanode:
             lambda: tenant_share_bytes(self._store, config),
         )
         self._requests = RequestMetrics()
-        self._thread = HostThread(self._host, self._fatal)
         self._refusals = Aggregator(self._clock)
         self._audit_writer: AuditWriter | None = None
         self._key_uses = KeyUses(self._clock)
-        self._server = grpc.aio.server(
-            interceptors=[
-                TimingInterceptor(self._requests),
-                self._key_uses,
-                AuthInterceptor(self._secret, self._clock, self._machine, self._refusals),
-            ],
-            options=(*OPTIONS, _ADDRESS_IS_OURS),
-        )
+        self._server: Server | None = None
         self._metrics: MetricsServer | None = None
         self.address = ""
         """Where the others reach this member; known after `start`."""
@@ -170,12 +159,13 @@ class Metanode:
                 raft.snapshot_transfer_ms,
                 raft.verify_interval_s * 1000,
             ),
+            raft.lease_reads,
         )
         initial_voters = [member.id for member in config.cluster.initial_members]
         recovered = recover(self._log, self._machine, self._store, initial_voters)
         self._network = PeerNetwork(
             config.member.id, self._peer_addresses, self._channels, self._cluster_id, self._report,
-            self._loop, raft.snapshot_transfer_ms / 1000,
+            raft.snapshot_transfer_ms / 1000,
         )  # fmt: skip
         return RaftHost(
             host_config,
@@ -186,6 +176,7 @@ class Metanode:
             clock=self._clock,
             network=self._network,
             jobs=ThreadJobs(self._executor),
+            syncs=self._driver,
             seed=int.from_bytes(os.urandom(8), "little"),
             address_of=self._peer_addresses.address_of,
             tell=self._tell,
@@ -199,13 +190,7 @@ class Metanode:
         with suppress(HoldfastError):  # a full inbox: the next heartbeat finds out as well
             self._host.submit(item)
 
-    # ------------------------------------------------------------------------ between threads
-
     def _tell(self, report: TurnReport) -> None:
-        with suppress(RuntimeError):  # the loop has ended, and with it everyone who waited
-            self._loop.call_soon_threadsafe(self._heard, report)
-
-    def _heard(self, report: TurnReport) -> None:
         if report.cluster_changed:
             self._learn_members()
             self._notifier.refresh()
@@ -240,16 +225,16 @@ class Metanode:
 
     async def start(self) -> None:
         """Listens and takes part. Raises FailedPrecondition when the address cannot be had."""
-        self.address = self._listen()
         member = self._context()
+        self._server = Server(member, self._tls, self._requests, self._key_uses)
+        self.address = self._server.address
         collector, publisher = Collector(member), EventPublisher(member)
         self._metrics = self._serve_metrics(member, ChainMap(publisher.counts, collector.counts))
-        self._health = add_services(self._server, member)
         self._learn_members()
         self._notifier.refresh()
         self._spawn(ClockWatch(member, self._channels).run())
         await self._server.start()
-        self._thread.start()
+        self._driver.start(self._host)
         join_client = JoinClient(self._channels, self._config.member.id, self.address)
         self._spawn(member.leadership.run())
         self._spawn(Reconciler(member, member.leadership, self.address).run())
@@ -270,29 +255,13 @@ class Metanode:
         self._spawn(Comparison(member, self._channels, self._repaired).run())
         if self._store.damage:
             report_damage(member, self._store.damage)
-        self._spawn(Health(self._health, member).run())
+        self._spawn(self._server.run())
         metrics = "" if self._metrics is None else self._metrics.address
         _LOG.info(
             "listening", address=self.address, id=self._config.member.id, metrics_address=metrics
         )
         if self._config.member.ready_file is not None:
             _write_whole(self._config.member.ready_file, f"{self.address}\n")
-
-    def _listen(self) -> str:
-        listen = self._config.member.listen
-        try:
-            if (tls := self._tls) is None:
-                port = self._server.add_insecure_port(listen)
-            else:
-                self._credentials = reloading_credentials(lambda: tls.current().key_pair)
-                port = self._server.add_secure_port(listen, self._credentials)
-        except RuntimeError as error:
-            # Not ConfigInvalid: after a power cut the address may come up later than this member.
-            raise FailedPrecondition(
-                f"member.listen: cannot listen on {listen}: {error}"
-            ) from error
-        host, _, known = self._config.reached_at.rpartition(":")
-        return f"{host}:{port if known == '0' else known}"
 
     def _context(self) -> MemberContext:
         config = self._config
@@ -369,11 +338,13 @@ class Metanode:
         await self._hand_over()
         self._notifier.close()
         grace_s = self._config.member.stop_deadline_ms / 1000
-        await self._server.stop(min(grace_s / 4, 1.0))
+        self._appends.close()
+        if self._server is not None:
+            await self._server.stop(min(grace_s / 4, 1.0))
         await self._network.close()
         if self._metrics is not None:  # before the store, which it reads
             await asyncio.to_thread(self._metrics.close)
-        stopped = await asyncio.to_thread(self._thread.stop, grace_s / 2)
+        stopped = await self._driver.stop(grace_s / 2)
         self._executor.shutdown(wait=False, cancel_futures=True)
         if stopped:
             self._log.close()
@@ -440,14 +411,15 @@ async def _serve_once(
         await asyncio.gather(failed, return_exceptions=True)
         deadline_s = config.member.stop_deadline_ms / 1000
         if not await asyncio.wait_for(node.stop(), deadline_s) and not asked_to_stop.done():
-            raise Unavailable("the Raft thread of the failed member did not stop: check the disk")
+            raise Unavailable("a sync of the failed member's log did not end: check the disk")
 
 
 def run(config: MetanodeConfig) -> int:
     """Runs the daemon; its exit status. 0: asked to stop, 1: failed, 2: wrong configuration."""
     logs.configure(config.log_level, config.member.id)
     identity.make_files_private()
-    # Host and services share the interpreter: neither waits long for the other.
+    raise_descriptor_limit()
+    # The thread that syncs the log must not wait long for the interpreter.
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     try:
         uvloop.run(serve(config))

@@ -65,8 +65,9 @@ class SimulatedClient:
         if operation.kind == "read":
             sent = member.submit(Read(deadline_ms, done))
         else:
-            data = self._command(operation, member).SerializeToString()
-            sent = member.submit(Proposal(data, deadline_ms, done))
+            command = self._command(operation, member)
+            data, writes_files = command.SerializeToString(), command.HasField("write_files")
+            sent = member.submit(Proposal(data, deadline_ms, done, writes_files))
         if not sent:
             self._world.after(self._world.random.randint(5, 50), lambda: self._retry(attempt))
 

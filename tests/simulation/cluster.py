@@ -6,7 +6,8 @@ from collections.abc import Callable
 from functools import partial
 
 from holdfast_metanode.commands.machine import Applied
-from holdfast_metanode.raft.requests import MemberChange, MemberStep, Proposal
+from holdfast_metanode.raft.requests import LeaderTransfer, MemberChange, MemberStep, Proposal
+from holdfast_metanode.state import levels
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
 from tests.simulation.client import SimulatedClient
@@ -31,6 +32,8 @@ class SimulatedCluster:
         self, seed: int, members: int = 3, clients: int = 4, changing: bool = False
     ) -> None:
         self._changing = changing
+        self.level = levels.VOLUMES if seed % 5 == 0 else levels.LEVEL_MAX
+        """At the lower level, the leader holds no lease and merges no writes."""
         self.world = World(seed)
         self.wires = Wires(self.world)
         self.history = History()
@@ -79,6 +82,10 @@ class SimulatedCluster:
         self._propose_until(
             tenant, lambda: self._everywhere(lambda view: view.tenant_number("t") == 1)
         )
+        self._propose_until(
+            records.Command(raise_level=records.RaiseLevel(level=self.level)),
+            lambda: self._everywhere(lambda view: view.cluster().level == self.level),
+        )
 
     def _propose_until(self, command: records.Command, done: Callable[[], bool]) -> None:
         data = command.SerializeToString()
@@ -121,9 +128,22 @@ class SimulatedCluster:
         if self.world.now_ms >= end_ms:
             return
         draw = self.world.random
-        fault = draw.choice((self._crash, self._crash_all, self._split, self._storm, self._calm))
-        fault()
+        faults = (self._crash, self._crash_all, self._split, self._storm, self._calm)
+        draw.choice(faults)()
+        if draw.random() < 0.5:
+            draw.choice((self._pause_leader, self._transfer))()
         self.world.after(draw.randint(100, 2_500), lambda: self._next_fault(end_ms))
+
+    def leading(self) -> list[SimulatedMember]:
+        return [it for it in self.members if it.host is not None and it.host.role_status.leads]
+
+    def _pause_leader(self) -> None:
+        for member in self.leading():
+            member.pause(self.world.random.randint(100, 2_000))
+
+    def _transfer(self) -> None:
+        for member in self.leading():
+            member.submit(LeaderTransfer(self.world.random.choice(self.members).id, lambda _: None))
 
     def _crash(self) -> None:
         victim = self.world.random.choice(self.members)

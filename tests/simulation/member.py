@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 
 from holdfast_kvstore.errors import Busy
 from holdfast_metanode.commands.machine import Applied, StateMachine
 from holdfast_metanode.raft.host import HostConfig, RaftHost
 from holdfast_metanode.raft.interfaces import TurnReport
-from holdfast_metanode.raft.requests import Item, Received, Unreachable
+from holdfast_metanode.raft.requests import (
+    Item,
+    MemberChange,
+    Proposal,
+    Read,
+    Received,
+    Unreachable,
+)
 from holdfast_metanode.raft.snapshots import SnapshotLimits
 from holdfast_metanode.raft.start import recover
 from holdfast_metanode.store import MemoryDisk, MemoryStore
@@ -52,13 +60,19 @@ class SimulatedMember:
         self._wires = wires
         self._initial_voters = initial_voters
         self._applying = applying
-        self._clock = MemberClock(world, world.random.randint(-5_000, 5_000))
+        self.clock = MemberClock(
+            world, world.random.randint(-5_000, 5_000), world.random.choice((1, 1, 1.3))
+        )
         self._disk = MemoryDisk()
         self._raft_log = RaftMemoryLog()
         self.power_loss = 0.0
         """Probability of losing power at each write."""
         self._life = 0
         self._turn_due = False
+        self._steps: Iterator[None] | None = None
+        self._syncs = _Syncs()
+        self._paused_until_ms = 0
+        self.leased_reads = 0
         self.host: RaftHost | None = None
         self.machine: StateMachine | None = None
 
@@ -84,9 +98,10 @@ class SimulatedMember:
             log=log,
             machine=machine,
             store=store,
-            clock=self._clock,
+            clock=self.clock,
             network=MemberNetwork(self._wires, self.id),
             jobs=_Jobs(self, life),
+            syncs=self._syncs,
             seed=self._world.random.getrandbits(64),
             address_of=lambda member: f"member-{member}",
             tell=TurnReport.tell,
@@ -100,12 +115,33 @@ class SimulatedMember:
             return
         self._wires.detach(self.id)
         self.host = self.machine = None
+        self._steps, self._turn_due, self._paused_until_ms = None, False, 0
+        self._syncs.work.clear()
         self._raft_log.crash()
+
+    def pause(self, duration_ms: int) -> None:
+        """As SIGSTOP. Afterwards it meets what has arrived meanwhile, in any order."""
+        self._paused_until_ms = self._world.now_ms + duration_ms
+
+    def _is_put_off(self, event: Callable[[], object]) -> bool:
+        left_ms = self._paused_until_ms - self._world.now_ms
+        if left_ms > 0:
+            self._world.after(left_ms + self._world.random.randint(0, 3), event)
+        return left_ms > 0
 
     def submit(self, item: Item) -> bool:
         """False when the member does not run or is full: the caller hears nothing."""
         if self.host is None:
             return False
+        if self._is_put_off(lambda: self.submit(item)):
+            return True
+        if isinstance(item, Read) and self.host.may_read_now():  # As `Proposer.read_point`.
+            self.leased_reads += 1
+            item.done(b"")
+            return True
+        if isinstance(item, Read | Proposal | MemberChange):
+            left_ms = item.deadline_ms - self._world.now_ms
+            item = replace(item, deadline_ms=self.clock.monotonic_ms() + left_ms)
         try:
             self.host.submit(item)
         except Busy:
@@ -114,7 +150,7 @@ class SimulatedMember:
         return True
 
     def schedule_turn(self) -> None:
-        if not self._turn_due:
+        if self.host is not None and not self._turn_due:
             self._turn_due = True
             life = self._life
             self._world.after(self._world.random.randint(0, 2), lambda: self._turn(life))
@@ -125,7 +161,7 @@ class SimulatedMember:
             self.schedule_turn()
 
     def unix_ms(self) -> int:
-        return self._clock.unix_ms()
+        return self.clock.unix_ms()
 
     def after(self, delay_ms: int, event: Callable[[], None]) -> None:
         self._world.after(self._world.random.randint(1, delay_ms), event)
@@ -142,13 +178,31 @@ class SimulatedMember:
             self._world.after(TICK_MS, lambda: self._tick(life))
 
     def _turn(self, life: int) -> None:
-        self._turn_due = False
-        if life != self._life or self.host is None:
+        """As `HostDriver`: while a sync takes its time, reads are served and the inbox fills."""
+        if life != self._life or self.host is None or self._is_put_off(lambda: self._turn(life)):
             return
         try:
-            self.host.turn(self.host.inbox.take(0))
+            while self._syncs.work:
+                self._syncs.work.pop()()
+            self._steps = self._steps or self.host.steps(self.host.inbox.take())
+            has_ended = next(self._steps, True)
         except PowerLossError:
             self.crash()
+            return
+        if has_ended:
+            self._steps, self._turn_due = None, False
+            if self.host.inbox:
+                self.schedule_turn()
+        else:
+            self._world.after(self._world.random.choice((0, 1, 5, 30)), lambda: self._turn(life))
+
+
+class _Syncs:
+    def __init__(self) -> None:
+        self.work: list[Callable[[], None]] = []
+
+    def run(self, work: Callable[[], None]) -> None:
+        self.work.append(work)
 
 
 class _Jobs:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from holdfast_metanode.raft.requests import Proposal
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.hidden_rows import HiddenRowScan
 from holdfast_metanode.state.namespace.slices import due_slices
@@ -32,8 +32,6 @@ class NamespaceCluster(SimulatedCluster):
     def found(self) -> None:
         """Also creates the volume "main", and starts garbage collection."""
         super().found()
-        raised = records.Command(raise_level=records.RaiseLevel(level=levels.VOLUMES))
-        self._propose_everywhere(raised, lambda view: view.cluster().level == levels.VOLUMES)
         node = records.JoinNode(tcp_address="127.0.0.1:1", weight=1, takes_durable=True)
         self._propose_everywhere(records.Command(join_node=node), lambda view: view.map().nodes)
         request = ns.VolumeRequest(name="main", redundancy="single", force=True)

@@ -50,10 +50,13 @@ def test_volumes_under_faults(run):
 
 
 def covers_everything(cluster):
-    """Whether a run had a repeated command, collected data, and a success of each command."""
+    """Whether a run had a repeated and a merged command, a read under a lease, collected data, and
+    a success of each command."""
     calls = cluster.history.operations
     succeeded = {call.name for call in calls if not call.result.HasField("failure")}
     commands = {f"{verb}_volume" for verb in ("snapshot", "clone", "rollback", "delete")}
+    if not (cluster.at_most_once.groups and any(it.leased_reads for it in cluster.members)):
+        return False
     return cluster.at_most_once.repeated and cluster.collected_slices and commands <= succeeded
 
 

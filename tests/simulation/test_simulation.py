@@ -12,6 +12,7 @@ import pytest
 
 from holdfast_kvstore.errors import HoldfastError, InvalidArgument
 from holdfast_metanode.raft.requests import Proposal
+from holdfast_metanode.state import levels
 from tests.rounds import rounds
 from tests.simulation.client import NAMES
 from tests.simulation.cluster import SimulatedCluster
@@ -48,6 +49,8 @@ def test_members_under_faults(run: int) -> None:
     check_linearizable(cluster.history, NAMES)
     answered = len(cluster.history.operations) - cluster.history.unanswered
     assert answered >= 20, f"only {answered} operations were answered: nothing was tested"
+    has_leased = any(member.leased_reads for member in cluster.members)
+    assert cluster.level == levels.LEVEL_MAX or not has_leased
 
 
 def test_same_seed_same_history() -> None:

@@ -34,14 +34,17 @@ class World:
 
 
 class MemberClock:
-    """`Clock` of one member: its Unix time is off by some seconds, as clocks are."""
+    """`Clock` of one member: its Unix time is off by some seconds, and its timers run at `rate`."""
 
-    def __init__(self, world: World, skew_ms: int) -> None:
+    def __init__(self, world: World, skew_ms: int, rate: float) -> None:
         self._world = world
         self._skew_ms = skew_ms
+        self.rate = rate
+        self.lost_ms = 0
+        """For how long it has stood still, which a real one must not."""
 
     def monotonic_ms(self) -> int:
-        return self._world.now_ms
+        return int((self._world.now_ms - self.lost_ms) * self.rate)
 
     def unix_ms(self) -> int:
         return 1_800_000_000_000 + self._world.now_ms + self._skew_ms

@@ -46,7 +46,7 @@ class Kind(IntEnum):
     ERROR = 6
     """Ends a call. After an `unauthenticated` one, the server closes the connection."""
     RAFT = 7
-    """From another member, after a call of `Raft/Exchange`: one Raft message."""
+    """From another member, after a call of `Raft/Exchange`: one `RaftBatch`."""
 
 
 _KINDS = {kind.value: kind for kind in Kind}

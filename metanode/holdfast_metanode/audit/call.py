@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 
 from holdfast_kvstore.audit import (
@@ -13,6 +12,7 @@ from holdfast_kvstore.audit import (
     PROTOCOL_PATTERN,
     host_of_peer,
 )
+from holdfast_metanode.auth.connection import Connection
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
 
@@ -21,11 +21,12 @@ _PROTOCOL = re.compile(PROTOCOL_PATTERN)
 
 
 class AuditCall:
-    """The interceptor creates one for each call, and authentication fills in the caller."""
+    """The dispatcher creates one for each call, and authentication fills in the caller."""
 
-    def __init__(self, metadata: Mapping[str, object], peer: Callable[[], str]) -> None:
-        self._metadata = metadata
-        self._peer = peer
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.credential = ("", "")
+        """The tenant's name and the key of a call to a tenants' service, which checks them."""
         self.actor = ""
         """Empty until the caller is authenticated."""
         self.key = ""
@@ -39,8 +40,8 @@ class AuditCall:
 
     def caller(self) -> audit.AuditRecord:
         """Returns a record of the caller and its connection. A batch may have many clients."""
-        protocol = str(self._metadata.get(PROTOCOL_HEADER, ""))
-        address = host_of_peer(self._peer())
+        protocol = self.connection.headers.get(PROTOCOL_HEADER, "")
+        address = host_of_peer(self.connection.peer)
         record = audit.AuditRecord(
             actor=self.actor,
             key=self.key,
@@ -55,7 +56,7 @@ class AuditCall:
     def record(self) -> audit.AuditRecord:
         """Returns a record of the whole call, without an outcome."""
         record = self.caller()
-        set_client_address(record, str(self._metadata.get(CLIENT_ADDRESS_HEADER, "")))
+        set_client_address(record, self.connection.headers.get(CLIENT_ADDRESS_HEADER, ""))
         if self.act is not None:
             record.MergeFrom(self.act)
         return record

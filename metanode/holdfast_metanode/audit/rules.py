@@ -1,6 +1,6 @@
 """Decorators with which every RPC handler declares whether its calls are audited.
 
-The interceptor writes the audit records from these declarations. Denied access is always audited.
+The dispatcher writes the audit records from these declarations. Denied access is always audited.
 """
 
 from __future__ import annotations

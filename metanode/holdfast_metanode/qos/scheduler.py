@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -11,6 +12,7 @@ from holdfast_kvstore.qos.shares import DemandTable
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.qos.fair_gate import Entry, FairGate
 from holdfast_metanode.qos.operation_limit import OperationLimit
+from holdfast_metanode.qos.read_gate import ReadGate, overloaded
 from holdfast_proto import meta_pb2 as pb
 
 EXCHANGE_INTERVAL_S = 0.5
@@ -39,6 +41,7 @@ class OperationScheduler:
         self._limits: dict[int, OperationLimit] = {}
         self._used_ms: dict[int, int] = {}
         self._throttled_calls: dict[int, int] = {}
+        self.reads = ReadGate()
         self.members = 1
         """The number of members that share each limit."""
         self.demands = DemandTable(round(4000 * EXCHANGE_INTERVAL_S))
@@ -73,6 +76,11 @@ class OperationScheduler:
                 raise _over_limit(bucket.limit)
             await asyncio.sleep(min(wait_s + 0.001, _RECHECK_S))
 
+    def charge(self, tenant: int, operations: int) -> None:
+        """Counts work that turned out to be more than was taken. It delays the next calls."""
+        if (bucket := self._limits.get(tenant)) is not None:
+            bucket.reserve(operations, math.inf, self._clock.monotonic_ms())
+
     def refund(self, tenant: int, operations: int) -> None:
         """Gives back operations that were taken and not run."""
         if (bucket := self._limits.get(tenant)) is not None:
@@ -86,7 +94,7 @@ class OperationScheduler:
         now_ms = self._clock.monotonic_ms()
         calls, waited_ms = self._gate.backlog(tenant, now_ms)
         if calls >= _WAITING_CALLS_MAX or (calls and waited_ms > 500 * wait_s_max):
-            raise _overloaded()
+            raise overloaded()
         entry = Entry(tenant, weight, _CALL_COST + operations, now_ms)
         started = self._turns[entry] = asyncio.Event()
         self._gate.add(entry)
@@ -96,7 +104,7 @@ class OperationScheduler:
                 try:
                     await asyncio.wait_for(started.wait(), wait_s_max)
                 except TimeoutError:
-                    raise _overloaded() from None
+                    raise overloaded() from None
             yield
         finally:
             del self._turns[entry]
@@ -131,12 +139,5 @@ class OperationScheduler:
 def _over_limit(limit: int) -> Busy:
     return Busy(
         f"the tenant has reached its limit of {limit} metadata operations per second: retry later",
-        reason=Busy.THROTTLED,
-    )
-
-
-def _overloaded() -> Busy:
-    return Busy(
-        "the metadata node is overloaded, and the tenant has used its share: retry later",
         reason=Busy.THROTTLED,
     )

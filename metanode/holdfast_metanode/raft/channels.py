@@ -1,19 +1,31 @@
-"""gRPC channels to other members: options, TLS, signed calls."""
+"""Connections to other members, framed or gRPC: options, TLS, signed calls."""
 
 from __future__ import annotations
 
+import asyncio
 import os
+import socket
+import ssl
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 import grpc
 import grpc.aio
 import msgpack
 
+from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.errors import ConfigInvalid, Corrupt, HoldfastError, Unavailable, from_wire
+from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.reloading import Reloading
 from holdfast_kvstore.secret import NONCE_BYTES, Secret, body_digest, sign
-from holdfast_kvstore.tls_files import is_signed_by, read_certificates, read_private_key
+from holdfast_kvstore.tls_files import (
+    is_signed_by,
+    only_certificates,
+    read_certificates,
+    read_private_key,
+    server_context,
+)
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.config import TlsSection
 
@@ -36,9 +48,21 @@ OPTIONS = (
     ("grpc.min_reconnect_backoff_ms", 2_000),
 )
 """Of every channel and server of the metadata cluster."""
+_CONNECT_S = 5.0
+_PROBE_S = 10
+_SILENCE_MS_MAX = 30_000
 
 
-@dataclass(frozen=True, slots=True)
+def tune(connection: socket.socket) -> None:
+    """Sends small writes at once, and has the kernel end a connection whose peer is gone."""
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _PROBE_S)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _PROBE_S)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _SILENCE_MS_MAX)
+
+
+@dataclass(frozen=True)
 class TlsFiles:
     """Content of the PEM files."""
 
@@ -70,6 +94,19 @@ class TlsFiles:
         """For the listening side."""
         return self.key, self.certificate
 
+    @cached_property
+    def server_context(self) -> ssl.SSLContext:
+        """For the listening side of framed connections."""
+        return server_context((), self.key, self.certificate)
+
+    @cached_property
+    def client_context(self) -> ssl.SSLContext:
+        """For the calling side of framed connections."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # As gRPC does.
+        context.load_verify_locations(cadata=only_certificates(self.authority).decode())
+        return context
+
     def channel_credentials(self) -> grpc.ChannelCredentials:
         """For the calling side."""
         return grpc.ssl_channel_credentials(self.authority)
@@ -82,6 +119,33 @@ class Channels:
         self._secret = secret
         self._clock = clock
         self._tls = tls
+
+    async def open_framed(
+        self, address: str
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter] | None:
+        """Returns a connection with its signature sent, or None if the member has only gRPC.
+
+        Raises OSError and Unavailable.
+        """
+        host, port = split_address(address)
+        own = frames.PLAIN_PREFACE if self._tls is None else frames.TLS_PREFACE
+        async with asyncio.timeout(_CONNECT_S):
+            reader, writer = await asyncio.open_connection(host, port)
+            try:
+                tune(writer.get_extra_info("socket"))
+                writer.write(own)
+                if (preface := await _read_preface(reader)) != own:
+                    if preface in (frames.PLAIN_PREFACE, frames.TLS_PREFACE):
+                        raise Unavailable("only one of the two members uses TLS")
+                    writer.transport.abort()
+                    return None
+                if self._tls is not None:
+                    await writer.start_tls(self._tls.current().client_context, server_hostname=host)
+            except BaseException:
+                writer.transport.abort()
+                raise
+        writer.write(frames.headers_frame(dict(self.signed(frames.SIGNED_NAME, None))))
+        return reader, writer
 
     def open_async(self, address: str) -> grpc.aio.Channel:
         """A channel for the event loop that is running."""
@@ -112,6 +176,13 @@ class Channels:
             os.urandom(NONCE_BYTES),
         )
         return ((_SIGNATURE, credential),)
+
+
+async def _read_preface(reader: asyncio.StreamReader) -> bytes:
+    try:
+        return await reader.readexactly(frames.PREFACE_BYTES)
+    except (asyncio.IncompleteReadError, ConnectionResetError):
+        return b""
 
 
 def error_of(error: grpc.RpcError | grpc.aio.AioRpcError) -> HoldfastError:

@@ -1,14 +1,16 @@
 """One metadata member: messages, proposals and reads in; synced log, messages, applied state out.
 
-`turn` is one round on one thread. Everything that gathered in the inbox since the last one goes
-into the core at once, so that one sync of the log covers all of it. Production drives it from
-`HostThread`, the simulation calls it with a simulated clock, network and disk.
+A turn is one round. Everything that has gathered in the inbox since the last one goes into the core
+at once, so that one sync of the log covers all of it. In production `HostDriver` runs the turns on
+the event loop; the simulation runs them with a simulated clock, network and disk.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 
 import structlog
 
@@ -24,6 +26,7 @@ from holdfast_metanode.clock import Clock
 from holdfast_metanode.commands.machine import Applied, StateMachine
 from holdfast_metanode.raft.inbox import Inbox
 from holdfast_metanode.raft.interfaces import Jobs, Log, Network, RoleStatus, TurnReport
+from holdfast_metanode.raft.lease import Lease
 from holdfast_metanode.raft.outbox import Outbox
 from holdfast_metanode.raft.requests import (
     CheckpointRead,
@@ -42,6 +45,8 @@ from holdfast_metanode.raft.requests import (
 from holdfast_metanode.raft.snapshots import SnapshotLimits, Snapshots
 from holdfast_metanode.raft.transfer import checkpoint_of
 from holdfast_metanode.raft.waiters import EntryWaiters, ReadWaiters
+from holdfast_metanode.raft.write_groups import GROUP_BYTES_MAX, grouped
+from holdfast_metanode.state import levels
 from holdfast_metanode.store.interface import Store
 from holdfast_native import (
     ConfigurationChangeError,
@@ -57,6 +62,7 @@ from holdfast_native import (
     RaftMessage,
     RaftMessageError,
     RaftRecovered,
+    RaftSnapshot,
     RaftStatus,
 )
 from holdfast_proto import command_pb2 as records
@@ -77,14 +83,14 @@ class HostConfig:
     tick_ms: int
     inbox_items_max: int
     snapshots: SnapshotLimits
+    lease_reads: bool = True
 
 
 class RaftHost:
-    """Owns the core. All but `submit`, `receive`, `unreachable`, `role_status` and `stop` belongs
-    to the thread that calls `turn`.
+    """Owns the core. Used on one thread.
 
-    `address_of` names a member's `host:port` for NotLeader. `tell` gets a `TurnReport` after a
-    turn that had something to tell, and calls its `tell` on whatever thread the callers live on.
+    `address_of` names a member's `host:port` for NotLeader. `tell` gets a `TurnReport` whenever
+    there is something to tell. `syncs` runs one synced write of the log at a time.
     """
 
     def __init__(
@@ -98,18 +104,20 @@ class RaftHost:
         clock: Clock,
         network: Network,
         jobs: Jobs,
+        syncs: Jobs,
         seed: int,
         address_of: Callable[[int], str | None],
         tell: Callable[[TurnReport], None],
     ) -> None:
         self._config = config
         self._log = log
+        self._syncs = syncs
         self._machine = machine
         self._clock = clock
         self._outbox = Outbox(network)
         self._address_of = address_of
         self._tell = tell
-        self._applied = machine.applied().index
+        self._applied = self._commit = machine.applied().index
         self._core = RaftCore(config.raft, recovered, applied=self._applied, seed=seed)
         self.inbox = Inbox(config.inbox_items_max)
         self._entries = EntryWaiters()
@@ -118,7 +126,6 @@ class RaftHost:
             config.raft.member_id,
             config.snapshots,
             self._core,
-            log,
             store,
             network,
             jobs,
@@ -128,6 +135,12 @@ class RaftHost:
         present = {*known.voters, *known.voters_outgoing, *known.learners, *known.learners_next}
         with machine.view() as view:
             self._former = view.former_members() - present
+        self._lease = Lease(config.raft.election_ticks, config.tick_ms)
+        if recovered.term > 1:
+            self._lease.promise(clock.monotonic_ms())
+        self._are_members_current = False
+        """Whether all members keep the promises of `Lease` and know groups of writes."""
+        self._note_level()
         if known.voters == (config.raft.member_id,):
             self._core.campaign()  # nobody else could lead
         self._ticked_at_ms = clock.monotonic_ms()
@@ -140,11 +153,17 @@ class RaftHost:
         self.status: RaftStatus = self._core.status()
         """As of the last tick; any thread reads it."""
 
-    # ------------------------------------------------------------------------ any thread
-
     def submit(self, item: Item) -> None:
         """Queues a request; its `done` is told once. Raises Busy."""
         self.inbox.put(item)
+
+    def may_read_now(self) -> bool:
+        """Returns whether the local state is known to hold everything that anybody has seen."""
+        return self._applied >= self._commit and self._holds_lease()
+
+    def _holds_lease(self) -> bool:
+        core = self._core
+        return core.is_leader and self._lease.holds(core.term, self._clock.monotonic_ms())
 
     @property
     def role_status(self) -> RoleStatus:
@@ -168,20 +187,32 @@ class RaftHost:
         """Syncs of the log since it was opened."""
         return self._log.sync_count
 
-    # ------------------------------------------------------------------------ the host's thread
+    # ------------------------------------------------------------------------ turns
 
-    def turn(self, items: Sequence[Item]) -> None:
-        """Takes `items`, lets time pass, and does everything that follows from both.
+    def steps(self, items: Sequence[Item]) -> Iterator[None]:
+        """One turn: takes `items`, lets time pass, and does everything that follows from both.
 
-        Raises what makes it impossible to go on: the process must end and recover.
+        It yields to let others run, and must be resumed only once the work that it has given to
+        `syncs` is done. It raises what makes it impossible to go on: the process must end.
         """
+        writes = []
         for item in items:
-            self._take(item)
+            if isinstance(item, Proposal) and item.writes_files and self._are_members_current:
+                writes.append(item)
+            elif isinstance(item, CheckpointTaken):
+                compaction = self._snapshots.taken(item.checkpoint, self._clock.monotonic_ms())
+                if compaction is not None:
+                    self._syncs.run(partial(self._log.compact_to, compaction))
+                    yield
+            else:
+                self._take(item)
+        for proposal in grouped(writes):
+            self._propose(proposal)
         self._pass_time()
         self._ask_reads()
         while (effects := self._core.ready()) is not None:
-            self._carry_out(effects)
-        self._apply_if_due()
+            yield from self._carry_out(effects)
+        yield from self._apply_if_due()
         self._snapshots.settle()
         self._outcomes.extend(self._reads.take(self._applied))
         now_ms = self._clock.monotonic_ms()
@@ -203,6 +234,7 @@ class RaftHost:
         """No turn follows: this member does not lead, and whoever waits hears that the outcome is
         unknown."""
         self._role_status = replace(self._role_status, role="follower", leader=None)
+        self._lease.forfeit(self._core.term)
         self._outcomes.extend(self._entries.end())
         self._outcomes.extend(self._reads.end())
         self._report()
@@ -214,6 +246,8 @@ class RaftHost:
                     self._step(data)
             case Proposal():
                 self._propose(item)
+            case Read() if self._holds_lease():
+                self._reads.serve_at(self._commit, item)
             case Read():
                 self._reads.add(item)
             case MemberChange():
@@ -223,8 +257,6 @@ class RaftHost:
             case Unreachable():
                 self._core.report_unreachable(item.member_id)
                 self._snapshots.unreachable(item.member_id)
-            case CheckpointTaken():
-                self._snapshots.taken(item.checkpoint, self._clock.monotonic_ms())
             case CheckpointWanted():
                 if item.index_min <= self._applied:
                     self._snapshots.take(self._clock.monotonic_ms())
@@ -241,9 +273,14 @@ class RaftHost:
             if message.sender in self._former:
                 # Members that were given up for lost could elect a leader of their own.
                 return
-            if message.kind == "snapshot" and not fetched:
+            kind, now_ms = message.kind, self._clock.monotonic_ms()
+            if kind == "heartbeat" and message.term >= self._core.term:
+                self._lease.promise(now_ms)
+            if kind == "snapshot" and not fetched:
                 self._snapshots.fetch(message)
-            else:
+            elif kind == "read_index" and self._holds_lease():
+                self._core.step_leased(data)
+            elif not self._lease.forbids(message, now_ms):
                 self._core.step(data)
         except RaftMessageError as error:
             _LOG.warning("raft message refused", error=str(error))
@@ -312,6 +349,11 @@ class RaftHost:
         self._snapshots.tick(now_ms)
         self.status = self._core.status()
         self._outbox.choose_majority(self.status)
+        if self._core.is_leader and self._are_members_current and self._config.lease_reads:
+            context = self._lease.renewal(self._core.term, now_ms)
+            if context is not None:
+                with suppress(LeaderNotReadyError, ProposalDroppedError):
+                    self._core.read_index(context)
 
     def _ask_reads(self) -> None:
         context = self._reads.next_round(self._clock.monotonic_ms())
@@ -324,57 +366,95 @@ class RaftHost:
 
     # ------------------------------------------------------------------------ effects
 
-    def _carry_out(self, effects: RaftEffects) -> None:
+    def _carry_out(self, effects: RaftEffects) -> Iterator[None]:
         now_ms, committed = self._clock.monotonic_ms(), effects.committed
-        self._note_snapshots(effects.messages)
+        if self._core.is_leader:
+            self._commit = self._core.status().commit  # Before any follower can learn it.
+        self._note_sent(effects.messages)
         self._outbox.send_or_hold(effects, now_ms)
-        snapshot = effects.snapshot
-        if snapshot is not None:
+        if effects.snapshot is not None:
             # The state first: a crash in between finds it ahead of the log and moves the log up.
-            checkpoint = checkpoint_of(records.CheckpointDescriptor.FromString(snapshot.data))
-            self._machine.install(checkpoint)
-            self._snapshots.installed(checkpoint)
-            self._applied, self._unapplied = snapshot.index, []
-            self._moved = True
-            self._outcomes.extend(self._entries.skip_to(snapshot.index))
-        self._log.persist(effects)
-        self._note_snapshots(effects.messages_after_persist)
-        self._outbox.send(effects.messages_after_persist)
-        self._core.advance(effects.number)
-        for context, index in effects.read_states:
-            self._reads.answered(context, index)
+            self._install(effects.snapshot)
         if not self._unapplied:
             self._apply_at_ms = now_ms + _FOLLOWER_APPLY_MS
         self._unapplied += committed
         if any(entry.kind == "configuration" for entry in committed):
             self._apply_at_ms = 0
-        self._apply_if_due()
+        if effects.must_sync or effects.snapshot is not None:
+            self._syncs.run(partial(self._log.persist, effects))
+            # Committed entries were synced before, and the core takes no input until `advance`.
+            if self._core.is_leader and self._unapplied and self._apply_at_ms:
+                self._apply_some()
+                self._report()
+            yield
+        else:
+            self._log.persist(effects)
+        self._note_sent(effects.messages_after_persist)
+        self._outbox.send(effects.messages_after_persist)
+        self._core.advance(effects.number)
+        for context, index in effects.read_states:
+            if not self._lease.renew(context):
+                self._reads.answered(context, index)
+        yield from self._apply_if_due()
         for _, index in effects.snapshot_wanted:
             self._snapshots.wanted(index, self._clock.monotonic_ms())
         soft_state = effects.soft_state
         if soft_state is not None:
             _LOG.info("raft role changed", role=soft_state.role, leader=soft_state.leader)
 
-    def _note_snapshots(self, messages: Sequence[RaftMessage]) -> None:
-        for message in messages:
-            if message.kind == "snapshot":
-                self._snapshots.sent(message.to, self._clock.monotonic_ms())
+    def _install(self, snapshot: RaftSnapshot) -> None:
+        checkpoint = checkpoint_of(records.CheckpointDescriptor.FromString(snapshot.data))
+        self._machine.install(checkpoint)
+        self._machine.cluster_changes += 1
+        self._snapshots.installed(checkpoint)
+        self._applied, self._unapplied = snapshot.index, []
+        self._moved = True
+        self._note_level()
+        self._outcomes.extend(self._entries.skip_to(snapshot.index))
 
-    def _apply_if_due(self) -> None:
+    def _note_sent(self, messages: Sequence[RaftMessage]) -> None:
+        for message in messages:
+            if (kind := message.kind) == "snapshot":
+                self._snapshots.sent(message.to, self._clock.monotonic_ms())
+            elif kind == "timeout_now":
+                self._lease.forfeit(message.term)
+
+    def _note_level(self) -> None:
+        if not self._are_members_current:
+            with self._machine.view() as view:
+                level = view.cluster().level if view.bootstrapped() else 0
+            self._are_members_current = level >= levels.RECOVERY
+
+    def _apply_if_due(self) -> Iterator[None]:
         is_awaited = self._core.is_leader or self._entries or self._reads.await_entries
         if self._unapplied and (is_awaited or self._clock.monotonic_ms() >= self._apply_at_ms):
-            committed, self._unapplied = self._unapplied, []
-            self._apply(committed)
+            self._apply_some()
+            while self._unapplied:
+                self._report()
+                yield
+                self._apply_some()
+        if self._core.applied < self._applied:
+            self._core.advance_apply(self._applied)
 
-    def _apply(self, committed: Sequence[RaftEntry]) -> None:
+    def _apply_some(self) -> None:
+        """Applies the next committed entries in one transaction of bounded size."""
+        count = nbytes = 0
+        while count < len(self._unapplied) and nbytes < GROUP_BYTES_MAX:
+            nbytes += len(self._unapplied[count].data)
+            count += 1
+        committed, self._unapplied = self._unapplied[:count], self._unapplied[count:]
         cluster_changes = self._machine.cluster_changes
         results = self._machine.apply([applied_entry(self._core, entry) for entry in committed])
         for entry, result in zip(committed, results, strict=True):
             self._outcomes.extend(self._entries.take(entry.index, entry.term, result))
+            if entry.kind == "configuration":
+                self._lease.void(self._clock.monotonic_ms())
         self._applied = committed[-1].index
+        self._outcomes.extend(self._reads.take(self._applied))
         self._snapshots.note_applied(committed)
-        self._moved |= self._machine.cluster_changes != cluster_changes
-        self._core.advance_apply(self._applied)
+        if self._machine.cluster_changes != cluster_changes:
+            self._moved = True
+            self._note_level()
 
     def _publish(self) -> None:
         core = self._core

@@ -1,54 +1,47 @@
-"""The bounded queue between everyone and the host's thread."""
+"""The bounded queue of what the host takes in its next turn."""
 
 from __future__ import annotations
 
-import threading
 from collections import deque
+from collections.abc import Callable
 
 from holdfast_kvstore.errors import Busy
 from holdfast_metanode.raft.requests import Item, Received
 
 
 class Inbox:
-    """Many producers, one consumer, which takes all that gathered: that is the group commit."""
+    """The host takes all that has gathered: that is the group commit."""
 
     def __init__(self, items_max: int) -> None:
         self._items_max = items_max
         self._items: deque[Item] = deque()
-        self._ready = threading.Condition()
-        self._woken = False
+        self.wake: Callable[[], None] = lambda: None
+        """Is called after `put`."""
+        self.wake_from_job: Callable[[], None] = lambda: None
+        """Is called after `put_outcome`, on the job's thread."""
+
+    def __len__(self) -> int:
+        return len(self._items)
 
     def put(self, item: Item) -> None:
-        """Raises Busy when full. Raft messages are dropped instead: Raft sends them again."""
-        with self._ready:
-            if len(self._items) >= self._items_max:
-                if isinstance(item, Received):
-                    return
-                raise Busy(
-                    f"the request queue of this metadata member is full ({self._items_max} "
-                    "requests): try again"
-                )
-            self._items.append(item)
-            self._ready.notify()
+        """Raises Busy when full. Raft's messages have as much room again, and are dropped beyond
+        it: Raft sends them again."""
+        if isinstance(item, Received):
+            if len(self._items) >= 2 * self._items_max:
+                return
+        elif len(self._items) >= self._items_max:
+            raise Busy(
+                f"the request queue of this metadata member is full ({self._items_max} "
+                "requests): try again"
+            )
+        self._items.append(item)
+        self.wake()
 
     def put_outcome(self, item: Item) -> None:
-        """Adds the outcome of one of the host's own jobs; there are few, so no bound applies."""
-        with self._ready:
-            self._items.append(item)
-            self._ready.notify()
+        """Adds the outcome of one of the host's jobs, from any thread. No bound applies."""
+        self._items.append(item)
+        self.wake_from_job()
 
-    def wake(self) -> None:
-        """Ends a `take` that waits."""
-        with self._ready:
-            self._woken = True
-            self._ready.notify()
-
-    def take(self, wait_s: float) -> list[Item]:
-        """Everything that is there; waits up to `wait_s` for something."""
-        with self._ready:
-            if not self._items and not self._woken and wait_s > 0:
-                self._ready.wait(wait_s)
-            self._woken = False
-            taken = list(self._items)
-            self._items.clear()
-            return taken
+    def take(self) -> list[Item]:
+        """Returns everything that is there."""
+        return [self._items.popleft() for _ in range(len(self._items))]

@@ -90,6 +90,6 @@ class TurnReport:
     """The topic id and number of each partition that has got records."""
 
     def tell(self) -> None:
-        """Tells each caller; run on the thread that they live on."""
+        """Tells each caller."""
         for done, outcome in self.outcomes:
             done(outcome)

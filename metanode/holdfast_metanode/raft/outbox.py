@@ -1,6 +1,6 @@
 """Sends Raft messages, and briefly holds back those that no commit waits for.
 
-A gRPC message costs far more than a small command does. Two kinds of append therefore wait for
+A message costs its recipient a turn, and often a sync. Two kinds of append therefore wait for
 company: those that only spread the commit index, and small ones to the followers that a majority
 does not need. If a needed follower fails, commits take `DELAY_MS` longer until the next tick shows
 that another one is ahead of it. Raft tolerates any delay, and each member's messages stay in order.

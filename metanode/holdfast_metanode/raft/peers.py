@@ -1,4 +1,4 @@
-"""The members' network over gRPC: one stream to each, messages in batches."""
+"""The members' network: one connection to each, framed, or gRPC to a member of an older release."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import grpc.aio
 import structlog
 
 from holdfast_kvstore.errors import Unavailable
+from holdfast_kvstore.metadata import frames
 from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.raft.peer_addresses import PeerAddresses
 from holdfast_metanode.raft.requests import Item, Unreachable
@@ -25,6 +26,8 @@ _EXCHANGE = "/holdfast.v1.Raft/Exchange"
 _QUEUED_MAX = 4_096
 _BATCH_MESSAGES_MAX = 512
 _BATCH_BYTES_MAX = 8 << 20
+_UNSENT_BYTES_MAX = 1 << 20
+_ADDRESS_CHECK_S = 0.25
 _BACKOFF_S = (0.05, 0.1, 0.2, 0.5)
 _STEADY_S = 2.0
 """A stream that lasted this long begins again with the shortest pause."""
@@ -43,36 +46,30 @@ class PeerNetwork:
         channels: Channels,
         cluster_id: Callable[[], bytes],
         report: Callable[[Item], None],
-        loop: asyncio.AbstractEventLoop,
         stall_s: float = 60.0,
     ) -> None:
         self._member_id = member_id
         self._peer_addresses = peer_addresses
-        self._channels = channels
+        self.channels = channels
         self._cluster_id = cluster_id
         self._known_id = b""
         self._report = report
-        self._loop = loop
         self._peers: dict[int, _Peer] = {}
         self._closed = threading.Event()
         self._downloads = Downloads(channels, stall_s, self._closed)
 
     def send(self, messages: Sequence[RaftMessage]) -> None:
-        """See `Network.send`; from the host's thread."""
-        batch = [(message.to, message.data) for message in messages]
-        try:
-            self._loop.call_soon_threadsafe(self._enqueue, batch)
-        except RuntimeError:  # the loop has ended: so has this member
-            return
-
-    def _enqueue(self, batch: list[tuple[int, bytes]]) -> None:
+        """See `Network.send`; on the event loop."""
         if self._closed.is_set():
             return
-        for member_id, data in batch:
+        batches: dict[int, list[bytes]] = {}
+        for message in messages:
+            batches.setdefault(message.to, []).append(message.data)
+        for member_id, batch in batches.items():
             peer = self._peers.get(member_id)
             if peer is None:
                 peer = self._peers[member_id] = _Peer(self, member_id)
-            peer.put(data)
+            peer.put(batch)
 
     def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
         """See `Network.fetch`; from a job's thread."""
@@ -99,17 +96,9 @@ class PeerNetwork:
             **{"from": self._member_id}, cluster_id=self._known_id, messages=messages
         )
 
-    def open(self, address: str) -> grpc.aio.Channel:
-        """A channel to a member."""
-        return self._channels.open_async(address)
-
     def addresses_of(self, member_id: int) -> tuple[str, ...]:
         """Where a member may listen now, the likeliest address first."""
         return self._peer_addresses.addresses_of(member_id)
-
-    def credential(self) -> tuple[tuple[str, str], ...]:
-        """Metadata of one stream."""
-        return self._channels.signed(_EXCHANGE, None)
 
     def unreachable(self, member_id: int) -> None:
         """A stream broke, or messages could not be queued."""
@@ -123,16 +112,25 @@ class _Peer:
     def __init__(self, network: PeerNetwork, member_id: int) -> None:
         self._network = network
         self._member_id = member_id
-        self._queue: deque[bytes] = deque()
+        # The oldest say least: Raft sends again what is still needed.
+        self._queue: deque[bytes] = deque(maxlen=_QUEUED_MAX)
         self._filled = asyncio.Event()
+        self._transport: asyncio.WriteTransport | None = None
         self._task = asyncio.get_running_loop().create_task(self._run())
 
-    def put(self, data: bytes) -> None:
-        if len(self._queue) >= _QUEUED_MAX:
-            # The oldest say least: Raft sends again what is still needed.
-            self._queue.popleft()
-        self._queue.append(data)
+    def put(self, batch: list[bytes]) -> None:
+        self._queue.extend(batch)
         self._filled.set()
+        self._write()
+
+    def _write(self) -> None:
+        """Passes what is queued to a framed connection, as far as that has room."""
+        transport = self._transport
+        while self._queue and transport is not None and not transport.is_closing():
+            if transport.get_write_buffer_size() > _UNSENT_BYTES_MAX:
+                return
+            batch = self._network.batch_of(self._take())
+            transport.write(frames.frame(frames.Kind.RAFT, batch.SerializeToString()))
 
     async def close(self) -> None:
         self._task.cancel()
@@ -167,12 +165,34 @@ class _Peer:
         # Two tries at each: after a stream that broke, the first is at the likeliest place again.
         address = places[failures // 2 % len(places)]
         limit_s = None if address == places[0] else _SECOND_PLACE_S
-        async with self._network.open(address) as channel, asyncio.timeout(limit_s):
-            await self._stream(places, channel)
+        async with asyncio.timeout(limit_s):
+            if (connection := await self._network.channels.open_framed(address)) is not None:
+                await self._send_frames(places, *connection)
+                return
+            async with self._network.channels.open_async(address) as channel:
+                await self._stream(places, channel)
+
+    async def _send_frames(
+        self, places: tuple[str, ...], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        """Sends until the connection breaks (raises) or the member's address has changed."""
+        writer.write(frames.call_frame(_EXCHANGE, b"", frames.IDLE_S_MAX))
+        self._transport = writer.transport
+        ended = asyncio.ensure_future(_read_refusal(reader))
+        try:
+            while self._network.addresses_of(self._member_id) == places:
+                self._write()
+                await asyncio.wait([ended], timeout=0.01 if self._queue else _ADDRESS_CHECK_S)
+                if ended.done():
+                    raise ended.result()
+        finally:
+            self._transport = None
+            ended.cancel()
+            writer.transport.abort()
 
     async def _stream(self, places: tuple[str, ...], channel: grpc.aio.Channel) -> None:
         """Sends until the stream breaks (raises) or the member's address has changed."""
-        call = RaftStub(channel).Exchange(metadata=self._network.credential())
+        call = RaftStub(channel).Exchange(metadata=self._network.channels.signed(_EXCHANGE, None))
         ended = asyncio.ensure_future(call.code())
         ended.add_done_callback(self._wake)
         try:
@@ -201,6 +221,19 @@ class _Peer:
         if not self._queue:
             self._filled.clear()
         return taken
+
+
+async def _read_refusal(reader: asyncio.StreamReader) -> Exception:
+    """The other member responds only to end the connection."""
+    parser = frames.FrameParser(frames.HEADERS_BYTES_MAX)
+    try:
+        while data := await reader.read(frames.HEADERS_BYTES_MAX):
+            parser.feed(data)
+            if (taken := parser.take()) is not None:
+                return frames.parse_error(taken[1])
+    except (OSError, frames.FrameError) as error:
+        return error
+    return Unavailable("the member has closed the connection")
 
 
 def _told(error: Exception) -> str:

@@ -63,7 +63,8 @@ class Proposer:
 
     async def read_point(self) -> None:
         """Once this returns, the local state holds everything acknowledged before the call."""
-        await self._ask(lambda done: Read(self._deadline(), done), no_leader)
+        if not self._host.may_read_now():
+            await self._ask(lambda done: Read(self._deadline(), done), no_leader)
 
     async def propose(
         self, command: records.Command, client_id: bytes = b"", sequence: int = 0
@@ -80,7 +81,7 @@ class Proposer:
         command.version = level_of(command)
         if command.version > self._level_seen:
             await self._check_level(command)
-        if command.WhichOneof("operation") not in _TIMELESS:
+        if (name := command.WhichOneof("operation")) not in _TIMELESS:
             self._clock.require_certain()
         attach_act(command)
         if (call := CALL.get(None)) is not None and call.tenant is not None:
@@ -89,9 +90,10 @@ class Proposer:
         command.client_id = client_id
         command.sequence = sequence
         command.stamped_at_ms = 0 if self._clock.is_in_doubt else self._clock.unix_ms()
-        data = command.SerializeToString()
+        data, writes_files = command.SerializeToString(), name == "write_files"
         answer = await self._ask(
-            lambda done: Proposal(data, self._deadline(), done), outcome_unknown
+            lambda done: Proposal(data, self._deadline(), done, writes_files),
+            outcome_unknown,
         )
         result = records.Result.FromString(answer)
         if result.WhichOneof("outcome") == "failure":
@@ -135,14 +137,16 @@ class Proposer:
     async def _ask(
         self, request: Callable[[Done], Item], late: Callable[[], HoldfastError]
     ) -> bytes:
-        future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        self._host.submit(request(_Completion(future)))
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[bytes] = loop.create_future()
+        done = _Completion(future)
+        self._host.submit(request(done))
+        # The host ends what is late as well, but not while a sync hangs.
+        timer = loop.call_later(self._deadline_ms / 1000, lambda: done(late()))
         try:
-            # The host ends what is late as well, but not while its own thread hangs.
-            async with asyncio.timeout(self._deadline_ms / 1000):
-                return await future
-        except TimeoutError:
-            raise late() from None
+            return await future
+        finally:
+            timer.cancel()
 
 
 def _not_transferred() -> HoldfastError:

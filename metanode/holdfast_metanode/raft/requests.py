@@ -22,6 +22,8 @@ class Proposal:
     deadline_ms: int
     """On the host's monotonic clock. After it: OutcomeUnknown."""
     done: Done
+    writes_files: bool = False
+    """Whether it is a `write_files`, which may share a command with others."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,10 +11,10 @@ from itertools import accumulate
 import structlog
 
 from holdfast_metanode.raft import transfer
-from holdfast_metanode.raft.interfaces import Jobs, Log, Network
+from holdfast_metanode.raft.interfaces import Jobs, Network
 from holdfast_metanode.raft.requests import CheckpointTaken, Item, SnapshotStaged
 from holdfast_metanode.store.interface import Checkpoint, Store
-from holdfast_native import RaftCore, RaftEntry, RaftMessage
+from holdfast_native import RaftCompaction, RaftCore, RaftEntry, RaftMessage
 from holdfast_proto import command_pb2 as records
 
 _LOG = structlog.get_logger("raft")
@@ -51,7 +51,6 @@ class Snapshots:
         member_id: int,
         limits: SnapshotLimits,
         core: RaftCore,
-        log: Log,
         store: Store,
         network: Network,
         jobs: Jobs,
@@ -60,7 +59,6 @@ class Snapshots:
         self._member_id = member_id
         self._limits = limits
         self._core = core
-        self._log = log
         self._store = store
         self._network = network
         self._jobs = jobs
@@ -132,19 +130,19 @@ class Snapshots:
 
         self._jobs.run(work)
 
-    def taken(self, checkpoint: Checkpoint | None, now_ms: int) -> None:
-        """A checkpoint is durable: only now may the log behind it go. None: it failed."""
+    def taken(self, checkpoint: Checkpoint | None, now_ms: int) -> RaftCompaction | None:
+        """A checkpoint is durable, or has failed. Returns what the log may drop now."""
         self._taking = False
         if checkpoint is None:
             self._retry_at_ms = now_ms + _RETRY_MS
-            return
+            return None
         self._newest_index, self._verify_at_ms = checkpoint.index, None
         self._behind_bytes -= self._taken_bytes
         behind = checkpoint.index - self._keep_entries
-        if behind > 1:
-            self._log.compact_to(self._core.compact(behind))
+        compaction = self._core.compact(behind) if behind > 1 else None
         if self._offered:
             self._offer(checkpoint)
+        return compaction
 
     # ------------------------------------------------------------------------ to others
 

@@ -123,8 +123,12 @@ class ReadWaiters:
         answered = int.from_bytes(context, "big")
         for number in [number for number in self._rounds if number <= answered]:
             for read in self._rounds.pop(number):
-                self._number += 1
-                heapq.heappush(self._served, _Served(index, self._number, read))
+                self.serve_at(index, read)
+
+    def serve_at(self, index: int, read: Read) -> None:
+        """A read may be served once `index` is applied."""
+        self._number += 1
+        heapq.heappush(self._served, _Served(index, self._number, read))
 
     def take(self, applied: int) -> list[Outcome]:
         """Reads that may be served now."""

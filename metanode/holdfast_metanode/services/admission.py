@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from time import monotonic
+from typing import Any
 
 from google.protobuf.descriptor import ServiceDescriptor
 
@@ -16,9 +17,13 @@ from holdfast_metanode.services.audit_admission import check_audit_room
 from holdfast_metanode.services.callers import authenticate
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto import streams_pb2
 
 _Handler = Callable[[Any, Any], Awaitable[Any]]
-_Waiting = TypeVar("_Waiting", bound=Callable[..., Any])
+_READS = (ns.ReadBatch, streams_pb2.FetchRequest)
+"""These may wait for long, so they take their turns at the `ReadGate` alone."""
+_ENTRIES_PER_OPERATION = 32
+"""So many entries of a listing count as one more operation."""
 _UNKNOWN_CALLERS = 0
 """Calls with keys that this member does not know share one flow. Their handlers refuse them."""
 _WAIT_PART = 0.5
@@ -29,42 +34,40 @@ def schedule_calls(service: ServiceDescriptor, servicer: object, member: MemberC
     """Wraps the unary handlers of `servicer`, so that a new RPC cannot be forgotten."""
     for method in service.methods:
         handler = getattr(servicer, method.name)
-        if not method.server_streaming and not hasattr(handler, "schedules_itself"):
+        if not method.server_streaming:
             setattr(servicer, method.name, scheduled(handler, member))
 
 
-def schedules_itself(handler: _Waiting) -> _Waiting:
-    """Marks a handler that waits, and so must hold its turn for only a part of the call."""
-    vars(handler)["schedules_itself"] = True
-    return handler
-
-
 def scheduled(handler: _Handler, member: MemberContext) -> _Handler:
-    """Returns a handler that first waits for the calling tenant's turn."""
+    """Returns a handler that first waits for the calling tenant's limit, and for its turn."""
     scheduler = member.scheduler
     deadline_s_max = member.config.raft.command_deadline_ms / 1000
+
+    def wait_s_max(context: Any) -> float:
+        return _WAIT_PART * min(float(context.deadline_s) - monotonic(), deadline_s_max)
 
     @functools.wraps(handler)
     async def run(request: Any, context: Any) -> Any:
         tenant, qos = _admit(member, request)
         operations = _operations(request)
         counted = operations if qos.max_ops else 0
-
-        def wait_s_max() -> float:
-            return _WAIT_PART * min(context.time_remaining() or deadline_s_max, deadline_s_max)
-
         if counted:
-            await scheduler.take_operations(tenant, qos.max_ops, counted, wait_s_max())
+            await scheduler.take_operations(tenant, qos.max_ops, counted, wait_s_max(context))
         try:
-            weight = qos.weight or WEIGHT_DEFAULT
-            async with scheduler.turn(tenant, weight, operations, wait_s_max()):
+            if isinstance(request, _READS):
                 reply = await handler(request, context)
+            else:
+                weight = qos.weight or WEIGHT_DEFAULT
+                async with scheduler.turn(tenant, weight, operations, wait_s_max(context)):
+                    reply = await handler(request, context)
         except (Busy, NotLeader):
             scheduler.refund(tenant, counted)
             raise
         if counted and isinstance(reply, ns.BatchResults):
             # A batch may end early, and the client sends the rest again.
             scheduler.refund(tenant, counted - len(reply.results))
+            listed = sum(len(it.entries) + len(it.changes) for it in reply.results)
+            scheduler.charge(tenant, listed // _ENTRIES_PER_OPERATION)
         return reply
 
     return run

@@ -21,7 +21,6 @@ from holdfast_metanode.audit.text import cleaned, cleaned_statement
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.segment_files import SegmentFiles
 from holdfast_metanode.services.callers import authenticate, authenticate_writer
-from holdfast_metanode.services.interceptor import TENANT_CALLER
 from holdfast_metanode.state.audit import archive, queries
 from holdfast_metanode.state.audit.logs import POSITION_MAX, log_id, read_head
 from holdfast_metanode.state.audit.search import Search
@@ -146,7 +145,7 @@ class TenantAuditService(_Queries, stubs.TenantAuditServicer):
             if not _settings(view, tenant.number).statements:
                 return audit.AuditAck()
         self._member.require_leader()
-        key, record = TENANT_CALLER.get()[1], CALL.get().record()
+        key, record = CALL.get().credential[1], CALL.get().record()
         record.category, record.action = Category.QUERY, request.action
         record.outcome = "failed" if request.action == "Plan" else "done"
         record.volume = cleaned(request.volume)

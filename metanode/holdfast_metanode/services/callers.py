@@ -10,8 +10,8 @@ from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.sites import LINK_TOKEN
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.auth import api_keys
+from holdfast_metanode.auth.connection import Identity
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.services.interceptor import TENANT_CALLER
 from holdfast_metanode.state.access import Caller, api_key_id, find_access_key
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import accounts_pb2
@@ -30,7 +30,7 @@ SITE_CALLER: ContextVar[tuple[records.TenantRecord, Caller] | None] = ContextVar
 def authenticate(member: MemberContext, view: StateView) -> tuple[records.TenantRecord, Caller]:
     """Returns who makes the present call. Raises Unauthenticated, with the same message for a
     wrong name and a wrong key, and PermissionDenied for a tenant that is suspended."""
-    tenant, caller = SITE_CALLER.get() or _by_key(member, view)
+    tenant, caller = SITE_CALLER.get() or _identify(member, view)
     # The site gateway goes on replicating the data of a suspended tenant.
     if tenant.state != accounts_pb2.TENANT_STATE_ACTIVE and CALL.get().actor != SITE_GATEWAY:
         is_suspended = tenant.state == accounts_pb2.TENANT_STATE_SUSPENDED
@@ -42,16 +42,32 @@ def authenticate(member: MemberContext, view: StateView) -> tuple[records.Tenant
     return tenant, caller
 
 
-def _by_key(member: MemberContext, view: StateView) -> tuple[records.TenantRecord, Caller]:
-    name, key = TENANT_CALLER.get()
+def _identify(member: MemberContext, view: StateView) -> tuple[records.TenantRecord, Caller]:
+    """A connection's key is looked up again after each command that could have revoked it."""
+    call = CALL.get()
+    connection, basis = call.connection, (call.credential, member.machine.cluster_changes)
+    found = connection.identity
+    if found is None or connection.identity_basis != basis or _may_have_expired(member, found):
+        found = connection.identity = _by_key(member, view, *call.credential)
+        connection.identity_basis, connection.is_authenticated = basis, True
+    call.tenant, call.actor, call.key = found.tenant, found.actor, found.key_id
+    return found.tenant, found.caller
+
+
+def _may_have_expired(member: MemberContext, identity: Identity) -> bool:
+    if (key := identity.caller.key) is None:
+        return identity.actor == SITE_GATEWAY
+    return 0 < key.expires_at_ms <= member.clock.unix_ms()
+
+
+def _by_key(member: MemberContext, view: StateView, name: str, key: str) -> Identity:
     view.cluster()
     if (token := split_token(key)) is not None:
         return _by_access_key(member, view, name, *token)
     if key.startswith("hfsite_"):
         LINK_TOKEN.verify(member.secret, key, member.clock.unix_ms() // 1000)
         linked = view.tenant(name)
-        _identify(linked, SITE_GATEWAY, "")
-        return linked, Caller(linked.number, None)
+        return Identity(linked, Caller(linked.number, None), SITE_GATEWAY, "")
     try:
         tenants = [view.tenant(name)] if name else islice(view.tenants(), _SEARCHED_TENANTS_MAX)
     except NotFound:
@@ -59,8 +75,8 @@ def _by_key(member: MemberContext, view: StateView) -> tuple[records.TenantRecor
     for tenant in tenants:
         for stored in tenant.keys:
             if api_keys.matches(key, stored):
-                _identify(tenant, f"tenant:{tenant.name}", api_key_id(stored))
-                return tenant, Caller(tenant.number, None)
+                caller = Caller(tenant.number, None)
+                return Identity(tenant, caller, f"tenant:{tenant.name}", api_key_id(stored))
     if not name:
         raise Unauthenticated(
             "the API key is not known: use an access key, or the key that was shown when the "
@@ -76,21 +92,19 @@ def _by_key(member: MemberContext, view: StateView) -> tuple[records.TenantRecor
 
 def _by_access_key(
     member: MemberContext, view: StateView, name: str, key_id: str, secret: str
-) -> tuple[records.TenantRecord, Caller]:
+) -> Identity:
     record = find_access_key(view.reader, key_id)
     if record is None or not api_keys.matches(secret, record.secret):
         raise Unauthenticated("the access key is not known: it is wrong, revoked or long expired")
     tenant = view.tenant_of_number(record.tenant_number)
     if name not in ("", tenant.name):
         raise Unauthenticated(f"access key {key_id} does not belong to tenant {name!r}")
-    _identify(tenant, f"key:{key_id}", key_id)
-    principal = records.Principal(tenant_number=tenant.number, access_key=key_id)
-    return tenant, Caller.of(view.reader, principal, member.clock.unix_ms())
-
-
-def _identify(tenant: records.TenantRecord, actor: str, key_id: str) -> None:
+    # The record of an expired key's refusal names the key.
     call = CALL.get()
-    call.tenant, call.actor, call.key = tenant, actor, key_id
+    call.tenant, call.actor, call.key = tenant, f"key:{key_id}", key_id
+    principal = records.Principal(tenant_number=tenant.number, access_key=key_id)
+    caller = Caller.of(view.reader, principal, member.clock.unix_ms())
+    return Identity(tenant, caller, call.actor, key_id)
 
 
 async def authenticate_writer(member: MemberContext) -> tuple[records.TenantRecord, Caller]:

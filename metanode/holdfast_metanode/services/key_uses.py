@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
 from itertools import islice
 from typing import Any
 
-import grpc
 import grpc.aio
 import structlog
 
 from holdfast_kvstore.errors import HoldfastError, NotLeader
-from holdfast_metanode.audit.call import CALL
+from holdfast_metanode.audit.call import AuditCall
 from holdfast_metanode.audit.rules import not_audited
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.cluster.context import MemberContext
@@ -25,8 +23,7 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.namespace_pb2_grpc import MemberKeysServicer, MemberKeysStub
 
 _LOG = structlog.get_logger("services")
-_PREFIX = "/holdfast.v1."
-_NOTE = f"{_PREFIX}MemberKeys/NoteKeyUses"
+_NOTE = "/holdfast.v1.MemberKeys/NoteKeyUses"
 _RESOLUTION_MS = 60_000
 """A member notes each key at most once in this time."""
 _INTERVAL_S = 1.0
@@ -35,8 +32,8 @@ _BATCH_MAX = 2000
 _KEYS_MAX = 100_000
 
 
-class KeyUses(grpc.aio.ServerInterceptor):  # type: ignore[misc,unused-ignore]
-    """Must come before the interceptor that authenticates. For one event loop."""
+class KeyUses:
+    """For one event loop."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -44,33 +41,14 @@ class KeyUses(grpc.aio.ServerInterceptor):  # type: ignore[misc,unused-ignore]
         """Monotonic times, the oldest first."""
         self._waiting: dict[str, int] = {}
 
-    async def intercept_service(
-        self,
-        continuation: Callable[[grpc.HandlerCallDetails], Awaitable[Any]],
-        handler_call_details: grpc.HandlerCallDetails,
-    ) -> Any:
-        """Wraps the unary handlers of this project's services; gRPC calls it."""
-        handler = await continuation(handler_call_details)
-        method = str(handler_call_details.method)
-        if handler is None or handler.unary_unary is None or not method.startswith(_PREFIX):
-            return handler
-
-        async def noted(body: bytes, context: Any) -> Any:
-            try:
-                return await handler.unary_unary(body, context)
-            finally:
-                call = CALL.get(None)
-                is_access_key = call is not None and call.actor == f"key:{call.key}"
-                if call and is_access_key and not (call.is_from_gateway and _renews(method, body)):
-                    self._note(call.key)
-
-        return grpc.unary_unary_rpc_method_handler(
-            noted, handler.request_deserializer, handler.response_serializer
-        )
-
-    def _note(self, key_id: str) -> None:
-        now_ms, noted = self._clock.monotonic_ms(), self._noted_ms
+    def note(self, call: AuditCall, method: str, body: bytes) -> None:
+        """Notes the access key of a call that has ended, if it had one."""
+        if not call.actor.startswith("key:"):
+            return
+        key_id, now_ms, noted = call.key, self._clock.monotonic_ms(), self._noted_ms
         if key_id in noted and now_ms - noted[key_id] < _RESOLUTION_MS:
+            return
+        if call.is_from_gateway and _renews(method, body):
             return
         if key_id in self._waiting or len(self._waiting) < _KEYS_MAX:
             self._waiting[key_id], noted[key_id] = self._clock.unix_ms(), now_ms

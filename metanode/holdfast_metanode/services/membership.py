@@ -15,7 +15,7 @@ from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.updates import NodeUpdates
 from holdfast_metanode.services.admin import whole_weight
-from holdfast_metanode.services.interceptor import SIGNATURE
+from holdfast_metanode.services.dispatcher import SIGNATURE
 from holdfast_metanode.services.refusals import count_reported
 from holdfast_metanode.state import levels, recovery
 from holdfast_metanode.state.flash_marks import describe_flash
@@ -89,10 +89,12 @@ class MembershipService(MembershipServicer):
             node = view.map().node(node_id)
         except NotFound:
             return
-        metadata = dict(iter(context.invocation_metadata()))
+        metadata = context.headers
         told = metadata.get(CLOCK_HEADER, "")
         if told.isdecimal() and len(told) < _TIME_DIGITS_MAX:
             unix_ms = int(told)
+        elif context.is_framed:
+            return  # Its signature is as old as its connection.
         else:
             unix_ms = signed_time_s(metadata[SIGNATURE]) * 1000 + 500
         self._member.clock.hear(f"data node {node.id}", boot_id or node.boot_id, unix_ms)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -18,12 +19,14 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.repair import REPAIRING
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.commands.files.context import STORE_FULL
+from holdfast_metanode.commands.machine import CHANGE_LOG
 from holdfast_metanode.services.callers import authenticate, authenticate_writer
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.derived_keys import derived_id, derived_info
 from holdfast_metanode.services.file_audit import count_denied, read_records
 from holdfast_metanode.services.node_versions import require_ticket_rights
 from holdfast_metanode.services.placement_wait import wait_placed
+from holdfast_metanode.services.reading import read
 from holdfast_metanode.services.redaction import redact_results, redact_volume
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller, access_key_ids, find_access_key
@@ -35,11 +38,14 @@ from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import ORPHAN, Rows
 from holdfast_metanode.state.namespace.settings import settings_of
 from holdfast_metanode.state.sites.gate import check_served
+from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.audit_pb2 import AuditRecord
 from holdfast_proto.namespace_pb2_grpc import NamespaceServicer
 
-_READ_WORK_MAX = 5_000
+_WAIT_MS_MAX = 30_000
+_READ_WORK_MAX = 2_000
 _READ_BYTES_MAX = 4 << 20
 """A batch of reads ends after this much, because Raft's messages share the event loop."""
 
@@ -78,29 +84,39 @@ class NamespaceService(NamespaceServicer):
     @not_audited
     async def Read(self, request: ns.ReadBatch, context: Any) -> ns.BatchResults:
         _check_batch(len(request.operations))
-        await self._member.proposer.read_point()
-        reply, nbytes = ns.BatchResults(grace_ms=self._grace_ms), 0
-        with self._member.machine.view() as view:
-            _, caller = authenticate(self._member, view)
-            reads = Reads(view.reader, caller, self._member.clock.unix_ms())
-            for operation in request.operations:
-                result = reply.results.add()
-                try:
-                    reads.run(operation, result)
-                except HoldfastError as error:
-                    if error.details.get("reason") == REPAIRING:
-                        raise  # Clients retry only a call that fails as a whole.
-                    set_error(result, error)
-                nbytes += result.ByteSize()
-                if nbytes > _READ_BYTES_MAX or reads.work > _READ_WORK_MAX:
-                    break
-            audited_reads = read_records(view.reader, reads.volumes, request.operations, reply)
+        member, run = self._member, partial(self._run_reads, request)
+        reply, audited_reads = await read(member, run)
+        if request.wait_ms:
+            end_ms = member.clock.monotonic_ms() + min(request.wait_ms, _WAIT_MS_MAX)
+            log = {(request.operations[0].volume, CHANGE_LOG)}
+            # No other task runs between a read and the start of the wait, so no change is missed.
+            while _has_no_news(request, reply) and (now_ms := member.clock.monotonic_ms()) < end_ms:
+                await member.appends.appended(log, (end_ms - now_ms) / 1000)
+                reply, audited_reads = await read(member, run, has_read_point=True)
         if audited_reads:
             self._member.require_leader()
             append = records.AppendAudit(records=audited_reads)
             await self._member.proposer.propose(records.Command(append_audit=append))
         count_denied(self._member, request.operations, reply)
         return reply
+
+    def _run_reads(
+        self, request: ns.ReadBatch, view: StateView, caller: Caller
+    ) -> tuple[ns.BatchResults, list[AuditRecord]]:
+        reply, nbytes = ns.BatchResults(grace_ms=self._grace_ms, can_wait=True), 0
+        reads = Reads(view.reader, caller, self._member.clock.unix_ms())
+        for operation in request.operations:
+            if nbytes > _READ_BYTES_MAX or (nbytes and reads.work > _READ_WORK_MAX):
+                break
+            result = reply.results.add()
+            try:
+                reads.run(operation, result)
+            except HoldfastError as error:
+                if error.details.get("reason") == REPAIRING:
+                    raise  # Clients retry only a call that fails as a whole.
+                set_error(result, error)
+            nbytes += 1 + result.ByteSize()
+        return reply, read_records(view.reader, reads.volumes, request.operations, reply)
 
     # ------------------------------------------------------------------------ volumes
 
@@ -137,19 +153,21 @@ class NamespaceService(NamespaceServicer):
 
     @not_audited
     async def ListVolumes(self, request: ns.VolumeQuery, context: Any) -> ns.VolumePage:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
-            _, caller = authenticate(self._member, view)
-            if request.name:
-                check_volume_name("volume", request.name)
-                caller.require_volume(request.name)
-                owner = catalog.get_volume(view.reader, caller.tenant_number, request.name)
-                check_served(view.reader, owner, self._member.clock.unix_ms())
-            start = request.start_after[:64] + "\0"
-            found = catalog.scan_volumes(view.reader, caller.tenant_number, request.name, start)
-            page = list(islice(found, PAGE_MAX))
-            for volume in page:
-                volume.audit = audit_level(view.reader, volume)
+        return await read(self._member, partial(self._list_volumes, request))
+
+    def _list_volumes(
+        self, request: ns.VolumeQuery, view: StateView, caller: Caller
+    ) -> ns.VolumePage:
+        if request.name:
+            check_volume_name("volume", request.name)
+            caller.require_volume(request.name)
+            owner = catalog.get_volume(view.reader, caller.tenant_number, request.name)
+            check_served(view.reader, owner, self._member.clock.unix_ms())
+        start = request.start_after[:64] + "\0"
+        found = catalog.scan_volumes(view.reader, caller.tenant_number, request.name, start)
+        page = list(islice(found, PAGE_MAX))
+        for volume in page:
+            volume.audit = audit_level(view.reader, volume)
         return ns.VolumePage(
             volumes=[redact_volume(caller, it) for it in page if caller.covers_volume(it.name)],
             next=page[-1].name if len(page) == PAGE_MAX else "",
@@ -232,15 +250,7 @@ class NamespaceService(NamespaceServicer):
 
     @not_audited
     async def ListAccessKeys(self, request: ns.AccessKeyRequest, context: Any) -> ns.AccessKeyList:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
-            _, caller = authenticate(self._member, view)
-            ids = access_key_ids(view.reader, caller.tenant_number, request.id)
-            valid = (key.info for key_id in ids if (key := find_access_key(view.reader, key_id)))
-            keys = list(islice(valid, PAGE_MAX)) if caller.key is None else [caller.key]
-            for info in keys:
-                info.last_used_at_ms = last_use(view.reader, caller.tenant_number, info.id)
-        return ns.AccessKeyList(keys=keys, more=len(keys) == PAGE_MAX)
+        return await read(self._member, partial(_list_access_keys, request))
 
     @audited("id")
     async def RevokeAccessKey(
@@ -278,6 +288,27 @@ def require_known(member: MemberContext, key: ns.AccessKeyInfo) -> None:
             "a key with several rules, or with the actions create, delete-current or audit, needs "
             f"feature level {levels.RECOVERY}: upgrade all metadata nodes"
         )
+
+
+def _list_access_keys(
+    request: ns.AccessKeyRequest, view: StateView, caller: Caller
+) -> ns.AccessKeyList:
+    ids = access_key_ids(view.reader, caller.tenant_number, request.id)
+    valid = (key.info for key_id in ids if (key := find_access_key(view.reader, key_id)))
+    page = ns.AccessKeyList(keys=islice(valid, PAGE_MAX) if caller.key is None else [caller.key])
+    for info in page.keys:
+        info.last_used_at_ms = last_use(view.reader, caller.tenant_number, info.id)
+    page.more = len(page.keys) == PAGE_MAX
+    return page
+
+
+def _has_no_news(request: ns.ReadBatch, reply: ns.BatchResults) -> bool:
+    """Returns whether a batch is a single read of a change log that has not moved."""
+    operation, result = request.operations[0], reply.results[0]
+    if len(request.operations) > 1 or operation.kind != operation.CHANGES:
+        return False
+    has_moved = operation.HasField("position") and result.position != operation.position
+    return not (has_moved or result.changes or result.more or result.HasField("error"))
 
 
 def _check_batch(operations: int) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -16,16 +17,17 @@ from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.audit.text import cleaned
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.context import STORE_FULL
-from holdfast_metanode.services.admission import scheduled, schedules_itself
 from holdfast_metanode.services.callers import authenticate, authenticate_writer
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.node_versions import require_ticket_rights
 from holdfast_metanode.services.placement_wait import wait_placed
+from holdfast_metanode.services.reading import read
 from holdfast_metanode.services.refusals import count_event
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.topics import fetch_records
 from holdfast_metanode.state.streams import memberships, offsets, topics
 from holdfast_metanode.state.streams.fetch import FetchPass
+from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import streams_pb2 as pb
@@ -38,7 +40,6 @@ class StreamsService(StreamsServicer):
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._grace_ms = member.config.volumes.gc_grace_s * 1000
-        self._first_pass = scheduled(self._pass_at_read_point, member)
 
     # ------------------------------------------------------------------------ changes
 
@@ -105,35 +106,15 @@ class StreamsService(StreamsServicer):
 
     @not_audited
     async def ListTopics(self, request: pb.TopicQuery, context: Any) -> pb.TopicPage:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
-            _, caller = authenticate(self._member, view)
-            page = list(islice(_covered(view.reader, caller, request), PAGE_MAX))
+        page = await read(
+            self._member,
+            lambda view, caller: list(islice(_covered(view.reader, caller, request), PAGE_MAX)),
+        )
         return pb.TopicPage(topics=page, next=page[-1].name if len(page) == PAGE_MAX else "")
 
     @not_audited
     async def ListOffsets(self, request: pb.TopicQuery, context: Any) -> pb.TopicPage:
-        await self._member.proposer.read_point()
-        page = pb.TopicPage()
-        with self._member.machine.view() as view:
-            _, caller = authenticate(self._member, view)
-            if request.group:
-                limits.check_group_name(request.group)
-                caller.require_group(request.group)
-                page.readable.extend(caller.readable_topics)
-            work = 0
-            for topic in _covered(view.reader, caller, request, Action.READ):
-                if request.group:
-                    page.offsets.extend(offsets.committed(view.reader, topic, request.group))
-                else:
-                    work += topic.groups
-                    for group in filter(caller.covers_group, offsets.groups_of(view.reader, topic)):
-                        page.offsets.add(topic=topic.name, group=group)
-                work += 1
-                if work + len(page.offsets) >= PAGE_MAX:
-                    page.next = topic.name
-                    break
-        return page
+        return await read(self._member, partial(_list_offsets, request))
 
     @not_audited
     async def ReadMembership(self, request: pb.TopicQuery, context: Any) -> pb.StoredMembership:
@@ -147,18 +128,17 @@ class StreamsService(StreamsServicer):
         return pb.StoredMembership(data=data if memberships.is_open_to(caller, data) else b"")
 
     @not_audited
-    @schedules_itself
     async def Fetch(self, request: pb.FetchRequest, context: Any) -> pb.FetchReply:
         if len(request.items) > limits.FETCH_ITEMS_MAX:
             raise InvalidArgument(f"a fetch can name at most {limits.FETCH_ITEMS_MAX} partitions")
         clock = self._member.clock
         end_ms = clock.monotonic_ms() + min(request.wait_ms, limits.FETCH_WAIT_MS_MAX)
         # No other task runs between a pass and the start of the wait, so no append is missed.
-        fetch: FetchPass = await self._first_pass(request, context)
+        fetch = await read(self._member, partial(self._pass, request))
         if fetch.is_empty and (left_ms := end_ms - clock.monotonic_ms()) > 0:
             partitions = {(fetch.topics[item.topic].id, item.partition) for item in request.items}
             if await self._member.appends.appended(partitions, left_ms / 1000):
-                fetch = self._pass(request)
+                fetch = await read(self._member, partial(self._pass, request), has_read_point=True)
         await self._record(request, fetch)
         fetch.reply.grace_ms = self._grace_ms
         return fetch.reply
@@ -171,26 +151,41 @@ class StreamsService(StreamsServicer):
             append = records.AppendAudit(records=found)
             await self._member.proposer.propose(records.Command(append_audit=append))
 
-    async def _pass_at_read_point(self, request: pb.FetchRequest, context: Any) -> FetchPass:
-        await self._member.proposer.read_point()
-        return self._pass(request)
-
-    def _pass(self, request: pb.FetchRequest) -> FetchPass:
-        with self._member.machine.view() as view:
-            _, caller = authenticate(self._member, view)
-            fetch = FetchPass(view.reader, caller, request)
-            if caller.key is not None and not fetch.is_empty:
-                denied = {
-                    item.topic: result.error
-                    for item, result in zip(request.items, fetch.reply.items, strict=True)
-                    if result.error.code == PermissionDenied.code
-                }
-                for name, error in denied.items():
-                    record = CALL.get().record()
-                    record.action, record.path = "Fetch", cleaned(name)
-                    record.code, record.detail = error.code, error.message
-                    count_event(self._member.refusals, view, record)
+    def _pass(self, request: pb.FetchRequest, view: StateView, caller: Caller) -> FetchPass:
+        fetch = FetchPass(view.reader, caller, request)
+        if caller.key is not None and not fetch.is_empty:
+            denied = {
+                item.topic: result.error
+                for item, result in zip(request.items, fetch.reply.items, strict=True)
+                if result.error.code == PermissionDenied.code
+            }
+            for name, error in denied.items():
+                record = CALL.get().record()
+                record.action, record.path = "Fetch", cleaned(name)
+                record.code, record.detail = error.code, error.message
+                count_event(self._member.refusals, view, record)
         return fetch
+
+
+def _list_offsets(request: pb.TopicQuery, view: StateView, caller: Caller) -> pb.TopicPage:
+    page = pb.TopicPage()
+    if request.group:
+        limits.check_group_name(request.group)
+        caller.require_group(request.group)
+        page.readable.extend(caller.readable_topics)
+    work = 0
+    for topic in _covered(view.reader, caller, request, Action.READ):
+        if request.group:
+            page.offsets.extend(offsets.committed(view.reader, topic, request.group))
+        else:
+            work += topic.groups
+            for group in filter(caller.covers_group, offsets.groups_of(view.reader, topic)):
+                page.offsets.add(topic=topic.name, group=group)
+        work += 1
+        if work + len(page.offsets) >= PAGE_MAX:
+            page.next = topic.name
+            break
+    return page
 
 
 def _covered(

@@ -437,6 +437,9 @@ class RaftCore:
         """One unit of the host's clock."""
     def step(self, message: bytes) -> None:
         """A message from another member. Raises `RaftMessageError`, `MemberOutdatedError`."""
+    def step_leased(self, message: bytes) -> None:
+        """As `step`, on a leader whose host holds a lease: a follower's request for a read point
+        is answered without asking a quorum."""
     def propose(self, context: bytes, data: bytes) -> tuple[int, int]:
         """Appends one entry on the leader; returns its (index, term). It is committed when an
         entry of that index AND term is in `committed`; another term at that index means it was

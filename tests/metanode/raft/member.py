@@ -47,6 +47,7 @@ class Member:
             clock=self,
             network=self,
             jobs=self,
+            syncs=self,
             seed=member_id,
             address_of=lambda _member: None,
             tell=TurnReport.tell,
@@ -54,7 +55,7 @@ class Member:
         others[member_id] = self
 
     def turn(self) -> None:
-        self.host.turn(self.host.inbox.take(0))
+        list(self.host.steps(self.host.inbox.take()))
 
     def monotonic_ms(self) -> int:
         return self.now_ms

@@ -108,7 +108,6 @@ def _network(peer_addresses: PeerAddresses, reports: list[Item]) -> PeerNetwork:
         _channels(),
         lambda: b"",
         reports.append,
-        asyncio.get_running_loop(),
     )
 
 

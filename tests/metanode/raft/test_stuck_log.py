@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from holdfast.local_cluster.layout import free_ports
-from holdfast_kvstore.errors import NotLeader
+from holdfast_kvstore.errors import HoldfastError, NotLeader
 from holdfast_kvstore.secret import load_secret
 from holdfast_metanode import daemon
 from holdfast_metanode.config import parse_config
@@ -39,7 +39,8 @@ class FaultyLog:
         return getattr(self._log, name)
 
     def persist(self, effects: RaftEffects) -> None:
-        self.flows.wait()
+        if effects.must_sync:
+            self.flows.wait()
         if self.fails:
             raise OSError("the disk is gone")
         self._log.persist(effects)
@@ -134,6 +135,9 @@ def test_leader_whose_log_hangs_sends_data_nodes_to_its_successor(trio: Trio) ->
     def body() -> None:
         stuck = trio.leader()
         trio.log_of(stuck).flows.clear()
+        request = meta.CreateTenantRequest(name="needs-a-sync")
+        with pytest.raises(HoldfastError):
+            trio.client.call_at(stuck, "Admin", "CreateTenant", request, timeout_s=1)
         successor = trio.leader(but=stuck)
         wait_until("the old leader's refusal", lambda: not trio.takes_heartbeats(stuck))
         assert trio.takes_heartbeats(successor)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
-import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -17,9 +15,10 @@ from typing import Protocol, cast
 import structlog
 import uvloop
 
-from holdfast.errors import ConfigInvalid, Unavailable
+from holdfast.errors import Unavailable
 from holdfast.gateways._server.config import Listener
 from holdfast_kvstore.addresses import split_address
+from holdfast_kvstore.tls_files import server_context
 
 _BACKLOG = 1024
 _HANDSHAKE_S_MAX = 10.0
@@ -83,7 +82,7 @@ class SocketServer:
         self._listener = listener
         self._connect = connect
         self._limits = limits
-        self._tls = listener.follow_key_pair(partial(_tls_context, alpn))
+        self._tls = listener.follow_key_pair(partial(server_context, alpn))
         self._tasks: set[asyncio.Task[None]] = set()
         """One for each socket, including those in a TLS handshake."""
         self._connections: set[Connection] = set()
@@ -198,18 +197,3 @@ class SocketServer:
             now_s = monotonic()
             for connection in list(self._connections):
                 connection.check_deadline(now_s)
-
-
-def _tls_context(alpn: tuple[str, ...], key: bytes, chain: bytes) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    if alpn:
-        context.set_alpn_protocols(alpn)
-    # `ssl` reads only files, and this is the text that was validated.
-    with os.fdopen(os.memfd_create("tls"), "wb", buffering=0) as file:
-        file.write(key + b"\n" + chain)
-        try:
-            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
-        except ssl.SSLError as error:
-            raise ConfigInvalid(f"the certificate file cannot be used: {error}") from None
-    return context

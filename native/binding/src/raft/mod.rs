@@ -55,6 +55,10 @@ impl RaftCore {
         self.attempt(|core| core.step(message))
     }
 
+    fn step_leased(&self, message: &[u8]) -> PyResult<()> {
+        self.attempt(|core| core.step_leased(message))
+    }
+
     fn propose(&self, context: Vec<u8>, data: Vec<u8>) -> PyResult<(u64, u64)> {
         let position = self.attempt(|core| core.propose(context, data))?;
         Ok((position.index, position.term))

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft::eraftpb::Entry;
-use raft::{RawNode, Ready, StateRole};
+use raft::{RawNode, ReadOnlyOption, Ready, StateRole};
 
 use crate::election::ElectionTimeouts;
 use crate::read_points::{READS_PENDING_MAX, ReadPoints};
@@ -119,6 +119,18 @@ impl Core {
                 }),
             }
         })
+    }
+
+    /// As [`Self::step`], on a leader whose host holds a lease: a follower's request for a read
+    /// point is answered without asking a quorum.
+    ///
+    /// # Errors
+    /// As [`Self::step`].
+    pub fn step_leased(&mut self, message: &[u8]) -> Result<(), CoreError> {
+        self.node.raft.read_only.option = ReadOnlyOption::LeaseBased;
+        let outcome = self.step(message);
+        self.node.raft.read_only.option = ReadOnlyOption::Safe;
+        outcome
     }
 
     /// Appends one entry on the leader. It is committed when an entry with this index AND this term

@@ -1,0 +1,76 @@
+"""The leader's lease, under which it serves reads without asking its followers.
+
+A member that accepts a heartbeat promises to help elect no other leader for a while. Once a
+majority has answered a heartbeat, no other leader can exist until that long after it was sent.
+
+The assumption about clocks: no member's monotonic clock runs more than a third faster than the
+leader's, and the leader's does not stand still while its process is paused or its machine is
+suspended. The time of day plays no part. All members must have the same election timeout.
+"""
+
+from __future__ import annotations
+
+import struct
+
+from holdfast_native import RaftMessage
+
+_TICKS_AT_ONCE = 3
+"""A member may count this many ticks right after a heartbeat, two overdue and one that is due."""
+_CONTEXT = struct.Struct(">Qq")
+_TRANSFER = b"CampaignTransfer"
+"""Marks the request for a vote from a member that its leader has asked to take over."""
+
+
+class Lease:
+    """One member's promise as a follower, and its lease as a leader. Times are monotonic."""
+
+    def __init__(self, election_ticks: int, tick_ms: int) -> None:
+        self._promise_ms = max(0, election_ticks - _TICKS_AT_ONCE) * tick_ms
+        self._duration_ms = self._promise_ms * 3 // 4
+        self._promised_until_ms = 0
+        self._term = self._until_ms = 0
+        self._asked_ms: int | None = None
+        self._void_until_ms = -1
+        self._forfeited_term = 0
+
+    # ------------------------------------------------------------------------ as a follower
+
+    def promise(self, now_ms: int) -> None:
+        """A heartbeat has arrived, or may have just before this member was restarted."""
+        self._promised_until_ms = now_ms + self._promise_ms
+
+    def forbids(self, message: RaftMessage, now_ms: int) -> bool:
+        """Returns whether `message` asks for a vote that the promise rules out."""
+        is_request = message.kind in ("vote", "pre_vote")
+        return is_request and now_ms < self._promised_until_ms and _TRANSFER not in message.data
+
+    # ------------------------------------------------------------------------ as the leader
+
+    def holds(self, term: int, now_ms: int) -> bool:
+        """Returns whether no member can lead in a term after `term` yet."""
+        return term == self._term != self._forfeited_term and now_ms < self._until_ms
+
+    def renewal(self, term: int, now_ms: int) -> bytes | None:
+        """Returns the context of a read index to ask for, if a renewal is due."""
+        is_recent = self._asked_ms is not None and now_ms - self._asked_ms < self._duration_ms // 3
+        if is_recent or not self._duration_ms or term == self._forfeited_term:
+            return None
+        self._asked_ms = now_ms
+        return _CONTEXT.pack(term, now_ms)
+
+    def renew(self, context: bytes) -> bool:
+        """Takes an answered read index. Returns False if it is not that of a `renewal`."""
+        if len(context) != _CONTEXT.size:
+            return False
+        term, asked_ms = _CONTEXT.unpack(context)
+        if asked_ms > self._void_until_ms:
+            self._term, self._until_ms = term, asked_ms + self._duration_ms
+        return True
+
+    def void(self, now_ms: int) -> None:
+        """The voters have changed, so those who have promised may be no majority any more."""
+        self._until_ms, self._void_until_ms, self._asked_ms = 0, now_ms, None
+
+    def forfeit(self, term: int) -> None:
+        """A member was told to take over. That message may arrive at any later time of the term."""
+        self._forfeited_term = term

@@ -1,0 +1,1 @@
+"""The port of a member, which serves the framed protocol and gRPC."""

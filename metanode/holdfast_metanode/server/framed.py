@@ -1,0 +1,223 @@
+"""Serves the connections that speak the framed protocol."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import AsyncIterator, Mapping
+from contextlib import aclosing
+from time import monotonic, thread_time
+from typing import cast
+
+from holdfast_kvstore.errors import HoldfastError, Unauthenticated, Unavailable, Unsupported
+from holdfast_kvstore.metadata import frames
+from holdfast_kvstore.metadata.frames import FrameError, Kind
+from holdfast_metanode.auth.connection import Connection
+from holdfast_metanode.services.dispatcher import REQUEST_BYTES_MAX, Dispatcher, Route
+
+AUTHENTICATION_S = 20.0
+"""The time in which a new connection must make a call with a valid credential."""
+_TENANT_FRAME_BYTES_MAX = REQUEST_BYTES_MAX + (64 << 10)
+_STRANGER_BYTES_EACH = 32 << 10
+_STRANGER_BYTES_MAX = 128 << 20
+"""Of the unfinished frames beyond `_STRANGER_BYTES_EACH` of all who are not authenticated."""
+_LINGER_S = 2.0
+"""A refused caller may go on sending for this long, so that it gets to read the refusal."""
+_CALL_S_MAX = 3600.0
+_LOAD_WINDOW_S = 0.25
+_BUSY_SHARE = 0.8
+
+
+class FramedServer:
+    """What the framed connections of one member share."""
+
+    def __init__(self, routes: Mapping[str, Route], dispatcher: Dispatcher) -> None:
+        self.routes = routes
+        self.dispatcher = dispatcher
+        self.connections: set[FramedConnection] = set()
+        self.stranger_bytes = 0
+        self.reply_kind = Kind.REPLY
+
+    async def run(self) -> None:
+        """Ends what is overdue and measures this thread's load, until it is cancelled."""
+        began_s, used_s = monotonic(), thread_time()
+        while True:
+            for _ in range(round(1 / _LOAD_WINDOW_S)):
+                await asyncio.sleep(_LOAD_WINDOW_S)
+                is_busy = thread_time() - used_s > _BUSY_SHARE * (monotonic() - began_s)
+                self.reply_kind = Kind.BUSY_REPLY if is_busy else Kind.REPLY
+                began_s, used_s = monotonic(), thread_time()
+            for overdue in [it for it in self.connections if it.close_at_s < began_s]:
+                overdue.abort()
+
+    async def stop(self, grace_s: float) -> None:
+        """Lets unary calls end within `grace_s`, and closes every connection."""
+        if calls := [it.task for it in self.connections if it.task and not it.is_streaming]:
+            await asyncio.wait(calls, timeout=grace_s)
+        tasks = [it.task for it in self.connections if it.task]
+        for connection in list(self.connections):
+            connection.abort()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class FramedConnection(asyncio.Protocol):
+    """One connection behind its preface. It runs one call at a time."""
+
+    _transport: asyncio.Transport
+
+    def __init__(self, server: FramedServer, peer: str) -> None:
+        self._server = server
+        self._loop = asyncio.get_running_loop()
+        self._context = Connection(peer, {}, is_framed=True)
+        self._parser = frames.FrameParser()
+        self._stranger_until_s = monotonic() + AUTHENTICATION_S
+        self._stranger_bytes = 0
+        self._writable: asyncio.Future[None] | None = None
+        self._requests: deque[bytes] | None = None
+        """Of a call that receives a stream. Its task empties this in each turn of the loop."""
+        self._arrived: asyncio.Future[None] | None = None
+        self._is_refused = False
+        self._until_s = math.inf
+        self.task: asyncio.Task[None] | None = None
+        self.is_streaming = False
+        self.lost = self._loop.create_future()
+
+    @property
+    def close_at_s(self) -> float:
+        """When the connection is closed, unless something happens before."""
+        if self._context.is_authenticated:
+            return self._until_s
+        return min(self._until_s, self._stranger_until_s)
+
+    def abort(self) -> None:
+        """Closes the connection, and cancels its call."""
+        self._transport.abort()
+        if self.task is not None:
+            self.task.cancel()
+
+    # ------------------------------------------------------------------------ asyncio.Protocol
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """See `asyncio.Protocol`."""
+        self._transport = cast(asyncio.Transport, transport)
+        self._server.connections.add(self)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """See `asyncio.Protocol`."""
+        self._server.connections.discard(self)
+        self._discard_input()
+        if self.task is not None:
+            self.task.cancel()
+        if not self.lost.done():
+            self.lost.set_result(None)
+
+    def pause_writing(self) -> None:
+        """See `asyncio.Protocol`."""
+        self._writable = self._loop.create_future()
+
+    def resume_writing(self) -> None:
+        """See `asyncio.Protocol`."""
+        writable, self._writable = self._writable, None
+        if writable is not None and not writable.done():
+            writable.set_result(None)
+
+    def data_received(self, data: bytes) -> None:
+        """See `asyncio.Protocol`."""
+        if self._is_refused:
+            return
+        try:
+            self._parser.feed(data)
+            while (taken := self._parser.take()) is not None:
+                self._take(*taken)
+            if self._stranger_bytes or not self._context.is_authenticated:
+                self._count_stranger_bytes()
+        except HoldfastError as error:
+            if self.task is not None:
+                self.task.cancel()
+            self._refuse(error)
+
+    # ------------------------------------------------------------------------ frames
+
+    def _take(self, kind: Kind, body: bytes) -> None:
+        if kind is Kind.RAFT and self._requests is not None:
+            self._requests.append(body)
+            if self._arrived is not None and not self._arrived.done():
+                self._arrived.set_result(None)
+        elif self.task is not None or self._writable is not None:
+            raise FrameError("a frame has arrived before the last response was read")
+        elif kind is Kind.CALL:
+            self._start(*frames.parse_call(body))
+        elif kind is Kind.HEADERS:
+            self._context.headers = frames.parse_headers(body)
+        else:
+            raise FrameError(f"a client must not send a frame of type {kind.name} here")
+
+    def _count_stranger_bytes(self) -> None:
+        held = 0 if self._context.is_authenticated else self._parser.buffered_bytes
+        held = max(0, held - _STRANGER_BYTES_EACH)
+        self._server.stranger_bytes += held - self._stranger_bytes
+        self._stranger_bytes = held
+        if held and self._server.stranger_bytes > _STRANGER_BYTES_MAX:
+            raise Unavailable("too many new connections are sending large requests: try again")
+
+    def _discard_input(self) -> None:
+        self._is_refused, self._parser = True, frames.FrameParser()
+        self._count_stranger_bytes()
+
+    def _refuse(self, error: HoldfastError) -> None:
+        self._discard_input()
+        self._write(frames.error_frame(error))
+        self._until_s = monotonic() + _LINGER_S
+
+    def _write(self, data: bytes) -> None:
+        if not self._transport.is_closing():
+            self._transport.write(data)
+
+    # ------------------------------------------------------------------------ calls
+
+    def _start(self, method: str, body: bytes, timeout_s: float) -> None:
+        if (route := self._server.routes.get(method)) is None:
+            raise Unsupported(f"this metadata member does not have the method {method!r}")
+        self._context.deadline_s = self._until_s = monotonic() + min(timeout_s, _CALL_S_MAX)
+        self.is_streaming = route.sends_stream or route.receives_stream
+        if route.receives_stream:
+            self._requests, self._until_s = deque(), math.inf  # TCP notices a lost member.
+        self.task = self._loop.create_task(self._run(route, body))
+
+    async def _run(self, route: Route, body: bytes) -> None:
+        dispatcher, context = self._server.dispatcher, self._context
+        try:
+            if route.sends_stream:
+                reply = await self._stream(route, body)
+            elif self._requests is not None:
+                reply = await dispatcher.receive(route, self._received(self._requests), context)
+            else:
+                reply = await dispatcher.call(route, body, context)
+            data = frames.frame(self._server.reply_kind, reply)
+        except HoldfastError as error:
+            if isinstance(error, Unauthenticated) or route.receives_stream:
+                self._refuse(error)
+                return
+            data = frames.error_frame(error)
+        finally:
+            self.task = None
+        if context.identity is not None and context.identity.key_id:
+            self._parser.body_bytes_max = _TENANT_FRAME_BYTES_MAX
+        self._write(data)
+        self._until_s = monotonic() + frames.IDLE_S_MAX
+
+    async def _stream(self, route: Route, body: bytes) -> bytes:
+        async with aclosing(self._server.dispatcher.stream(route, body, self._context)) as items:
+            async for item in items:
+                self._write(frames.frame(Kind.ITEM, item))
+                if self._writable is not None:
+                    await self._writable
+        return b""
+
+    async def _received(self, requests: deque[bytes]) -> AsyncIterator[bytes]:
+        while True:
+            while requests:
+                yield requests.popleft()
+            self._arrived = self._loop.create_future()
+            await self._arrived

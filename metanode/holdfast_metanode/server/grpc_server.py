@@ -1,0 +1,121 @@
+"""The member's gRPC server. It listens on a private socket, to which `relay` passes connections."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import time
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import aclosing
+from typing import Any, NoReturn
+
+import grpc
+import grpc.aio
+import msgpack
+from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha import reflection
+
+from holdfast_kvstore.errors import HoldfastError, Unavailable, to_wire
+from holdfast_kvstore.reloading import reloading_credentials
+from holdfast_kvstore.text import shortened
+from holdfast_metanode.auth.connection import Connection
+from holdfast_metanode.raft.channels import OPTIONS
+from holdfast_metanode.server.relay import Relay
+from holdfast_metanode.services.dispatcher import Dispatcher, Route
+from holdfast_metanode.services.registry import SERVICES
+
+# A gRPC client drops a status with more than 8 KiB of metadata, and errors quote their input.
+_MESSAGE_BYTES_MAX = 3_600
+_DETAIL_BYTES_MAX = 1_200
+_HEALTH_INTERVAL_S = 0.2
+
+
+class GrpcServer(grpc.GenericRpcHandler):  # type: ignore[misc,unused-ignore]
+    """`key_pair` returns the PEM key and chain for each new connection, or is None without TLS."""
+
+    def __init__(
+        self,
+        routes: Mapping[str, Route],
+        dispatcher: Dispatcher,
+        key_pair: Callable[[], tuple[bytes, bytes]] | None,
+    ) -> None:
+        self._dispatcher = dispatcher
+        self._handlers = {path: self._handler(route) for path, route in routes.items()}
+        self._server = grpc.aio.server(handlers=[self], options=OPTIONS)
+        self._health = health.aio.HealthServicer()
+        health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
+        names = (*SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME)
+        reflection.enable_server_reflection(names, self._server)
+        name = f"holdfast-{os.urandom(16).hex()}"
+        self.relay = Relay(name)
+        if key_pair is None:
+            self._server.add_insecure_port(f"unix-abstract:{name}")
+        else:
+            self._credentials = reloading_credentials(key_pair)
+            self._server.add_secure_port(f"unix-abstract:{name}", self._credentials)
+
+    async def start(self) -> None:
+        """Begins to serve."""
+        await self._server.start()
+
+    async def stop(self, grace_s: float) -> None:
+        """Lets calls end within `grace_s`, and cancels the rest."""
+        await self._server.stop(grace_s)
+
+    async def report_health(self, is_serving: Callable[[], bool]) -> None:
+        """Keeps the health service up to date, until it is cancelled."""
+        shown, names = None, health_pb2.HealthCheckResponse
+        while True:
+            if (status := names.SERVING if is_serving() else names.NOT_SERVING) != shown:
+                shown = status
+                for name in ("", *SERVICES):
+                    await self._health.set(name, status)
+            await asyncio.sleep(_HEALTH_INTERVAL_S)
+
+    def service(self, handler_call_details: grpc.HandlerCallDetails) -> Any:
+        """Returns the handler of one of this project's methods; gRPC calls it."""
+        return self._handlers.get(str(handler_call_details.method))
+
+    def _handler(self, route: Route) -> Any:
+        dispatcher = self._dispatcher
+        run: Any = dispatcher.receive if route.receives_stream else dispatcher.call
+
+        async def respond(request: Any, context: Any) -> Any:
+            try:
+                return await run(route, request, self._connection(context))
+            except HoldfastError as error:
+                await _end_with(context, error)
+
+        async def stream(body: bytes, context: Any) -> AsyncIterator[bytes]:
+            try:
+                replies = dispatcher.stream(route, body, self._connection(context))
+                async with aclosing(replies):
+                    async for reply in replies:
+                        yield reply
+            except HoldfastError as error:
+                await _end_with(context, error)
+
+        if route.sends_stream:
+            return grpc.unary_stream_rpc_method_handler(stream)
+        if route.receives_stream:
+            return grpc.stream_unary_rpc_method_handler(respond)
+        return grpc.unary_unary_rpc_method_handler(respond)
+
+    def _connection(self, context: Any) -> Connection:
+        if (peer := self.relay.peer_of(context.peer())) is None:
+            raise Unavailable("the connection was closed, or was not made to the member's port")
+        metadata = context.invocation_metadata() or ()
+        headers = {str(name): value for name, value in metadata if isinstance(value, str)}
+        left_s = context.time_remaining() or math.inf
+        return Connection(peer, headers, deadline_s=time.monotonic() + left_s)
+
+
+async def _end_with(context: Any, error: HoldfastError) -> NoReturn:
+    """Ends the call with `error`, so that the caller can raise the same."""
+    code, message, details = to_wire(error)
+    details = {name: shortened(value, _DETAIL_BYTES_MAX) for name, value in details.items()}
+    trailers = (("holdfast-code", code), ("holdfast-details-bin", msgpack.packb(details)))
+    context.set_trailing_metadata(trailers)
+    await context.abort(grpc.StatusCode[error.grpc_status], shortened(message, _MESSAGE_BYTES_MAX))
+    raise AssertionError("abort raises")

@@ -1,0 +1,67 @@
+"""Joins the listener, the two protocols and the services."""
+
+from __future__ import annotations
+
+import asyncio
+
+from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.reloading import Reloading
+from holdfast_kvstore.request_metrics import RequestMetrics
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.raft.channels import TlsFiles
+from holdfast_metanode.server.framed import FramedServer
+from holdfast_metanode.server.grpc_server import GrpcServer
+from holdfast_metanode.server.listener import Listener, bind
+from holdfast_metanode.services.dispatcher import Dispatcher
+from holdfast_metanode.services.key_uses import KeyUses
+from holdfast_metanode.services.registry import routes_of
+
+
+class Server:
+    """Binds the member's port. Raises FailedPrecondition if the address cannot be had."""
+
+    def __init__(
+        self,
+        member: MemberContext,
+        tls: Reloading[TlsFiles] | None,
+        metrics: RequestMetrics,
+        key_uses: KeyUses,
+    ) -> None:
+        self._member = member
+        listen = member.config.member.listen
+        try:
+            sockets = bind(listen)
+        except OSError as error:
+            # Not ConfigInvalid: after a power cut the address may come up later than this member.
+            raise FailedPrecondition(
+                f"member.listen: cannot listen on {listen}: {error}"
+            ) from error
+        host, _, port = member.config.reached_at.rpartition(":")
+        self.address = f"{host}:{sockets[0].getsockname()[1] if port == '0' else port}"
+        """Where the others reach this member."""
+        routes, dispatcher = routes_of(member), Dispatcher(member, metrics, key_uses)
+        key_pair = None if tls is None else lambda: tls.current().key_pair
+        context = None if tls is None else lambda: tls.current().server_context
+        self._framed = FramedServer(routes, dispatcher)
+        self._grpc = GrpcServer(routes, dispatcher, key_pair)
+        self._listener = Listener(sockets, self._framed, self._grpc.relay, context)
+
+    async def start(self) -> None:
+        """Begins to serve."""
+        await self._grpc.start()
+        self._listener.start()
+
+    async def run(self) -> None:
+        """Enforces deadlines and reports the member's health, until it is cancelled."""
+        await asyncio.gather(self._framed.run(), self._grpc.report_health(self._is_serving))
+
+    async def stop(self, grace_s: float) -> None:
+        """Lets calls end within `grace_s`, and closes every connection."""
+        self._listener.stop_accepting()
+        await asyncio.gather(self._framed.stop(grace_s), self._grpc.stop(grace_s))
+        await self._listener.close()
+
+    def _is_serving(self) -> bool:
+        """Serving means that the cluster is bootstrapped and a leader is known here."""
+        with self._member.machine.view() as view:
+            return view.bootstrapped() and self._member.host.role_status.leader is not None
