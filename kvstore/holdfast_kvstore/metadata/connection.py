@@ -13,7 +13,13 @@ from time import monotonic
 from typing import Any
 
 from holdfast_kvstore.addresses import split_address
-from holdfast_kvstore.errors import DeadlineExceeded, Unauthenticated, Unavailable
+from holdfast_kvstore.errors import (
+    DeadlineExceeded,
+    InvalidArgument,
+    Unauthenticated,
+    Unavailable,
+    Unsupported,
+)
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.calls import Credential, Headers
 from holdfast_kvstore.metadata.frames import Kind
@@ -21,6 +27,10 @@ from holdfast_kvstore.secret import SIGNATURE_HEADER
 from holdfast_kvstore.waiting import in_thread, wait_for_descriptor
 
 NEEDS_TLS = "it accepts only TLS"
+_MAY_END_CONNECTION = {
+    it.code for it in (Unauthenticated, InvalidArgument, Unsupported, Unavailable)
+}
+"""The errors after which a member may take no further call on the connection."""
 _RECEIVE_BYTES = 64 << 10
 """More than a TLS record, so that no received bytes wait where `poll` does not see them."""
 _SOCKET_OPTIONS = (
@@ -101,7 +111,7 @@ class Connection:
             refusal = frames.parse_error(found[1])
         except (OSError, frames.FrameError) as error:
             raise self._lost(error) from None
-        self.is_reusable = not isinstance(refusal, Unauthenticated)
+        self.is_reusable = refusal.code not in _MAY_END_CONNECTION
         try:
             raise refusal
         finally:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from threading import RLock
 from time import monotonic
 
-from holdfast_kvstore.errors import Closed, HoldfastError, Internal
+from holdfast_kvstore.errors import Closed, DeadlineExceeded, HoldfastError, Internal, Unavailable
 from holdfast_kvstore.metadata.calls import CLOSED_MEANWHILE, Credential, Method, Reply
 from holdfast_kvstore.metadata.connection import Connection
 from holdfast_kvstore.metadata.frames import Kind
@@ -62,7 +62,7 @@ class Pool:
         except BaseException:
             self.give_back(connection)
             raise
-        return FramedWatch(self, connection, method, end_s + _STREAM_GRACE_S)
+        return FramedWatch(self, connection, method, end_s)
 
     def give_back(self, connection: Connection) -> None:
         """Ends the use of a connection. It is closed unless its call has ended."""
@@ -139,7 +139,12 @@ class FramedWatch(Iterator[Reply]):
         return self
 
     def __next__(self) -> Reply:
-        kind, body = self._connection.receive(self._end_s)
+        try:
+            kind, body = self._connection.receive(self._end_s + _STREAM_GRACE_S)
+        except Unavailable:
+            if monotonic() < self._end_s:
+                raise
+            raise DeadlineExceeded(f"the stream from {self.address} has reached its end") from None
         if kind is not Kind.ITEM:
             raise StopIteration
         return self._method.reply.FromString(body)

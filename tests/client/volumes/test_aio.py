@@ -54,20 +54,17 @@ def any_waits(requests):
     return any(getattr(request, "wait_ms", 0) for request in requests)
 
 
-def test_thousands_of_calls_share_batches_and_start_no_threads(volume, requests):
+def test_thousands_of_calls_share_batches_and_start_no_threads(volume, requests, monkeypatch):
     files = {f"{n}": random.Random(n).randbytes(5000 if n % 20 == 0 else 50) for n in range(2000)}
     files["large"] = random.Random(0).randbytes(5 << 20)
-    started = set()
+    started, start = set(), threading.Thread.start
+    monkeypatch.setattr(threading.Thread, "start", lambda it: (started.add(it.name), start(it)))
 
     async def main():
         await asyncio.gather(*(volume.aio.put(path, data) for path, data in files.items()))
         return await asyncio.gather(*map(volume.aio.get, files))
 
-    threading.setprofile(lambda *_: started.add(threading.current_thread().name))
-    try:
-        assert asyncio.run(main()) == list(files.values())
-    finally:
-        threading.setprofile(None)
+    assert asyncio.run(main()) == list(files.values())
     assert started <= {"holdfast-leases"}
     assert len(requests) < 400
 
@@ -96,7 +93,7 @@ def test_a_stopped_loop_holds_up_neither_threads_nor_other_loops(volume):
     assert volume.info().files == 12
 
 
-@pytest.mark.parametrize("daemons", ["members", "nodes"])
+@pytest.mark.parametrize("daemons", ["members", "data_nodes"])
 def test_a_call_gives_way_while_it_waits_and_ends_before_its_cancellation(
     flash_cluster, volume, daemons
 ):
