@@ -106,20 +106,20 @@ test-python: install build/compiler.stamp
 
 .PHONY: test-full
 test-full: export HOLDFAST_FULL := 1
-test-full: build/release.stamp  ## everything, with the long passes: tests, the demo, chaos, the whole rig, all engine cases
+test-full: build/release-4c698ed.stamp build/release-9e920c5d.stamp  ## everything, with the long passes: tests, the demo, chaos, the whole rig, all engine cases
 	@$(MAKE) --keep-going test demo chaos rig rig-pyverbs test-engines test-aarch64
 
 .PHONY: test-aarch64
 test-aarch64: build/venv.stamp  ## the data node's Rust tests for 64-bit Arm, under qemu-user
 	@$(PYTHON) -m ops.aarch64
 
-# The first release, for the rolling upgrade test. It runs on this environment's dependencies.
-build/release.stamp: | install
-	@echo "== building the release 4c698ed"
-	@mkdir -p build/release && git archive 4c698ed | tar --extract --directory build/release
-	@cd build/release/native && maturin build --locked --quiet --profile release --out ../wheel
-	@$(PIP) install --no-deps --upgrade --target build/release/site build/release/wheel/*.whl
-	@cd build/release/proto && python -m grpc_tools.protoc --proto_path=. --python_out=. \
+# A release, for the rolling upgrade tests. It runs on this environment's dependencies.
+build/release-%.stamp: | install
+	@echo "== building the release $*"
+	@mkdir -p build/release-$* && git archive $* | tar --extract --directory build/release-$*
+	@cd build/release-$*/native && maturin build --locked --quiet --profile release --out ../wheel
+	@$(PIP) install --no-deps --upgrade --target build/release-$*/site build/release-$*/wheel/*.whl
+	@cd build/release-$*/proto && python -m grpc_tools.protoc --proto_path=. --python_out=. \
 		--grpc_python_out=. holdfast_proto/*.proto
 	@touch $@
 

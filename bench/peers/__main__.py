@@ -20,13 +20,14 @@ from bench.peers.sql import tpch
 from bench.peers.streams import kafka
 from bench.peers.vectors import million, puts
 from bench.peers.vectors import search as vectors
-from bench.peers.volumes import creates, large_files, scale
+from bench.peers.volumes import clients, creates, large_files, scale
 from bench.peers.weights import comparison as weights
 from bench.report import machine, print_table, update_json
 
 PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "kv": kv.measure,
     "file-creates": creates.measure,
+    "many-clients": clients.measure,
     "large-files": large_files.measure,
     "many-files": scale.measure,
     "s3": s3.measure,

@@ -38,6 +38,7 @@ def test_reads_need_no_message_at_the_leader_and_only_the_leader_at_a_follower()
     told = []
     leader.submit(Read(cluster.world.now_ms + 1_000, told.append))
     assert told == [b""]
+    within(cluster, 500, lambda: False)
     assert not within(cluster, 3_000, lambda: not leader.host.may_read_now())
 
     send, kinds = cluster.wires.send, []

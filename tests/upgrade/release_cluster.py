@@ -1,8 +1,9 @@
-"""A cluster whose processes start with the release 4c698ed, and are upgraded one by one."""
+"""A cluster whose processes start with a release, and are upgraded one by one."""
 
 from __future__ import annotations
 
 import os
+import re
 import secrets
 import socket
 import subprocess
@@ -21,34 +22,40 @@ from holdfast_kvstore.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASE_STAMP = ROOT / "build" / "release.stamp"
 DEADLINE_S = 180
 _FOLDERS = ("site", "proto", "kvstore", "datanode", "metanode", "client")
-_AS_RELEASE = (
-    "env",
-    "PYTHONPATH=" + os.pathsep.join(str(ROOT / "build" / "release" / it) for it in _FOLDERS),
-)
+
+
+def as_release(commit: str) -> tuple[str, ...]:
+    """Returns the prefix of a command that makes Python import a release."""
+    folder = ROOT / "build" / f"release-{commit}"
+    stamp = f"build/{folder.name}.stamp"
+    assert (ROOT / stamp).exists(), f"the release is not built: run `make {stamp}`"
+    return "env", "PYTHONPATH=" + os.pathsep.join(str(folder / it) for it in _FOLDERS)
 
 
 def runs_release(pid: int) -> bool:
-    """Returns whether a process has loaded the release's native module."""
-    return "/build/release/site/holdfast_native/" in Path(f"/proc/{pid}/maps").read_text()
+    """Returns whether a process has loaded a release's native module."""
+    maps = Path(f"/proc/{pid}/maps").read_text()
+    return bool(re.search(r"/build/release-\w+/site/holdfast_native/", maps))
 
 
 class Daemon(holdfast.DaemonProcess):
-    is_upgraded = False
+    prefix: tuple[str, ...] = ()
 
     def _command(self, descriptor: int) -> Sequence[str]:
-        return (*(() if self.is_upgraded else _AS_RELEASE), *super()._command(descriptor))
+        return (*self.prefix, *super()._command(descriptor))
 
 
 class Load:
-    """A process that runs `kv_load`."""
+    """A process that runs `kv_load` or `volume_load`."""
 
-    def __init__(self, name: str, cluster: ReleaseCluster, *, is_release: bool) -> None:
+    def __init__(
+        self, name: str, cluster: ReleaseCluster, *, is_release: bool, program: str = "kv_load"
+    ) -> None:
         self._output = cluster.folder / f"{name}.keys"
-        module = ("-m", "tests.upgrade.kv_load", name, str(cluster.key_file), *cluster.members)
-        command = (*(_AS_RELEASE if is_release else ()), sys.executable, *module)
+        module = ("-m", f"tests.upgrade.{program}", name, str(cluster.key_file), *cluster.members)
+        command = (*(cluster.as_release if is_release else ()), sys.executable, *module)
         with self._output.open("wb") as output:
             self.process = subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=output)
 
@@ -75,7 +82,8 @@ class Load:
 class ReleaseCluster:
     """Three metadata nodes, and three data nodes with flash."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, commit: str) -> None:
+        self.as_release = as_release(commit)
         self.folder = folder
         self.key_file = folder / "tenant.key"
         self._secret = f"file:{folder / 'secret'}"
@@ -102,7 +110,7 @@ class ReleaseCluster:
         """Restarts a daemon with this build, and waits until the cluster has settled."""
         assert runs_release(daemon.pid)
         daemon.stop(DEADLINE_S)
-        daemon.is_upgraded = True
+        daemon.prefix = ()
         daemon.start()
 
         def is_back() -> bool:
@@ -152,7 +160,7 @@ class ReleaseCluster:
             "host": f"data-{number}",
             "arena_mib": 64,
             "extent_mib": 2,
-            "flash": {"path": "flash", "size_mib": 128},
+            "flash": {"path": "flash", "size_mib": 512},
             "rdma": {"enabled": False},
         }
         return self._daemon(f"data-{number}", "holdfast_datanode", config)
@@ -161,7 +169,9 @@ class ReleaseCluster:
         path = self.folder / name / "config.toml"
         path.parent.mkdir()
         path.write_text(tomli_w.dumps(config))
-        return Daemon(name, module, path, self.folder / f"{name}.log")
+        daemon = Daemon(name, module, path, self.folder / f"{name}.log")
+        daemon.prefix = self.as_release
+        return daemon
 
 
 def _is_listening(address: str) -> bool:

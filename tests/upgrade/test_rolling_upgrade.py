@@ -1,10 +1,12 @@
-"""Daemons of the release 4c698ed are upgraded one at a time under load, and then take volumes.
+"""Daemons of each release are upgraded one at a time, under the load of old and new clients.
 
-`make build/release.stamp` builds the release from the repository's history.
+`make build/release-COMMIT.stamp` builds a release from the repository's history.
 """
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -16,7 +18,7 @@ from tests.upgrade import folder_contents as contents
 from tests.upgrade import kv_load
 from tests.upgrade.release_cluster import (
     DEADLINE_S,
-    RELEASE_STAMP,
+    ROOT,
     Load,
     ReleaseCluster,
     runs_release,
@@ -40,9 +42,8 @@ def check_refused(cluster, error, message):
 
 
 def test_rolling_upgrade_under_load(tmp_path):
-    assert RELEASE_STAMP.exists(), "the release is not built: run `make build/release.stamp`"
     with ExitStack() as stack:
-        cluster = ReleaseCluster(tmp_path)
+        cluster = ReleaseCluster(tmp_path, "4c698ed")
         stack.callback(cluster.stop)
         cluster.start()
         loads = []
@@ -80,3 +81,44 @@ def test_rolling_upgrade_under_load(tmp_path):
                     found = {key: block for key, block in found.items() if block != "MISS"}
                     assert len(found) > len(keys) / 2
                 assert found == {key: stored.block(key, 0) for key in found}, stored
+
+
+def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path):
+    with ExitStack() as stack:
+        cluster = ReleaseCluster(tmp_path, "9e920c5d")
+        stack.callback(cluster.stop)
+        cluster.start()
+        assert cluster.admin.status().level == 8
+        loads = {}
+        for name in ("old", "new"):
+            loads[name] = Load(name, cluster, is_release=name == "old", program="volume_load")
+            stack.callback(loads[name].process.kill)
+            loads[name].wait_for_progress()
+        assert [runs_release(load.process.pid) for load in loads.values()] == [True, False]
+
+        def wait_for_progress():
+            for load in loads.values():
+                load.wait_for_progress()
+
+        for daemon in cluster.metadata_nodes:
+            cluster.upgrade(daemon)
+            for leader in (1, 3):  # Each release leads members of the other.
+                cluster.admin.transfer_leader(leader)
+                wait_for_progress()
+        for daemon in cluster.data_nodes:
+            cluster.upgrade(daemon)
+            wait_for_progress()
+        wait_for("the report of level 9", lambda: cluster.admin.status().level_max >= 9, DEADLINE_S)
+        cluster.admin.raise_level(cluster.admin.status().level_max)
+        for _ in range(4):
+            wait_for_progress()
+
+        for name, load in loads.items():
+            load.stop()
+            steps = str(len(load.acknowledged()))
+            print(f"the {name} client has made {steps} steps")
+            check = ("tests.upgrade.volume_load", "--check", steps, name, str(cluster.key_file))
+            for prefix in (cluster.as_release, ()):
+                command = (*prefix, sys.executable, "-m", *check, *cluster.members)
+                subprocess.run(command, cwd=ROOT, check=True, timeout=DEADLINE_S)
+        assert not cluster.admin.status().problems

@@ -24,9 +24,9 @@ BATCH_THREADS = 2
 class Creator:
     """Creates files in one directory, under new names that come in no particular order."""
 
-    def __init__(self, volume: holdfast.Volume) -> None:
+    def __init__(self, volume: holdfast.Volume, first: int = 0) -> None:
         self.volume = volume
-        self._numbers = itertools.count()
+        self._numbers = itertools.count(first)
 
     def create(self) -> int:
         """Creates one file, and returns 1."""
@@ -69,8 +69,8 @@ def measure(rounds: int) -> list[Figure]:
             raise RuntimeError(f"{created:.0f} files were created, but the volume has {found}")
     rates = {name: [sample.rate for sample in taken[1:]] for name, taken in samples.items()}
     return [
-        _figure("metadata_batched_vs_etcd", rates["batched"], rates["etcd"], Bound(1.0, 3)),
-        _figure("metadata_serial_vs_etcd", rates["serial"], rates["etcd serial"], Bound(0.3, 1)),
+        _figure("metadata_batched_vs_etcd", rates["batched"], rates["etcd"], Bound(2.5, 5)),
+        _figure("metadata_serial_vs_etcd", rates["serial"], rates["etcd serial"], Bound(0.5, 1)),
         _figure("metadata_threads_vs_etcd", rates["threads"], rates["etcd"], None),
     ]
 

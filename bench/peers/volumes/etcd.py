@@ -22,6 +22,7 @@ class Etcd:
 
     def __init__(self, ports: Sequence[int]) -> None:
         self._ports = ports
+        self.pids: list[int] = []
 
     def leader_port(self) -> int | None:
         """Returns the client port of the leader, or None while there is none."""
@@ -65,6 +66,7 @@ def etcd_cluster() -> Iterator[Etcd]:
             ]
             is_ready = etcd.has_leader if number == MEMBERS - 1 else lambda: True
             process = start_server(command, is_ready)
+            etcd.pids.append(process.pid)
             stack.callback(process.wait, _TIMEOUT_S)
             stack.callback(process.kill)
         yield etcd
