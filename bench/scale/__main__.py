@@ -10,6 +10,7 @@ from pathlib import Path
 import structlog
 
 from bench.report import machine
+from bench.scale.crowd import many_data_nodes, many_followers
 from bench.scale.leader import leader_costs
 from bench.scale.scenario import simulate
 from holdfast_kvstore.policies import LIMITS
@@ -22,12 +23,15 @@ def main(arguments: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.scale", description=__doc__)
     parser.add_argument("--nodes", type=int, default=1_000)
     parser.add_argument("--tenants", type=int, default=10_000)
+    parser.add_argument("--followers", type=int, default=10_000)
     parser.add_argument("--out", type=Path, default=Path("build/scale.json"))
     options = parser.parse_args(arguments)
     if not _NODES_MIN <= options.nodes < LIMITS.nodes_max or options.tenants < 1:
         parser.error(f"give {_NODES_MIN} to {LIMITS.nodes_max - 1} nodes and at least 1 tenant")
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING))
     steps = simulate(options.nodes, options.tenants) | {"metadata node": leader_costs()}
+    steps["real metadata node with that many data nodes"] = many_data_nodes(options.nodes)
+    steps["real metadata node with idle followers"] = many_followers(options.followers)
     for step, figures in steps.items():
         print(step)
         for name, value in figures.items():

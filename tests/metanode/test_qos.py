@@ -9,6 +9,7 @@ import pytest
 from holdfast_kvstore.errors import Busy
 from holdfast_metanode.qos.fair_gate import Entry, FairGate
 from holdfast_metanode.qos.operation_limit import OperationLimit
+from holdfast_metanode.qos.read_gate import ReadGate
 from holdfast_metanode.qos.scheduler import OperationScheduler
 
 STOPPED_CLOCK = SimpleNamespace(monotonic_ms=lambda: 0)
@@ -79,3 +80,26 @@ def test_calls_that_give_up_or_are_cancelled_leave_the_gate_open():
         assert (await patient, await call(0)) == ("served", "served")
 
     asyncio.run(scenario())
+
+
+def test_reads_are_charged_for_their_time_so_a_short_one_passes_many_long_ones():
+    order = []
+
+    async def read(gate, tenant, spent_s):
+        if (turn := gate.enter(tenant)) is not None:
+            await turn
+        order.append(tenant)
+        gate.leave(tenant, 1, spent_s)
+
+    async def stats(gate):
+        for _ in range(10):
+            await read(gate, "stats", 0.0001)
+
+    async def run():
+        gate = ReadGate()
+        await asyncio.gather(*(read(gate, "pages", 0.02) for _ in range(64)), stats(gate))
+
+    asyncio.run(run())
+    assert Counter(order) == {"pages": 64, "stats": 10}
+    assert order[:2] == ["pages", "stats"]
+    assert order[:21].count("stats") == 10

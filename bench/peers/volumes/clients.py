@@ -36,7 +36,8 @@ def measure(rounds: int) -> list[Figure]:
         key = cluster.keys.create(volumes=["creates"], actions=["read", "write", "list"])
         pids = {"Holdfast": [member.pid for member in local.members], "etcd": etcd.pids}
         samples: dict[tuple[str, str], list[tuple[int, float]]] = {}
-        with _clients(local.leader().address, local.tenant, key.token, etcd.leader_port()) as pipes:
+        leader = local.address.split(",")[local.members.index(local.leader())]
+        with _clients(leader, local.tenant, key.token, etcd.leader_port()) as pipes:
             for _, operation, side in itertools.product(range(1 + rounds), _BOUNDS, pids):
                 sample = _sample(pipes, side, operation, pids[side])
                 samples.setdefault((side, operation), []).append(sample)
