@@ -84,7 +84,7 @@ class Collector:
             return self._member.host.role_status.leads and not is_recovering(view.reader)
 
     async def _propose(self, step: records.CollectGarbage) -> None:
-        step.grace_ms = self._grace_ms
+        step.grace_ms, step.is_store_full = self._grace_ms, self._member.is_store_full()
         await self._member.proposer.propose(records.Command(collect_garbage=step))
         self.counts.update(gc_steps=1, gc_slices_postponed=len(step.postponed_slices))
 

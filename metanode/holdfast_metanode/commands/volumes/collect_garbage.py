@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice, takewhile
 
+from holdfast_kvstore.errors import NotFound
 from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.tenants.delete_tenant import due_tenant, sweep_tenants
@@ -14,6 +15,7 @@ from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.change_log import dropped_position
 from holdfast_metanode.state.namespace.editor import Editor, queue_orphans
+from holdfast_metanode.state.namespace.layer_index import index_beneath, tenant_of_layer
 from holdfast_metanode.state.namespace.layer_sweep import drop_if_hidden, sweep_layer
 from holdfast_metanode.state.namespace.orphans import sweep_orphans
 from holdfast_metanode.state.namespace.rows import ORPHAN
@@ -31,7 +33,7 @@ _POSTPONED_MS = 5_000
 
 def has_work(reader: Reader, now_ms: int) -> bool:
     """Returns whether a step would find rows to remove."""
-    queues = (tables.LAYER_QUEUE, tables.ORPHAN_QUEUE)
+    queues = (tables.LAYER_QUEUE, tables.ORPHAN_QUEUE, tables.INDEX_QUEUE)
     is_queued = any(_first(reader, queue) for queue in queues)
     is_queued = is_queued or has_stream_garbage(reader, now_ms)
     is_queued = is_queued or backups.first_ended(backups.backup_table(reader), now_ms) is not None
@@ -54,6 +56,9 @@ def apply(change: Change, command: records.CollectGarbage) -> records.Result:
     while done < _BUDGET and (layer := _first(writer, tables.LAYER_QUEUE)):
         touched = slices.touched
         done += sweep_layer(writer, slices, layer, _BUDGET - done) + slices.touched - touched
+    done = 0
+    while done < _BUDGET and (layer := _first(writer, tables.INDEX_QUEUE)):
+        done += _index_layers(change, layer, command.is_store_full, _BUDGET - done)
     _resume_orphans(change)
     done = 0
     while done < _BUDGET and (volume_id := _first(writer, tables.ORPHAN_QUEUE)):
@@ -83,6 +88,19 @@ def _forget_slices(change: Change, slices: Slices, command: records.CollectGarba
         remove_unused_pools(change, tenant_number)
     for slice_id in command.postponed_slices:
         slices.postpone(slice_id, _POSTPONED_MS)
+
+
+def _index_layers(change: Change, layer: int, is_store_full: bool, budget: int) -> int:
+    """An index adds rows. Without room for them, the layers wait for the next snapshot or clone."""
+    tenant_number = tenant_of_layer(change.reader, layer)
+    try:
+        has_room = not is_store_full and not change.allowance(tenant_number).is_full()
+    except NotFound:
+        has_room = False
+    if has_room:
+        return index_beneath(change.writer, layer, tenant_number, budget)
+    change.writer.delete(tables.u64_key(tables.INDEX_QUEUE, layer))
+    return 1
 
 
 def _due_pauses(reader: Reader, now_ms: int) -> Iterator[bytes]:

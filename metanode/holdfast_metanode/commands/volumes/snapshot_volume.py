@@ -10,8 +10,12 @@ from holdfast_metanode.commands.volumes.requests import managed_volume
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace.layer_index import index_beneath
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
+
+_INDEXED_AT_ONCE = 128
+"""Rows. Garbage collection indexes the rest."""
 
 
 @declare("snapshot_volume", level=levels.VOLUMES)
@@ -27,6 +31,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
         )
     layer = layers.freeze(writer, volume)
     layers.add_reference(writer, layer, 1)
+    index_beneath(writer, volume.layer, volume.tenant_number, _INDEXED_AT_ONCE)
     snapshot = ns.VolumeRecord(
         id=layers.next_id(writer),
         tenant_number=volume.tenant_number,

@@ -17,7 +17,7 @@ from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.audit.logs import read_head
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.entries import scan_entries
-from holdfast_metanode.state.namespace.rows import INODE, Rows, extents_in
+from holdfast_metanode.state.namespace.rows import INODE, Rows, ancestors, extents_in
 from holdfast_metanode.state.namespace.tree import ROOT, inode_key
 from holdfast_metanode.state.namespace.uploads import UPLOAD_ID_CHARACTERS, Uploads
 from holdfast_metanode.state.namespace.versions import ARCHIVE
@@ -112,12 +112,13 @@ class LostFiles:
 
     def _damaged_inodes(self, volume: ns.VolumeRecord, snapshot: str) -> dict[int, ns.Inode]:
         with self._pages.machine.view() as view:
-            stack = _stack_of(view.reader, volume.id, snapshot)
+            top = _top_layer(view.reader, volume.id, snapshot)
+            stack = [record.rows for _, record in ancestors(view.reader, top)]
         found = {}
         # Garbage collection may have merged layers since they were read. The next scan is exact.
         for key in sorted({key for rows in stack for key in self._damaged.get(rows, ())}):
             with self._pages.machine.view() as view:
-                value = Rows(view.reader, _stack_of(view.reader, volume.id, snapshot)).get(key)
+                value = _rows_of(view.reader, volume.id, snapshot).get(key)
             number = int.from_bytes(key[len(INODE) :][:8])
             if key == inode_key(number) and self._lost_extents(extents_in(key, value)):
                 found[number] = ns.Inode.FromString(value or b"")
@@ -130,7 +131,7 @@ class LostFiles:
         """Yields every name of the inodes. A file that was deleted while it is open has none."""
 
         def entries(directory: int, reader: Reader, start: bytes) -> Iterator[tuple[bytes, int]]:
-            rows = Rows(reader, _stack_of(reader, volume.id, snapshot))
+            rows = _rows_of(reader, volume.id, snapshot)
             return scan_entries(rows, directory, start) if rows.depth else iter(())
 
         directories = [(b"", ARCHIVE), (b"", ROOT)] if numbers else []
@@ -165,11 +166,15 @@ def _bits(extent: Extent) -> int:
     return (1 << end) - (1 << first)
 
 
-def _stack_of(reader: Reader, volume_id: int, snapshot: str) -> list[int]:
-    """Returns the present layers of a volume, a snapshot or a replica; none if it is gone."""
+def _rows_of(reader: Reader, volume_id: int, snapshot: str) -> Rows:
+    return Rows(reader, layers.stack_of(reader, _top_layer(reader, volume_id, snapshot)))
+
+
+def _top_layer(reader: Reader, volume_id: int, snapshot: str) -> int:
+    """Returns the present top layer of a volume, a snapshot or a replica, or 0 if it is gone."""
     volume = catalog.volume_of_id(reader, volume_id)
     if volume is not None and volume.is_away:
         replica = replica_of(reader, volume_id)
         states = (replica.head.record, *replica.snapshots)
         volume = next((state for state in states if state.snapshot == snapshot), None)
-    return [] if volume is None else layers.stack_of(reader, volume.layer)
+    return 0 if volume is None else volume.layer

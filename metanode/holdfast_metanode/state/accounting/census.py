@@ -12,7 +12,8 @@ from itertools import islice
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import owners
 from holdfast_metanode.state.accounting.ledger import Ledger, assign_id, census_of, tenant_of_id
-from holdfast_metanode.state.namespace.layers import stack_of
+from holdfast_metanode.state.namespace.layers import queue_for_indexing
+from holdfast_metanode.state.namespace.rows import ancestors
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto.command_pb2 import CensusRecord
 
@@ -43,8 +44,12 @@ def _find_owners(writer: Writer, census: CensusRecord) -> None:
         tenant_number, number, layers = owners.named_by(key, value)
         tenant_number = tenant_number or tenant_of_id(writer, number)
         assign_id(writer, number, tenant_number)
-        for rows in {rows for layer in layers for rows in stack_of(writer, layer)}:
-            assign_id(writer, rows, tenant_number)
+        for layer in layers:
+            stack = [record.rows for _, record in ancestors(writer, layer)]
+            for rows in stack:
+                assign_id(writer, rows, tenant_number)
+            if len(stack) > 1:
+                queue_for_indexing(writer, layer)
     if not census.next_key:
         census.phase = CensusRecord.COUNTING
 

@@ -67,6 +67,7 @@ _OF_CLUSTER = (
 """Only operators make these tables grow."""
 _COMPANIONS = (
     tables.HELD_SLICES,
+    tables.INDEX_QUEUE,
     tables.LAYER_CHILDREN,
     tables.LAYER_QUEUE,
     tables.OWNERS,
@@ -87,6 +88,7 @@ RULES: dict[bytes, Rule | None] = {
     tables.DIVERGED_COPIES: _tenant_at(2),
     tables.EXPORTS: _id_at(2),
     tables.KEY_USES: _tenant_at(1),
+    tables.LAYER_INDEX: _tenant_at(1),
     tables.LAYER_ROWS: _id_at(1, keeps_id=False),
     tables.LAYERS: Rule(
         lambda _, value: records.LayerRecord.FromString(value).rows,

@@ -13,7 +13,13 @@ from holdfast_metanode.state.namespace.layers import (
     put_layer,
     stack_of,
 )
-from holdfast_metanode.state.namespace.rows import INODE, WritableRows, extents_in, rows_prefix
+from holdfast_metanode.state.namespace.rows import (
+    INODE,
+    WritableRows,
+    extents_in,
+    rows_prefix,
+    update_index,
+)
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
@@ -41,10 +47,12 @@ def sweep_layer(writer: Writer, slices: Slices, layer: int, budget: int) -> int:
     for done, (key, value) in enumerate(rows):
         if slices.touched > slices_max:
             return done
-        slices.exchange(extents_in(key[len(prefix) :], value), b"")
-        writer.delete(key)
+        _drop_row(writer, slices, record, key[len(prefix) :], value)
     if len(rows) < budget:
         _remove(writer, layer, record)
+        if record.index and (parent := get_layer(writer, record.parent)).index == record.index:
+            parent.is_continued = False
+            put_layer(writer, record.parent, parent)
         if record.parent:
             writer.put(tables.u64_key(tables.LAYER_QUEUE, record.parent), b"")
     return len(rows) + 1
@@ -69,17 +77,25 @@ def _merge(
             lower.delete(key)
         elif key[:1] == INODE:
             lower.put_inode(key, ns.Inode.FromString(value))
-            slices.exchange(extents_in(key, value), b"")
         else:
             lower.put(key, value)
-        writer.delete(full_key)
+        _drop_row(writer, slices, upper, key, value)
     if len(rows) < rows_max:
         # The empty child takes its parent's place, so nothing that refers to the child changes.
         _remove(writer, layer, record)
         writer.delete(child_key(layer, child))
-        upper.parent, upper.rows = record.parent, record.rows
-        put_layer(writer, child, upper)
+        record.references = upper.references
+        record.is_continued = upper.is_continued and upper.index == record.index
+        put_layer(writer, child, record)
     return len(rows) * weight + 1
+
+
+def _drop_row(
+    writer: Writer, slices: Slices, layer: records.LayerRecord, key: bytes, value: bytes | None
+) -> None:
+    slices.exchange(extents_in(key, value), b"")
+    writer.delete(rows_prefix(layer.rows) + key)
+    update_index(writer, layer, key, False)
 
 
 def _remove(writer: Writer, layer: int, record: records.LayerRecord) -> None:
@@ -116,7 +132,5 @@ def drop_if_hidden(writer: Writer, slices: Slices, row: records.LayerRow) -> int
         return 1
     hidden, searched = is_hidden(writer, row.layer, row.key)
     if hidden:
-        key = rows_prefix(record.rows) + row.key
-        slices.exchange(extents_in(row.key, writer.get(key)), b"")
-        writer.delete(key)
+        _drop_row(writer, slices, record, row.key, writer.get(rows_prefix(record.rows) + row.key))
     return searched

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from holdfast_kvstore.errors import QuotaExceeded
 from holdfast_kvstore.objects.limits import LAYERS_MAX
 from holdfast_metanode.state import tables
-from holdfast_metanode.state.namespace.rows import rows_prefix
+from holdfast_metanode.state.namespace.rows import Indexed, Stack, ancestors, is_indexed, rows_prefix
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -55,13 +55,16 @@ def children_of(reader: Reader, layer: int) -> Iterator[int]:
         yield int.from_bytes(key[9:], "big")
 
 
-def stack_of(reader: Reader, layer: int) -> list[int]:
-    """Returns the row numbers of a layer and of all layers below it."""
-    stack = []
-    while layer:
-        record = get_layer(reader, layer)
-        stack.append(record.rows)
-        layer = record.parent
+def stack_of(reader: Reader, layer: int) -> Stack:
+    """Returns what `Rows` needs to read a layer and all layers below it."""
+    stack: list[int | Indexed] = []
+    for number, record in ancestors(reader, layer):
+        if not record.index:
+            stack.append(record.rows)
+            continue
+        stack.append(Indexed(number, record))
+        if is_indexed(record):
+            break
     return stack
 
 
@@ -69,7 +72,15 @@ def create_layer(writer: Writer, parent: int = 0) -> int:
     """Creates an empty layer with one reference, and returns its number."""
     layer = next_id(writer)
     put_layer(writer, layer, records.LayerRecord(parent=parent, rows=layer, references=1))
+    # Accounts begin with level 9, as indexes do. Their census queues the layers that are older.
+    if parent and writer.get(tables.CENSUS) is not None:
+        queue_for_indexing(writer, layer)
     return layer
+
+
+def queue_for_indexing(writer: Writer, layer: int) -> None:
+    """Makes garbage collection index the layers beneath `layer`."""
+    writer.put(tables.u64_key(tables.INDEX_QUEUE, layer), b"")
 
 
 def add_reference(writer: Writer, layer: int, change: int) -> None:
@@ -91,7 +102,7 @@ def freeze(writer: Writer, volume: ns.VolumeRecord) -> int:
     frozen, top = volume.layer, get_layer(writer, volume.layer)
     if top.parent and next(writer.scan(rows_prefix(top.rows)), None) is None:
         return top.parent
-    if len(stack_of(writer, frozen)) >= LAYERS_MAX:
+    if len(list(ancestors(writer, frozen))) >= LAYERS_MAX:
         raise QuotaExceeded(
             f"volume {volume.name!r} rests on {LAYERS_MAX} different snapshots and clone points, "
             "which is the limit: delete some snapshots or clones, or clone an existing snapshot"

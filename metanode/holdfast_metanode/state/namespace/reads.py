@@ -31,7 +31,6 @@ from holdfast_proto import namespace_pb2 as ns
 
 _UPLOADS_PAGE_MAX = 64
 _PAGE_BYTES_MAX = 2 << 20
-_Handler = Callable[[Tree, ns.ReadOperation, ns.OperationResult], None]
 
 
 class Reads:
@@ -43,16 +42,6 @@ class Reads:
         self._caller = caller
         self._trees: dict[int, Tree] = {}
         self._volume_rights: dict[int, VolumeRights] = {}
-        self._handlers: dict[int, _Handler] = {
-            ns.ReadOperation.STAT: self._stat,
-            ns.ReadOperation.OPEN: self._open,
-            ns.ReadOperation.VERIFY: self._verify,
-            ns.ReadOperation.LIST: self._list,
-            ns.ReadOperation.VERSIONS: self._list,
-            ns.ReadOperation.CHANGES: self._changes,
-            ns.ReadOperation.UPLOADS: self._uploads,
-            ns.ReadOperation.PARTS: self._parts,
-        }
 
     @property
     def work(self) -> int:
@@ -69,7 +58,7 @@ class Reads:
 
     def run(self, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         """Fills in `result`, or raises a HoldfastError."""
-        handler = self._handlers.get(operation.kind)
+        handler = _HANDLERS.get(operation.kind)
         if handler is None:
             raise InvalidArgument(f"read operation {operation.kind} is not known")
         tree = self._trees.get(operation.volume)
@@ -77,7 +66,7 @@ class Reads:
             volume = self._caller.open_volume(self._reader, operation.volume)
             check_served(self._reader, volume, self._now_ms)
             tree = self.admit(volume)
-        handler(tree, operation, result)
+        handler(self, tree, operation, result)
 
     def admit(self, volume: ns.VolumeRecord) -> Tree:
         """Serves a volume or snapshot from now on. The caller's key must cover it."""
@@ -197,6 +186,18 @@ class Reads:
             if nbytes > _PAGE_BYTES_MAX:
                 break
         result.more = next(parts, None) is not None
+
+
+_HANDLERS: dict[int, Callable[[Reads, Tree, ns.ReadOperation, ns.OperationResult], None]] = {
+    ns.ReadOperation.STAT: Reads._stat,
+    ns.ReadOperation.OPEN: Reads._open,
+    ns.ReadOperation.VERIFY: Reads._verify,
+    ns.ReadOperation.LIST: Reads._list,
+    ns.ReadOperation.VERSIONS: Reads._list,
+    ns.ReadOperation.CHANGES: Reads._changes,
+    ns.ReadOperation.UPLOADS: Reads._uploads,
+    ns.ReadOperation.PARTS: Reads._parts,
+}
 
 
 def _action_for_stat(rights: VolumeRights, path: str) -> Action:

@@ -1,16 +1,22 @@
 """The rows of a volume, read through a stack of layers in which upper rows hide lower ones.
 
 An empty value is a whiteout: it hides a lower row without replacing it.
+
+A *line* is a chain of layers that share one index, which lists for each key the layers that have
+it. So a lookup tries each line once, however many snapshots it holds. `layer_index` builds them.
 """
 
 from __future__ import annotations
 
 import heapq
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.store.interface import Reader, Writer
+from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 ENTRY = b"d"
@@ -23,6 +29,8 @@ UPLOAD = b"u"
 SETTINGS = b"s"
 LOCKS = b"l"
 LOCK_SESSION = b"e"
+_END = (b"\xff", b"")
+"""Stands for a row behind all others."""
 
 
 def rows_prefix(rows: int) -> bytes:
@@ -35,22 +43,109 @@ def extents_in(key: bytes, value: bytes | None) -> bytes:
     return ns.Inode.FromString(value).extents if value and key[:1] == INODE else b""
 
 
+class Indexed(NamedTuple):
+    """A layer in a line. Once it is wholly indexed, it stands for all layers beneath it too."""
+
+    layer: int
+    record: records.LayerRecord
+
+
+Stack = Sequence[int | Indexed]
+"""Layers from the top down. One that is in no line is given by the number of its rows."""
+
+
+def ancestors(reader: Reader, layer: int) -> Iterator[tuple[int, records.LayerRecord]]:
+    """Yields a layer and all layers beneath it, each with its record."""
+    while layer:
+        data = reader.get(tables.u64_key(tables.LAYERS, layer))
+        assert data is not None, "a layer that is referred to exists"
+        record = records.LayerRecord.FromString(data)
+        yield layer, record
+        layer = record.parent
+
+
+def is_indexed(record: records.LayerRecord) -> bool:
+    """Returns whether all rows of a layer are in the index of its line."""
+    return bool(record.index) and not record.HasField("unindexed")
+
+
+def update_index(writer: Writer, layer: records.LayerRecord, key: bytes, has_row: bool) -> None:
+    """Notes whether a layer has a row, if the layer is in a line."""
+    if not layer.index:
+        return
+    holders, own = writer.get(layer.index + key) or b"", layer.rows.to_bytes(8, "big")
+    end = _end_of_visible(holders, own)
+    if has_row == (holders[end - 8 : end] == own):
+        return
+    holders = (holders[:end] + own if has_row else holders[: end - 8]) + holders[end:]
+    if holders:
+        writer.put(layer.index + key, holders)
+    else:
+        writer.delete(layer.index + key)
+
+
+def _end_of_visible(holders: bytes, highest: bytes) -> int:
+    """Returns where the numbers up to `highest` end in the value of an index row."""
+    if holders[-8:] <= highest:
+        return len(holders)
+    return 8 * bisect_right(range(0, len(holders), 8), highest, key=lambda at: holders[at : at + 8])
+
+
+class _Source:
+    """The rows of one layer, or the index of a line, within one transaction."""
+
+    __slots__ = ("_gaps", "highest", "prefix")
+
+    def __init__(self, rows: int, index: bytes = b"", *, is_sparse: bool = True) -> None:
+        self.prefix = index or rows_prefix(rows)
+        self.highest = rows.to_bytes(8, "big") if index else b""
+        """Of an index: the rows of the highest layer that is visible."""
+        self._gaps: list[bytes] | None = [] if is_sparse else None
+        """The sorted starts and ends of ranges without keys. Nothing may be added to those."""
+
+    def get(self, reader: Reader, key: bytes) -> bytes | None:
+        """A miss costs the store several hits, so each one also rules out the keys behind it."""
+        gaps, full_key = self._gaps, self.prefix + key
+        if gaps is None:
+            return reader.get(full_key)
+        at = bisect_right(gaps, full_key)
+        if at % 2:
+            return None
+        found, value = next(reader.scan(self.prefix, key), _END)
+        if found == full_key:
+            return value
+        gaps[at:at] = full_key, min([found, *gaps[at : at + 1]])
+        return None
+
+
 class Rows:
-    """Reads a stack of layers. `stack` holds the numbers of their rows, the top one first."""
+    """Reads a stack of layers. Nothing else may write to them meanwhile."""
 
-    def __init__(self, reader: Reader, stack: Sequence[int]) -> None:
-        self._reader = reader
-        self._prefixes = [rows_prefix(rows) for rows in stack]
+    _is_writable = False
 
-    @property
-    def depth(self) -> int:
-        """The number of layers."""
-        return len(self._prefixes)
+    def __init__(self, reader: Reader, stack: Stack) -> None:
+        self.reader = reader
+        self._stack = stack
+        found: list[tuple[int, bytes]] = []
+        for layer in stack:
+            if isinstance(layer, int):
+                found.append((layer, b""))
+            elif is_indexed(layer.record):
+                found.append((layer.record.rows, layer.record.index))
+                found += [(it.rows, it.index) for it in layer.record.below]
+            else:
+                found.append((layer.record.rows, b""))
+        self.depth = len(found)
+        """The number of layers and indexes that a lookup may have to try."""
+        sparse = range(self._is_writable, self.depth - 1)
+        self._sources = [_Source(*it, is_sparse=at in sparse) for at, it in enumerate(found)]
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the value of `key`, or None."""
-        for prefix in self._prefixes:
-            value = self._reader.get(prefix + key)
+        for source in self._sources:
+            value = source.get(self.reader, key)
+            if value is not None and source.highest:
+                value = self._held_by(value, source.highest, key)
             if value is not None:
                 return value or None
         return None
@@ -58,49 +153,79 @@ class Rows:
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yields (key without `prefix`, value) in order, from `prefix + start` on.
 
-        Whiteouts are included, so that the caller can bound its work.
+        Whiteouts are included, so that the caller can bound its work. A key that an index lists
+        only for later layers counts as one.
         """
-        scans = [self._scan_layer(depth, prefix, start) for depth in range(self.depth)]
-        last = None
-        for key, _, value in heapq.merge(*scans) if scans[1:] else scans[0]:
-            if key != last:
-                last = key
-                yield key, value
+        scans = [self._scan_source(rank, prefix, start) for rank in range(self.depth)]
+        last, invisible = None, 0
+        for key, rank, value in heapq.merge(*scans) if scans[1:] else scans[0]:
+            if key == last:
+                continue
+            last = key
+            yield key, value
+            if rank == self.depth:
+                *upper, lowest = self._stack
+                assert isinstance(lowest, Indexed), "only an index has invisible keys"
+                # An old snapshot may see few keys of its line. Its own layers are then quicker.
+                if (invisible := invisible + 1) > 2 * lowest.record.depth:
+                    own = (record.rows for _, record in ancestors(self.reader, lowest.layer))
+                    yield from Rows(self.reader, [*upper, *own]).scan(prefix, key + b"\0")
+                    return
 
-    def _scan_layer(
-        self, depth: int, prefix: bytes, start: bytes
+    def _scan_source(
+        self, rank: int, prefix: bytes, start: bytes
     ) -> Iterator[tuple[bytes, int, bytes]]:
-        prefix = self._prefixes[depth] + prefix
-        skip = len(prefix)
-        for key, value in self._reader.scan(prefix, start):
-            yield key[skip:], depth, value
+        source, highest = self._sources[rank].prefix, self._sources[rank].highest
+        skip = len(source) + len(prefix)
+        for key, value in self.reader.scan(source + prefix, start):
+            if not highest:
+                yield key[skip:], rank, value
+            elif (held := self._held_by(value, highest, key[len(source) :])) is not None:
+                yield key[skip:], rank, held
+            else:
+                yield key[skip:], self.depth, b""
+
+    def _held_by(self, holders: bytes, highest: bytes, key: bytes) -> bytes | None:
+        """Returns the row of the highest visible layer that an index row names, or None."""
+        if not (end := _end_of_visible(holders, highest)):
+            return None
+        value = self.reader.get(tables.LAYER_ROWS + holders[end - 8 : end] + key)
+        assert value is not None, "an index names rows that exist"
+        return value
 
 
 class WritableRows(Rows):
-    """Writes to the top layer of a stack, and keeps the reference counts of slices right."""
+    """Writes to the top layer of a stack. It keeps that layer's index, if it has one, and the
+    reference counts of slices right."""
 
-    def __init__(self, writer: Writer, stack: Sequence[int], slices: Slices) -> None:
+    _is_writable = True
+
+    def __init__(self, writer: Writer, stack: Stack, slices: Slices) -> None:
         super().__init__(writer, stack)
         self._writer = writer
         self._slices = slices
-        self._top = self._prefixes[0]
-        self._lower = Rows(writer, stack[1:])
+        top = stack[0]
+        self._indexed = None if isinstance(top, int) else top.record
+        self._top = rows_prefix(top if isinstance(top, int) else top.record.rows)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Sets a row that refers to no slices, before or after."""
         self._writer.put(self._top + key, value)
+        if self._indexed is not None:
+            update_index(self._writer, self._indexed, key, True)
 
     def put_inode(self, key: bytes, inode: ns.Inode, *, is_new: bool = False) -> None:
         """Sets an inode. `is_new` promises that the key has no row."""
         before = b"" if is_new else extents_in(key, self._writer.get(self._top + key))
         self._slices.exchange(before, inode.extents)
-        self._writer.put(self._top + key, inode.SerializeToString(deterministic=True))
+        self.put(key, inode.SerializeToString(deterministic=True))
 
     def delete(self, key: bytes) -> None:
         """Removes a row of any kind."""
         if key[:1] == INODE:
             self._slices.exchange(extents_in(key, self._writer.get(self._top + key)), b"")
-        if self._lower.get(key) is None:
-            self._writer.delete(self._top + key)
-        else:
-            self._writer.put(self._top + key, b"")
+        self._writer.delete(self._top + key)
+        if self._indexed is not None:
+            update_index(self._writer, self._indexed, key, False)
+        if self.depth > 1 and self.get(key) is not None:
+            self.put(key, b"")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain, takewhile
 
-from holdfast_metanode.state.namespace.layers import get_layer, stack_of
-from holdfast_metanode.state.namespace.rows import CHANGE, Rows
+from holdfast_metanode.state.namespace.layers import stack_of
+from holdfast_metanode.state.namespace.rows import CHANGE, Rows, ancestors
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -38,11 +38,7 @@ def private_rows(reader: Reader, volume: ns.VolumeRecord, after: bytes) -> pb.Ro
 
 def _ancestors(reader: Reader, layer: int) -> dict[int, int]:
     """Returns the row numbers of a layer and of those below it, by layer."""
-    found = {}
-    while layer:
-        record = get_layer(reader, layer)
-        found[layer], layer = record.rows, record.parent
-    return found
+    return {number: record.rows for number, record in ancestors(reader, layer)}
 
 
 def _page(rows: Iterable[tuple[bytes, bytes]]) -> pb.RowPage:
