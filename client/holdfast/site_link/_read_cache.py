@@ -57,6 +57,9 @@ class ReadCache:
     def read(self, peer: Peer, call: pb.SiteCall) -> pb.SiteReply:
         """Answers a batch of reads, and asks the home for what is not known."""
         operations, scope = list(call.read.operations), _scope(call)
+        for operation in operations:
+            if operation.kind == _Kind.OPEN:  # One whole layout serves every range.
+                operation.ClearField("range")
         keys = [(call.volume, scope, _without_client(each)) for each in operations]
         results = [self._valid(peer, key) for key in keys]
         if missing := [index for index, data in enumerate(results) if data is None]:

@@ -194,6 +194,7 @@ class Replication:
         store(pb.SiteCommand(begin_import=started))
         for is_private in (False, True) if started.is_final else (False,):
             request.rows.CopyFrom(pb.RowQuery(point=started.point, is_private=is_private))
+            request.rows.takes_parts = own.replica.takes_parts
             while True:
                 page = peer.bulk_call(request).rows
                 SliceCopy(self._local, peer, base).run(_slices_of(page))

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 
 _RECORD = struct.Struct("<QII16sBH")
+RECORD_BYTES = _RECORD.size
 
 
 class Extent(NamedTuple):

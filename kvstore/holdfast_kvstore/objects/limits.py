@@ -21,7 +21,9 @@ SETTINGS_BYTES_MAX = 256 << 10
 """Properties and lifecycle rules of one volume, together."""
 LIFECYCLE_RULES_MAX = 1000
 EXTENTS_MAX = 32_768
-"""Separately stored ranges of one file."""
+"""Separately stored ranges of a file that is written as a whole, or of any below level 9."""
+PAGED_EXTENTS_MAX = 300_000
+"""Those of a file that is changed in place. Its whole layout must fit a message between sites."""
 LINKS_MAX = 65_000
 """Hard links to one file."""
 PARTS_MAX = 10_000

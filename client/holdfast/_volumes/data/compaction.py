@@ -7,14 +7,17 @@ from the metadata nodes, and slows down whoever causes the fragmentation.
 from __future__ import annotations
 
 import logging
+from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 
+from holdfast._volumes.batcher import checked
 from holdfast._volumes.data.reading import Layout, Reader
 from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.objects.extents import Extent, layout_digest
+from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_proto import namespace_pb2 as ns
 
 _LOG = logging.getLogger("holdfast")
@@ -25,66 +28,123 @@ _SPAN_BYTES = 2 << 20
 _SPAN_DOUBLES_EVERY = 3000
 """The more extents a file has, the more bytes are rewritten to merge a run of them."""
 _DEAD_BYTES_TOLERATED = 256 << 10
+_FREED_BYTES_MAX = 2 << 30
+"""Slices that one round empties."""
 _ROUNDS_MAX = 8
+_MARGIN_BYTES_MAX = 64 << 20
+_CROWDED_EXTENTS = 200_000
+"""Beyond this, runs are merged however long they are, so that the file stays below its limit."""
+_BATCHED_BYTES_MAX = 64 << 10
+_Span = tuple[int, int]
 
 
 def compact_if_due(reader: Reader, writer: Writer, changed: ns.OperationResult) -> None:
     """Compacts the file of a change if that seems worthwhile. A failure leaves it as it is."""
-    count = changed.extent_count
-    # A write adds at most three extents, so one look in eight is enough.
-    is_fragmented = count > _EXTENTS_TOLERATED and count % 24 < 3
-    if not is_fragmented and changed.dead_bytes <= _DEAD_BYTES_TOLERATED:
-        return
+    count, path = changed.extent_count, changed.entry.path
     try:
-        for _ in range(_ROUNDS_MAX):
-            with reader.open(changed.entry.path) as file:
-                span = _mostly_dead(file.extents) or _fragmented(file.extents)
-                if span is None:
-                    return
-                _rewrite(reader, writer, file, *span)
+        for _ in range(_ROUNDS_MAX if changed.dead_bytes > _DEAD_BYTES_TOLERATED else 0):
+            with reader.open(path) as file:
+                spans = _apart(_mostly_dead(file.extents))
+                _rewrite_all(reader, writer, file, spans)
+            if not spans:
+                break
+        # A write adds at most three extents, so one look in eight is enough.
+        if count > _CROWDED_EXTENTS or (count > _EXTENTS_TOLERATED and count % 24 < 3):
+            _merge_runs(reader, writer, changed)
     except HoldfastError as error:
-        _LOG.info("file %r was not compacted: %s", changed.entry.path, error)
+        _LOG.info("file %r was not compacted: %s", path, error)
 
 
-def _mostly_dead(extents: Sequence[Extent]) -> tuple[int, int] | None:
-    """Returns the range that holds what is left of a slice of which less than half is used."""
+def _merge_runs(reader: Reader, writer: Writer, changed: ns.OperationResult) -> None:
+    """Looks only around the change, if the metadata node says where that is."""
+    count, around = changed.extent_count, changed.changed
+    if count > _CROWDED_EXTENTS:
+        span_max, excess = None, count - _CROWDED_EXTENTS
+        margin = 2 * _RUN * changed.entry.inode.size // count
+    else:
+        span_max = _SPAN_BYTES << (count // _SPAN_DOUBLES_EVERY)
+        excess = min(count - _EXTENTS_TOLERATED, _ROUNDS_MAX * (_RUN - 1))
+        margin = min(span_max, _MARGIN_BYTES_MAX)
+    end = around.end + margin if changed.HasField("changed") else FILE_BYTES_MAX
+    with reader.open_range(changed.entry.path, max(0, around.start - margin), end) as file:
+        spans = _apart(_runs(file.extents, span_max), -(-excess // (_RUN - 1)))
+        _rewrite_all(reader, writer, file, spans)
+
+
+def _mostly_dead(extents: Sequence[Extent]) -> Iterator[_Span]:
+    """Yields the ranges that hold what is left of slices of which less than half is used."""
     by_slice: dict[bytes, list[Extent]] = defaultdict(list)
     for extent in extents:
         by_slice[extent.slice_id].append(extent)
+    freed = 0
     for used in by_slice.values():
-        live = sum(extent.length for extent in used)
-        if used[0].slice_bytes - live > max(live, _DEAD_BYTES_TOLERATED):
-            return used[0].offset, used[-1].end
-    return None
+        live, stored = sum(extent.length for extent in used), used[0].slice_bytes
+        if stored - live <= max(live, _DEAD_BYTES_TOLERATED):
+            continue
+        if used[-1].end - used[0].offset <= 2 * stored:
+            yield used[0].offset, used[-1].end
+        else:  # One update has scattered it over the file.
+            yield from ((extent.offset, extent.end) for extent in used)
+        if (freed := freed + stored) > _FREED_BYTES_MAX:
+            return
 
 
-def _fragmented(extents: Sequence[Extent]) -> tuple[int, int] | None:
-    """Returns the shortest range that holds a run of extents, if it is short enough."""
-    if len(extents) <= _EXTENTS_TOLERATED:
-        return None
-    span_max = _SPAN_BYTES << (len(extents) // _SPAN_DOUBLES_EVERY)
+def _runs(extents: Sequence[Extent], span_max: int | None) -> list[_Span]:
+    """Returns the ranges that hold a run of extents and are short enough, the shortest first."""
     live = [0, *accumulate(extent.length for extent in extents)]
-    best: tuple[int, int] | None = None
+    found = []
     for first in range(len(extents) - _RUN + 1):
         start, end = extents[first].offset, extents[first + _RUN - 1].end
         # Holes are rewritten as zeros, so a long range must be mostly data.
-        if end - start <= min(span_max, max(_SPAN_BYTES, 2 * (live[first + _RUN] - live[first]))):
-            best, span_max = (start, end), end - start
-    return best
+        justified = max(_SPAN_BYTES, 2 * (live[first + _RUN] - live[first]))
+        if span_max is None or end - start <= min(span_max, justified):
+            found.append((start, end))
+    return sorted(found, key=lambda span: span[1] - span[0])
+
+
+def _apart(spans: Iterable[_Span], count_max: int | None = None) -> list[_Span]:
+    """Returns the first spans that do not overlap an earlier one, by their offsets."""
+    taken: list[_Span] = []
+    for start, end in spans:
+        at = bisect_right(taken, start, key=lambda span: span[1])
+        if at == len(taken) or end <= taken[at][0]:
+            taken.insert(at, (start, end))
+            if len(taken) == count_max:
+                break
+    return taken
+
+
+def _rewrite_all(reader: Reader, writer: Writer, file: Layout, spans: list[_Span]) -> None:
+    small = [(start, end) for start, end in spans if end - start <= _BATCHED_BYTES_MAX]
+    count = STREAM_BUFFER_BYTES // _BATCHED_BYTES_MAX
+    for group in (small[at : at + count] for at in range(0, len(small), count)):
+        items = []
+        for span, data in zip(group, reader.read_each([(file, *it) for it in group]), strict=True):
+            if isinstance(data, HoldfastError):
+                raise data
+            items.append((_compaction(writer, file, *span), data))
+        for outcome in writer.commit_all(items):
+            checked(outcome)
+    for start, end in spans:
+        if end - start > _BATCHED_BYTES_MAX:
+            _rewrite(reader, writer, file, start, end)
 
 
 def _rewrite(reader: Reader, writer: Writer, file: Layout, start: int, end: int) -> None:
-    operation = ns.WriteOperation(
-        kind=ns.WriteOperation.COMPACT,
-        volume=writer.volume.id,
-        path=file.entry.path,
-        offset=start,
-        layout_digest=layout_digest(file.entry.inode.inline, file.extents, start, end),
-    )
-    stream = Stream(writer, operation)
+    stream = Stream(writer, _compaction(writer, file, start, end))
     try:
         for at in range(start, end, STREAM_BUFFER_BYTES):
             stream.write(reader.read_bytes(file, at, min(end, at + STREAM_BUFFER_BYTES)))
         stream.commit()
     finally:
         stream.discard()
+
+
+def _compaction(writer: Writer, file: Layout, start: int, end: int) -> ns.WriteOperation:
+    return ns.WriteOperation(
+        kind=ns.WriteOperation.COMPACT,
+        volume=writer.volume.id,
+        path=file.entry.path,
+        offset=start,
+        layout_digest=layout_digest(file.entry.inode.inline, file.extents, start, end),
+    )

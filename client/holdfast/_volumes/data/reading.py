@@ -101,6 +101,16 @@ class Reader:
             raise found
         return found
 
+    def open_range(self, path: str, start: int, end: int) -> Layout:
+        """As `open`, but the layout may lack extents before `start` and behind `end`."""
+        operation = ns.ReadOperation(kind=ns.ReadOperation.OPEN, volume=self._volume.id, path=path)
+        operation.range.start, operation.range.end = start, end
+        began_s = now_s()
+        found = self._layout(operation, self._namespace.read_all([operation])[0], began_s, False)
+        if isinstance(found, HoldfastError):
+            raise found
+        return found
+
     def open_each(self, operations: Sequence[ns.ReadOperation]) -> list[Layout | HoldfastError]:
         """Returns the layout of whatever each operation finds, or why there is none."""
         began_s = now_s()

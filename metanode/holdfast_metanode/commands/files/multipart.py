@@ -13,6 +13,8 @@ from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.copy import find_source
 from holdfast_metanode.commands.files.permissions import creator_of
 from holdfast_metanode.state.namespace.editor import new_inode
+from holdfast_metanode.state.namespace.extent_pages import flattened
+from holdfast_metanode.state.namespace.extent_tree import check_extent_count
 from holdfast_metanode.state.namespace.slices import check_file_size
 from holdfast_metanode.state.namespace.tree import FILE, Node
 from holdfast_proto import namespace_pb2 as ns
@@ -61,8 +63,9 @@ def copy_part(batch: Batch, operation: ops.CopyPart, result: ns.OperationResult)
         raise InvalidArgument(f"the range ends beyond the source's {source.size} bytes")
     if start < len(source.inline) or source.kind != FILE:
         raise Unsupported("a part cannot share inline data: read the range and write it again")
-    extents = layout.clip(layout.unpack(source.extents), start, start + operation.size)
-    batch.other_work += len(source.extents) >> 7
+    packed = flattened(batch.writer, source.extents, start, start + operation.size)
+    extents = layout.clip(layout.unpack(packed), start, start + operation.size)
+    batch.other_work += len(packed) >> 7
     _store_part(batch, operation, layout.moved(extents, -start), operation.size, result)
 
 
@@ -102,7 +105,7 @@ def complete_upload(
     size = 0
     for part in _chosen(operation, stored):
         extents += layout.moved(layout.unpack(part.extents), size)
-        rules.check_extent_count(len(extents))
+        check_extent_count(len(extents))
         size += part.size
         check_file_size(size)
     inode = new_inode(FILE, batch.now_ms)

@@ -5,11 +5,13 @@ from __future__ import annotations
 from holdfast_kvstore.errors import ConditionFailed, InvalidArgument
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import RANGES_MAX, RETURNED_EXTENTS_MAX
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
+from holdfast_metanode.commands.files.content import set_extents, store_content
 from holdfast_metanode.commands.files.context import Batch, declare
+from holdfast_metanode.state.namespace.extent_pages import END, flattened
+from holdfast_metanode.state.namespace.extent_tree import ExtentTree, check_extent_count
 from holdfast_metanode.state.namespace.slices import check_file_size
 from holdfast_metanode.state.namespace.tree import Node
 from holdfast_proto import namespace_pb2 as ns
@@ -49,10 +51,9 @@ def _write_at(
     else:
         node.describe(result.entry)
         return
-    extents = layout.splice(layout.unpack(inode.extents), offset, end, new)
-    rules.store_content(
-        batch.editor(operation.target.volume), node, extents, max(inode.size, end), result
-    )
+    extents = ExtentTree(batch.writer, inode.extents)
+    extents.splice(offset, end, new)
+    store_content(batch.editor(operation.target.volume), node, extents, max(inode.size, end), result)
 
 
 def _write_inline(inode: ns.Inode, offset: int, data: bytes) -> None:
@@ -60,9 +61,9 @@ def _write_inline(inode: ns.Inode, offset: int, data: bytes) -> None:
     inode.inline = before + data + inode.inline[offset + len(data) :]
 
 
-def _cut(inode: ns.Inode, extents: list[Extent], size: int) -> list[Extent]:
+def _cut(inode: ns.Inode, extents: ExtentTree, size: int) -> None:
     inode.inline = inode.inline[:size]
-    return layout.clip(extents, 0, size)
+    extents.splice(size, END)
 
 
 @declare(ops.Update, needs=(Action.WRITE,))
@@ -76,30 +77,31 @@ def update(batch: Batch, operation: ops.Update, result: ns.OperationResult) -> N
     if len(operation.ranges) > RANGES_MAX:
         raise InvalidArgument(f"an update can write at most {RANGES_MAX} ranges")
     inode = node.inode
-    extents, size = layout.unpack(inode.extents), inode.size
+    extents, size = ExtentTree(batch.writer, inode.extents), inode.size
     if operation.kept_bytes is not None:
         size = min(size, operation.kept_bytes)
-        extents = _cut(inode, extents, size)
+        _cut(inode, extents, size)
     is_rewritten = size == 0
     if operation.data.inline:
         rules.check_inline(operation.data, operation.inline_offset)
         _write_inline(inode, operation.inline_offset, operation.data.inline)
         end = operation.inline_offset + len(operation.data.inline)
-        layout.splice(extents, operation.inline_offset, end, [])
+        extents.splice(operation.inline_offset, end)
         size = max(size, end)
     size = _write_ranges(batch, operation, inode, extents, size)
     check_file_size(size := max(size, operation.size_min))
     if operation.new_size is not None:
         check_file_size(size := operation.new_size)
-        extents = _cut(inode, extents, size)
+        _cut(inode, extents, size)
     result.previous_etag = inode.etag
-    rules.store_content(editor, node, extents, size, result, operation.attributes, is_rewritten)
+    store_content(editor, node, extents, size, result, operation.attributes, is_rewritten)
     if result.extent_count <= RETURNED_EXTENTS_MAX:
         node.describe(result.entry, with_content=True)
+        result.entry.inode.extents = flattened(batch.writer, inode.extents)
 
 
 def _write_ranges(
-    batch: Batch, operation: ops.Update, inode: ns.Inode, extents: list[Extent], size: int
+    batch: Batch, operation: ops.Update, inode: ns.Inode, extents: ExtentTree, size: int
 ) -> int:
     """Changes `extents` in place, and returns the new size. A hole does not extend the file."""
     data, added = batch.slices.extents_of(operation.data.pieces, operation.target.volume, 0), 0
@@ -110,14 +112,14 @@ def _write_ranges(
         if written.is_hole:
             if covered := len(inode.inline[start:end]):
                 _write_inline(inode, start, bytes(covered))
-            layout.splice(extents, start, end, [])
+            extents.splice(start, end)
         elif written.length:
             first = written.data_offset
             if not data or first + written.length > data[-1].end:
                 raise InvalidArgument("a range of the update lies beyond its data")
             new = layout.moved(layout.clip(data, first, first + written.length), start - first)
-            rules.check_extent_count(added := added + len(new))
-            layout.splice(extents, start, end, new)
+            check_extent_count(added := added + len(new))
+            extents.splice(start, end, new)
             size = max(size, end)
     return size
 
@@ -128,8 +130,9 @@ def truncate(batch: Batch, operation: ops.Truncate, result: ns.OperationResult) 
     editor = batch.editor(operation.target.volume)
     node = rules.find_regular_file(editor, operation.target)
     check_file_size(operation.size)
-    extents = _cut(node.inode, layout.unpack(node.inode.extents), operation.size)
-    rules.store_content(editor, node, extents, operation.size, result, None, not operation.size)
+    extents = ExtentTree(batch.writer, node.inode.extents)
+    _cut(node.inode, extents, operation.size)
+    store_content(editor, node, extents, operation.size, result, None, not operation.size)
 
 
 @declare(ops.Compact, needs=(Action.WRITE, Action.READ))
@@ -144,10 +147,11 @@ def compact(batch: Batch, operation: ops.Compact, result: ns.OperationResult) ->
     new = batch.slices.extents_of(operation.pieces, operation.target.volume, start)
     if not new:
         raise InvalidArgument("a compaction needs data")
-    end, extents = new[-1].end, layout.unpack(inode.extents)
-    editor.tree.lookups += len(extents) // 4
-    digest = layout.layout_digest(inode.inline, extents, start, end)
+    end, extents = new[-1].end, ExtentTree(batch.writer, inode.extents)
+    digest = layout.layout_digest(inode.inline, extents.between(start, end), start, end)
+    editor.tree.lookups += extents.loaded // 4
     if end > inode.size or digest != operation.layout_digest:
         raise ConditionFailed(f"{node.quoted} changed while it was being compacted")
-    inode.extents = rules.packed(layout.splice(extents, start, end, new))
+    extents.splice(start, end, new)
+    set_extents(editor, inode, extents)
     editor.update(node.number, inode)

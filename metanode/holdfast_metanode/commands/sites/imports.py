@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_kvstore.objects import extents as layout
+from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, SLICE_ID_BYTES
 from holdfast_kvstore.sites import IMPORT_GRACE_MS
@@ -11,9 +12,13 @@ from holdfast_metanode.commands.sites.copies import add_pool, release
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace.extent_pages import END, is_paged
+from holdfast_metanode.state.namespace.extent_tree import ExtentTree
 from holdfast_metanode.state.namespace.rows import INODE, WritableRows
 from holdfast_metanode.state.namespace.slices import Slices, find_slice
+from holdfast_metanode.state.namespace.tree import INODE_KEY_BYTES
 from holdfast_metanode.state.sites import records
+from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -116,12 +121,38 @@ def import_rows(change: Change, command: pb.SiteCommand) -> None:
             rows.put(row.key, row.value)
         else:
             inode = ns.Inode.FromString(row.value)
+            if is_paged(inode.extents):
+                raise _impossible_extents()
             for slice_id, size_class in {extent[3:5] for extent in layout.unpack(inode.extents)}:
                 record = find_slice(writer, slice_id)
                 if record is None or record.allocated_to == _COPYING:
                     raise _overtaken()
                 _check_slice(record, volume, size_class, change.now_ms)
-            rows.put_inode(row.key, inode)
+            key = row.key
+            if len(key) == INODE_KEY_BYTES + 8 and change.cluster().level >= levels.RECOVERY:
+                key, part = key[:INODE_KEY_BYTES], inode.extents
+                inode = ns.Inode.FromString(rows.get(key) or b"")
+                inode.extents = _joined(writer, inode, part).pack(slices.pages, volume.tenant_number)
+            rows.put_inode(key, inode)
+
+
+def _joined(reader: Reader, inode: ns.Inode, part: bytes) -> ExtentTree:
+    """Returns the extents of an inode together with a further part of them."""
+    new = layout.unpack(part)
+    unchecked = [] if is_paged(inode.extents) else layout.unpack(inode.extents)
+    for run in (unchecked, new):
+        bounds = [bound for extent in run for bound in (extent.offset, extent.end)]
+        if bounds != sorted(bounds) or max(bounds, default=0) > FILE_BYTES_MAX:
+            raise _impossible_extents()
+    if not new or not inode.kind:
+        raise _impossible_extents()
+    extents = ExtentTree(reader, inode.extents)
+    extents.splice(new[0].offset, END, new)
+    return extents
+
+
+def _impossible_extents() -> InvalidArgument:
+    return InvalidArgument("a file of the other site has impossible extents")
 
 
 def commit_import(change: Change, command: pb.SiteCommand) -> None:

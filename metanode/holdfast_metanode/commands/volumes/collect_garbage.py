@@ -33,8 +33,8 @@ _POSTPONED_MS = 5_000
 
 def has_work(reader: Reader, now_ms: int) -> bool:
     """Returns whether a step would find rows to remove."""
-    queues = (tables.LAYER_QUEUE, tables.ORPHAN_QUEUE, tables.INDEX_QUEUE)
-    is_queued = any(_first(reader, queue) for queue in queues)
+    queues = (tables.LAYER_QUEUE, tables.ORPHAN_QUEUE, tables.INDEX_QUEUE, tables.PAGE_QUEUE)
+    is_queued = any(next(reader.scan(queue), None) for queue in queues)
     is_queued = is_queued or has_stream_garbage(reader, now_ms)
     is_queued = is_queued or backups.first_ended(backups.backup_table(reader), now_ms) is not None
     is_queued = is_queued or due_tenant(reader, now_ms) is not None
@@ -67,6 +67,7 @@ def apply(change: Change, command: records.CollectGarbage) -> records.Result:
     while slices.touched < touched_max and (due := first_expired_upload(writer, change.now_ms)):
         _abort_upload(writer, slices, *due)
         touched_max -= 4
+    slices.sweep_pages(_BUDGET)
     sweep_streams(change, slices)
     slices.sweep_backup(_BUDGET)
     sweep_tenants(change)

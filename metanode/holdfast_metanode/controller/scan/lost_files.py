@@ -17,6 +17,7 @@ from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.audit.logs import read_head
 from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.entries import scan_entries
+from holdfast_metanode.state.namespace.extent_pages import flattened, is_paged
 from holdfast_metanode.state.namespace.rows import INODE, Rows, ancestors, extents_in
 from holdfast_metanode.state.namespace.tree import ROOT, inode_key
 from holdfast_metanode.state.namespace.uploads import UPLOAD_ID_CHARACTERS, Uploads
@@ -46,7 +47,13 @@ class LostFiles:
     def run(self) -> None:
         """Blocks its thread."""
         for key, value in self._pages.rows(tables.LAYER_ROWS):
-            if self._lost_extents(extents_in(key[8:], value)):
+            if is_paged(packed := extents_in(key[8:], value)):
+                # Pages are freed with their inode, so both are read in one transaction.
+                with self._pages.machine.view() as view:
+                    root = extents_in(key[8:], view.reader.get(tables.LAYER_ROWS + key))
+                    packed = flattened(view.reader, root)
+                self._pages.pause()
+            if self._lost_extents(packed):
                 self._damaged[int.from_bytes(key[:8])].add(key[8:])
         for _, value in self._pages.rows(tables.VOLUMES) if self._damaged else ():
             self._search_volume(ns.VolumeRecord.FromString(value))
@@ -119,9 +126,11 @@ class LostFiles:
         for key in sorted({key for rows in stack for key in self._damaged.get(rows, ())}):
             with self._pages.machine.view() as view:
                 value = _rows_of(view.reader, volume.id, snapshot).get(key)
+                inode = ns.Inode.FromString(value or b"")
+                inode.extents = flattened(view.reader, inode.extents)
             number = int.from_bytes(key[len(INODE) :][:8])
-            if key == inode_key(number) and self._lost_extents(extents_in(key, value)):
-                found[number] = ns.Inode.FromString(value or b"")
+            if key == inode_key(number) and self._lost_extents(inode.extents):
+                found[number] = inode
             self._pages.pause()
         return found
 

@@ -71,6 +71,7 @@ _COMPANIONS = (
     tables.LAYER_CHILDREN,
     tables.LAYER_QUEUE,
     tables.OWNERS,
+    tables.PAGE_QUEUE,
     tables.SESSION_ORDER,
     tables.SESSION_RESULTS,
     tables.SLICE_QUEUE,
@@ -87,6 +88,9 @@ RULES: dict[bytes, Rule | None] = {
     tables.DELETED_TOPICS: _id_at(10),
     tables.DIVERGED_COPIES: _tenant_at(2),
     tables.EXPORTS: _id_at(2),
+    tables.EXTENT_PAGES: Rule(
+        lambda _, value: int.from_bytes(value[:4]), extra_bytes=lambda _: _COMPANION_BYTES
+    ),
     tables.KEY_USES: _tenant_at(1),
     tables.LAYER_INDEX: _tenant_at(1),
     tables.LAYER_ROWS: _id_at(1, keeps_id=False),

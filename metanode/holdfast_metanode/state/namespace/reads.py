@@ -8,7 +8,7 @@ from itertools import islice
 from holdfast_kvstore.errors import Corrupt, FailedPrecondition, InvalidArgument, PermissionDenied
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.limits import PAGE_MAX, PARTS_MAX
+from holdfast_kvstore.objects.limits import EXTENTS_MAX, PAGE_MAX, PARTS_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import links
@@ -17,6 +17,7 @@ from holdfast_metanode.state.namespace.change_log import (
     count_changes,
     dropped_position,
 )
+from holdfast_metanode.state.namespace.extent_pages import END, flattened, is_paged
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import describe_object, list_page
 from holdfast_metanode.state.namespace.rows import Rows
@@ -111,11 +112,17 @@ class Reads:
 
     def _open(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         self._describe(tree, operation, result.entry, with_content=True)
+        if is_paged(root := result.entry.inode.extents):
+            wanted = operation.range
+            end = wanted.end if operation.HasField("range") else END
+            extents = result.entry.inode.extents = flattened(self._reader, root, wanted.start, end)
+            tree.lookups += len(extents) >> 9
 
     def _verify(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
+        """Checks at most `EXTENTS_MAX` extents. The caller asks for the rest by their range."""
         self._open(tree, operation, result)
         inode, end = result.entry.inode, 0
-        for extent in layout.unpack(inode.extents):
+        for extent in layout.unpack(inode.extents[: EXTENTS_MAX * layout.RECORD_BYTES]):
             tree.lookups += 1
             record = find_slice(self._reader, extent.slice_id)
             if record is None or not record.references or record.due_at_ms:

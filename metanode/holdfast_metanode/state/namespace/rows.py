@@ -39,7 +39,7 @@ def rows_prefix(rows: int) -> bytes:
 
 
 def extents_in(key: bytes, value: bytes | None) -> bytes:
-    """Returns the packed extents of a stored row, of any kind."""
+    """Returns the `Inode.extents` of a stored row, of any kind."""
     return ns.Inode.FromString(value).extents if value and key[:1] == INODE else b""
 
 

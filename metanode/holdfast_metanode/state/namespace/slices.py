@@ -24,6 +24,7 @@ from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, chunks_
 from holdfast_kvstore.policies import LIMITS
 from holdfast_kvstore.redundancy import Redundancy
 from holdfast_metanode.state import backups, tables
+from holdfast_metanode.state.namespace.extent_pages import Pages, is_paged
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -127,31 +128,57 @@ class Slices:
         return list(found.values())
 
     def exchange(self, before: bytes, after: bytes) -> None:
-        """Counts references when the packed extents of one stored inode change."""
+        """Counts references when the `extents` of one stored inode change."""
         if before == after:
             return
-        old, new = layout.slice_ids(before), layout.slice_ids(after)
-        if added := new - old:
-            chunks = {extent.slice_id: extent.slice_chunks for extent in layout.unpack(after)}
-            for slice_id in added:
-                record = self._known(slice_id)
-                self._dequeue(slice_id, record)
-                if record.held_by:
-                    self._unhold(slice_id, record)
-                if record.allocated_to:
-                    record.born = self._serial
-                record.references += 1
-                record.allocated_to = record.expires_at_ms = 0
-                record.chunks = chunks[slice_id]
-                self._put(slice_id, record)
-        for slice_id in old - new:
-            record = self._known(slice_id)
-            record.references -= 1
-            if record.references:
-                self._put(slice_id, record)
-            else:
-                self._hold(slice_id, record)
-                self._lease(slice_id, record)
+        gone, new = [before], [after]
+        if is_paged(before) or is_paged(after):
+            gone, new, written = self.pages.exchange(before, after)
+            self.touched += written
+        changes: dict[bytes, int] = {}
+        for nodes, sign in ((new, 1), (gone, -1)):
+            for node in nodes:
+                for slice_id in layout.slice_ids(node):
+                    changes[slice_id] = changes.get(slice_id, 0) + sign
+        chunks = {it.slice_id: it.slice_chunks for node in new for it in layout.unpack(node)}
+        for slice_id, change in changes.items():
+            if change > 0:
+                self._add_references(slice_id, change, chunks[slice_id])
+            elif change < 0:
+                self._drop_references(slice_id, -change)
+
+    def _add_references(self, slice_id: bytes, count: int, chunks: int) -> None:
+        record = self._known(slice_id)
+        self._dequeue(slice_id, record)
+        if record.held_by:
+            self._unhold(slice_id, record)
+        if record.allocated_to:
+            record.born = self._serial
+        record.references += count
+        record.allocated_to = record.expires_at_ms = 0
+        record.chunks = chunks
+        self._put(slice_id, record)
+
+    def _drop_references(self, slice_id: bytes, count: int) -> None:
+        record = self._known(slice_id)
+        record.references -= count
+        if record.references:
+            self._put(slice_id, record)
+        else:
+            self._hold(slice_id, record)
+            self._lease(slice_id, record)
+
+    def sweep_pages(self, budget: int) -> None:
+        """Frees some of the pages of extents that have no references."""
+        touched_max = self.touched + budget
+        while self.touched < touched_max and (node := self.pages.remove_unused()) is not None:
+            self.touched += 1
+            self.exchange(node, b"")
+
+    @cached_property
+    def pages(self) -> Pages:
+        """The pages through which much fragmented files refer to their slices."""
+        return Pages(self._writer)
 
     def sweep_backup(self, budget: int) -> None:
         """Hands slices of one backup that has ended on to an older one, or to the garbage queue."""

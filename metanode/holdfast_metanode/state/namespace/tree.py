@@ -12,6 +12,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 ROOT = 1
 """The inode number of the root directory."""
+INODE_KEY_BYTES = 9
 FILE, DIRECTORY, SYMLINK = ns.INODE_KIND_FILE, ns.INODE_KIND_DIRECTORY, ns.INODE_KIND_SYMLINK
 
 
@@ -28,7 +29,7 @@ class Node(NamedTuple):
         return shortened(self.path.decode())
 
     def describe(self, entry: ns.NamedInode, *, with_content: bool = False) -> None:
-        """Fills in `entry` for a response."""
+        """Fills in `entry` for a response. With the content, the caller must flatten its pages."""
         entry.path = self.path.decode()
         entry.number = self.number
         inode = entry.inode

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from itertools import chain, takewhile
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice, takewhile
 
+from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.objects import extents as layout
+from holdfast_kvstore.objects.limits import EXTENTS_MAX
+from holdfast_metanode.state.namespace.extent_pages import is_paged, leaves
+from holdfast_metanode.state.namespace.extent_tree import count_extents
 from holdfast_metanode.state.namespace.layers import stack_of
-from holdfast_metanode.state.namespace.rows import CHANGE, Rows, ancestors
+from holdfast_metanode.state.namespace.rows import CHANGE, INODE, Rows, ancestors, extents_in
+from holdfast_metanode.state.namespace.tree import INODE_KEY_BYTES
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
 _PAGE_ROWS_MAX = 1000
 _PAGE_BYTES_MAX = 512 << 10
+_PART_LEAVES = 256
 
 
-def changed_rows(reader: Reader, base: int, layer: int, after: bytes) -> pb.RowPage:
+def changed_rows(reader: Reader, base: int, layer: int, query: pb.RowQuery) -> pb.RowPage:
     """Returns rows that turn the content of the frozen layer `base` into that of `layer`.
 
     A row can differ only if it lies in a layer that the two do not have in common. Merges between
@@ -24,8 +31,36 @@ def changed_rows(reader: Reader, base: int, layer: int, after: bytes) -> pb.RowP
     old, new = _ancestors(reader, base), _ancestors(reader, layer)
     apart = [rows for number, rows in (old | new).items() if (number in old) != (number in new)]
     content = Rows(reader, stack_of(reader, layer))
+    after = query.after
     keys = Rows(reader, apart).scan(b"", after + b"\0") if apart else ()
-    return _page((key, content.get(key) or b"") for key, _ in keys)
+    rows = (row for key, _ in keys for row in _sent(content, key, query.takes_parts))
+    if query.takes_parts and after[:1] == INODE:
+        key, offset = after[:INODE_KEY_BYTES], int.from_bytes(after[INODE_KEY_BYTES:], "big")
+        return _page(chain(islice(_sent(content, key, True, offset), 1, None), rows))
+    return _page(rows)
+
+
+def _sent(rows: Rows, key: bytes, in_parts: bool, offset: int = 0) -> Iterator[tuple[bytes, bytes]]:
+    """Yields a row as it travels. Pages belong to one site, so an inode takes its extents along.
+
+    Its first part begins at `offset`. Each further one has a key that ends with its own offset.
+    """
+    value = rows.get(key) or b""
+    if not is_paged(root := extents_in(key, value)):
+        yield key, value
+        return
+    if not in_parts and (count := count_extents(root)) > EXTENTS_MAX:
+        raise FailedPrecondition(
+            f"a file consists of {count} separately written ranges, and the replica's site takes "
+            f"only {EXTENTS_MAX}: upgrade that site, or put the file as a whole"
+        )
+    inode, pending = ns.Inode.FromString(value), leaves(rows.reader, root, offset)
+    inode.replaced_bytes = 0
+    inode.extents = b"".join(islice(pending, _PART_LEAVES if in_parts else None))
+    yield key, inode.SerializeToString(deterministic=True)
+    while part := b"".join(islice(pending, _PART_LEAVES)):
+        start = layout.unpack(part[: layout.RECORD_BYTES])[0].offset
+        yield key + start.to_bytes(8, "big"), ns.Inode(extents=part).SerializeToString()
 
 
 def private_rows(reader: Reader, volume: ns.VolumeRecord, after: bytes) -> pb.RowPage:
