@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from threading import Event
 from time import monotonic
 
 from holdfast._gpu.gpu import ArrayRegion
@@ -19,11 +18,13 @@ from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.sites.home import Home
 from holdfast.errors import Busy, Corrupt, HoldfastError, QuotaExceeded, StorageFull, Unavailable
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
+from holdfast_kvstore.waiting import sleep
 from holdfast_proto import sites_pb2
 
 _CALL_BYTES = 16 << 20
 _CALL_CHUNKS_MAX = 512
 _CALLS_IN_FLIGHT = 4
+_LARGE_BYTES = 1 << 20
 _CALL_S_MIN = 10.0
 """The calls in flight share the bandwidth, so each needs more time than a single small one."""
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.01, 0.5
@@ -85,6 +86,8 @@ class Transfer:
         """
         spaces = self._spaces if self._lease.home is None else self._lease.home.location.spaces
         space, chunk_bytes = self._namespace.space(spaces[size_class]), CHUNK_BYTES[size_class]
+        if len(keys) * chunk_bytes >= _LARGE_BYTES:
+            self._namespace.large_transfers.take_until_end()
         step = min(_CALL_CHUNKS_MAX, _CALL_BYTES // chunk_bytes)
         for first in range(0, len(keys), step):
             if len(self._calls) >= _CALLS_IN_FLIGHT:
@@ -138,7 +141,7 @@ class Transfer:
             limit_s = self.definite_s if statuses <= _DEFINITE else self._stall_s
             if monotonic() - progressed_at_s > limit_s:
                 raise self._error(statuses, len(failed))
-            Event().wait(pause_s)
+            sleep(pause_s)
             pause_s = min(2 * pause_s, _PAUSE_S_MAX)
             call.keys = [call.keys[index] for index in failed]
             call.indices = [call.indices[index] for index in failed]
