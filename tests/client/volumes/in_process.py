@@ -17,9 +17,10 @@ from holdfast_metanode.commands.volumes.collect_garbage import has_work
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.extent_pages import is_paged, unpack_pointers
 from holdfast_metanode.state.namespace.hidden_rows import HiddenRowScan
 from holdfast_metanode.state.namespace.reads import Reads
-from holdfast_metanode.state.namespace.rows import extents_in
+from holdfast_metanode.state.namespace.rows import extents_in, is_indexed
 from holdfast_metanode.state.namespace.settings import settings_of
 from holdfast_metanode.state.namespace.slices import due_slices, find_slice
 from holdfast_proto import command_pb2 as records
@@ -114,10 +115,18 @@ class InProcess(Namespace):
             return dict(reader.scan(table))
 
     def check_references(self):
-        """Counts the references to every slice from the stored rows."""
-        counted = Counter()
-        for key, value in self.rows(tables.LAYER_ROWS).items():
-            counted.update(slice_ids(extents_in(key[9:], value)))
+        """Counts the references to every page and slice from the stored rows."""
+        pages = {key[1:]: value for key, value in self.rows(tables.EXTENT_PAGES).items()}
+        nodes = [extents_in(key[9:], value) for key, value in self.rows(tables.LAYER_ROWS).items()]
+        counted, pointed = Counter(), Counter()
+        for node in nodes + [value[12:] for value in pages.values()]:
+            if is_paged(node):
+                pointed.update(pointer.page for pointer in unpack_pointers(node))
+            else:
+                counted.update(slice_ids(node))
+        assert pointed == Counter({key: int.from_bytes(it[4:12]) for key, it in pages.items()})
+        assert {key[1:] for key in self.rows(tables.PAGE_QUEUE)} == pages.keys() - pointed.keys()
+        self._check_indexes()
         slices = {
             key[1:]: records.SliceRecord.FromString(value)
             for key, value in self.rows(tables.SLICES).items()
@@ -127,6 +136,20 @@ class InProcess(Namespace):
         assert queued == sorted(key for key, record in slices.items() if not record.references)
         with self.rig.store.read() as reader:
             check_accounts(reader)
+
+    def _check_indexes(self):
+        """An index lists only rows that exist, and all of them up to where its work has got."""
+        layers = map(records.LayerRecord.FromString, self.rows(tables.LAYERS).values())
+        by_rows = {layer.rows.to_bytes(8): layer for layer in layers if layer.index}
+        required, allowed = set(), set()
+        for key in self.rows(tables.LAYER_ROWS):
+            if layer := by_rows.get(key[1:9]):
+                allowed.add(pair := (layer.index + key[9:], key[1:9]))
+                if is_indexed(layer) or key[9:] < layer.unindexed:
+                    required.add(pair)
+        index = self.rows(tables.LAYER_INDEX).items()
+        listed = {(key, it[at : at + 8]) for key, it in index for at in range(0, len(it), 8)}
+        assert required <= listed <= allowed
 
 
 class DictTransfer:

@@ -10,7 +10,6 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_s
 
 import holdfast
 from holdfast_metanode.commands.files import delete
-from holdfast_metanode.commands.volumes import collect_garbage
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import listing
 from tests.client.volumes.in_process import InProcess
@@ -203,6 +202,7 @@ class Volumes(RuleBasedStateMachine):
             self.cluster.collect_all()
             for table in (tables.LAYERS, tables.LAYER_CHILDREN, tables.LAYER_ROWS, tables.POOLS):
                 assert self.cluster.rows(table) == {}
+            self.cluster.check_references()
 
     def check_that_everything_comes_back(self, volumes):
         for name in [name for name in self.models if "@" in name]:
@@ -213,8 +213,7 @@ class Volumes(RuleBasedStateMachine):
         assert self.cluster.chunks == self.cluster.rows(tables.SLICES) == {}
 
 
-def test_in_process_with_garbage_collection_in_tiny_steps(dict_transfers, monkeypatch):
-    monkeypatch.setattr(collect_garbage, "_BUDGET", 3)
+def test_in_process_with_garbage_collection_in_tiny_steps(dict_transfers, tiny_steps, monkeypatch):
     monkeypatch.setattr(delete, "_SWEPT_AT_ONCE", 2)
     monkeypatch.setattr(listing, "_VISITED_MAX", 3)
     run_state_machine_as_test(

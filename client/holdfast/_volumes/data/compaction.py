@@ -28,7 +28,7 @@ _SPAN_BYTES = 2 << 20
 _SPAN_DOUBLES_EVERY = 3000
 """The more extents a file has, the more bytes are rewritten to merge a run of them."""
 _DEAD_BYTES_TOLERATED = 256 << 10
-_FREED_BYTES_MAX = 2 << 30
+_FREED_BYTES_MAX = 256 << 20
 """Slices that one round empties."""
 _ROUNDS_MAX = 8
 _MARGIN_BYTES_MAX = 64 << 20

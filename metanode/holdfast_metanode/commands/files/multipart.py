@@ -6,15 +6,15 @@ from holdfast_kvstore.errors import InvalidArgument, Unsupported
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
-from holdfast_kvstore.objects.limits import PARTS_MAX
+from holdfast_kvstore.objects.limits import EXTENTS_MAX, PARTS_MAX
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.copy import find_source
 from holdfast_metanode.commands.files.permissions import creator_of
 from holdfast_metanode.state.namespace.editor import new_inode
-from holdfast_metanode.state.namespace.extent_pages import flattened
-from holdfast_metanode.state.namespace.extent_tree import check_extent_count
+from holdfast_metanode.state.namespace.extent_pages import flattened, is_paged
+from holdfast_metanode.state.namespace.extent_tree import check_extent_count, count_extents
 from holdfast_metanode.state.namespace.slices import check_file_size
 from holdfast_metanode.state.namespace.tree import FILE, Node
 from holdfast_proto import namespace_pb2 as ns
@@ -63,6 +63,11 @@ def copy_part(batch: Batch, operation: ops.CopyPart, result: ns.OperationResult)
         raise InvalidArgument(f"the range ends beyond the source's {source.size} bytes")
     if start < len(source.inline) or source.kind != FILE:
         raise Unsupported("a part cannot share inline data: read the range and write it again")
+    if is_paged(source.extents) and count_extents(source.extents) > EXTENTS_MAX:
+        raise Unsupported(
+            f"the source has more than the {EXTENTS_MAX} separately written ranges that an upload "
+            "can share: read the range and write it again"
+        )
     packed = flattened(batch.writer, source.extents, start, start + operation.size)
     extents = layout.clip(layout.unpack(packed), start, start + operation.size)
     batch.other_work += len(packed) >> 7

@@ -96,7 +96,7 @@ class _Source:
 
     __slots__ = ("_gaps", "highest", "prefix")
 
-    def __init__(self, rows: int, index: bytes = b"", *, is_sparse: bool = True) -> None:
+    def __init__(self, rows: int, index: bytes, is_sparse: bool) -> None:
         self.prefix = index or rows_prefix(rows)
         self.highest = rows.to_bytes(8, "big") if index else b""
         """Of an index: the rows of the highest layer that is visible."""
@@ -121,7 +121,7 @@ class _Source:
 class Rows:
     """Reads a stack of layers. Nothing else may write to them meanwhile."""
 
-    _is_writable = False
+    _remembers_gaps = True
 
     def __init__(self, reader: Reader, stack: Stack) -> None:
         self.reader = reader
@@ -137,8 +137,8 @@ class Rows:
                 found.append((layer.record.rows, b""))
         self.depth = len(found)
         """The number of layers and indexes that a lookup may have to try."""
-        sparse = range(self._is_writable, self.depth - 1)
-        self._sources = [_Source(*it, is_sparse=at in sparse) for at, it in enumerate(found)]
+        sparse = self.depth - 1 if self._remembers_gaps else 0
+        self._sources = [_Source(*it, at < sparse) for at, it in enumerate(found)]
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the value of `key`, or None."""
@@ -198,7 +198,7 @@ class WritableRows(Rows):
     """Writes to the top layer of a stack. It keeps that layer's index, if it has one, and the
     reference counts of slices right."""
 
-    _is_writable = True
+    _remembers_gaps = False  # A writer has its own cache, and a scan makes it store its changes.
 
     def __init__(self, writer: Writer, stack: Stack, slices: Slices) -> None:
         super().__init__(writer, stack)

@@ -22,7 +22,7 @@ _PAGE_BYTES_MAX = 512 << 10
 _PART_LEAVES = 256
 
 
-def changed_rows(reader: Reader, base: int, layer: int, query: pb.RowQuery) -> pb.RowPage:
+def changed_rows(reader: Reader, base: int, layer: int, after: bytes, in_parts: bool = False) -> pb.RowPage:
     """Returns rows that turn the content of the frozen layer `base` into that of `layer`.
 
     A row can differ only if it lies in a layer that the two do not have in common. Merges between
@@ -31,10 +31,9 @@ def changed_rows(reader: Reader, base: int, layer: int, query: pb.RowQuery) -> p
     old, new = _ancestors(reader, base), _ancestors(reader, layer)
     apart = [rows for number, rows in (old | new).items() if (number in old) != (number in new)]
     content = Rows(reader, stack_of(reader, layer))
-    after = query.after
     keys = Rows(reader, apart).scan(b"", after + b"\0") if apart else ()
-    rows = (row for key, _ in keys for row in _sent(content, key, query.takes_parts))
-    if query.takes_parts and after[:1] == INODE:
+    rows = (row for key, _ in keys for row in _sent(content, key, in_parts))
+    if in_parts and after[:1] == INODE:
         key, offset = after[:INODE_KEY_BYTES], int.from_bytes(after[INODE_KEY_BYTES:], "big")
         return _page(chain(islice(_sent(content, key, True, offset), 1, None), rows))
     return _page(rows)
