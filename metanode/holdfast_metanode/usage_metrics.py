@@ -116,7 +116,7 @@ def _tenants(
     memory, flash = _sums((it.tenant_number, it) for load in loads for it in load.tenants)
     for tenant in tenants:
         number, usage = tenant.number, usages[tenant.number]
-        account = Allowance(view, tenant, share_bytes).describe()
+        account = Allowance.of(view, tenant, share_bytes).describe()
         limited = {
             "stored_bytes": account.stored_bytes,
             "storage_limit_bytes": account.storage_limit_bytes,

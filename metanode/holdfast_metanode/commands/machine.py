@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 from holdfast_kvstore.errors import (
@@ -12,10 +12,12 @@ from holdfast_kvstore.errors import (
     HoldfastError,
     NotFound,
     VersionSkew,
-    to_wire,
 )
 from holdfast_metanode.commands.limited import is_held_to_limits, keeps_accounts, within_limits
+from holdfast_metanode.commands.operation import failure_of
 from holdfast_metanode.commands.registry import OPERATIONS, check_level
+from holdfast_metanode.commands.workspace import Workspace
+from holdfast_metanode.commands.write_group import SharedParts, UndoneError
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.accounting import census
 from holdfast_metanode.state.accounting.ledger import Ledger
@@ -23,7 +25,7 @@ from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.audit.logs import AuditLogs
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.sessions import Sessions, charge_of
-from holdfast_metanode.state.view import MapCache, StateView
+from holdfast_metanode.state.view import MapCache, OpenView, StateView
 from holdfast_metanode.store.applied import APPLIED, read_applied
 from holdfast_metanode.store.interface import Checkpoint, Store, Writer
 from holdfast_proto import command_pb2 as records
@@ -32,7 +34,6 @@ CHANGE_LOG = -1
 """Stands for a volume's change log where the number of a partition is expected."""
 _LOCAL = (
     "write_files",
-    "write_group",
     "append_audit",
     "change_audit",
     "merge_segments",
@@ -69,8 +70,9 @@ class StateMachine:
         self._store = store
         self._writing = MapCache()
         self._reading = MapCache()
+        self._workspace: Workspace | None = None
         self.cluster_changes = 0
-        """Counts the entries applied by this object, except those on files and audit records."""
+        """Counts installed checkpoints, and entries except those on files and audit records."""
         self.appended_to: set[tuple[int, int]] = set()
         """The partitions that have got records, and (id, CHANGE_LOG) for each volume whose record
         was written. The caller of `apply` takes them out."""
@@ -89,11 +91,9 @@ class StateMachine:
 
     # ------------------------------------------------------------------------ reads
 
-    @contextmanager
-    def view(self) -> Iterator[StateView]:
+    def view(self) -> AbstractContextManager[StateView]:
         """Typed reads of the last commit. For one thread (the services')."""
-        with self._store.read() as reader:
-            yield StateView(reader, self._reading)
+        return OpenView(self._store, self._reading)
 
     def applied(self) -> records.AppliedRecord:
         """Position in the Raft log of the last commit."""
@@ -109,24 +109,23 @@ class StateMachine:
         try:
             with self._store.write() as writer:
                 position = read_applied(writer)
+                if writer.fingerprint != self.fingerprints[-1][1]:  # The store has another writer.
+                    self._workspace = None
                 results, fingerprints = [], []
                 for entry in entries:
                     assert entry.index == position.index + 1, "entries apply without a gap"
-                    command = records.Command.FromString(entry.data)
-                    if command.HasField("write_group"):
-                        results.append(self._apply_group(writer, command.write_group))
-                    else:
-                        results.append(self._apply_one(writer, command) if entry.data else b"")
-                    self.cluster_changes += command.WhichOneof("operation") not in _LOCAL
+                    results.append(self._apply_entry(writer, entry.data))
                     position.index, position.term = entry.index, entry.term
                     if entry.configuration:
                         position.configuration = entry.configuration
+                    if entry is entries[-1]:
+                        writer.put(APPLIED, position.SerializeToString())
                     fingerprints.append((entry.index, writer.fingerprint))
-                writer.put(APPLIED, position.SerializeToString())
             self.fingerprints.extend(fingerprints)
             return results
         except BaseException:
             self._writing.clear()
+            self._workspace = None
             raise
 
     def start_at(self, index: int, term: int, configuration: bytes) -> None:
@@ -140,75 +139,130 @@ class StateMachine:
         self._store.install(checkpoint.index)
         self._writing.clear()
         self._reading.clear()
+        self._workspace = None
+        self.cluster_changes += 1
         self._open()
 
-    def _apply_group(self, writer: Writer, group: records.WriteGroup) -> bytes:
-        parts = [self._apply_one(writer, records.Command.FromString(it)) for it in group.parts]
-        return records.Result(group=records.WriteGroup(parts=parts)).SerializeToString()
-
-    def _apply_one(self, writer: Writer, command: records.Command) -> bytes:
-        counters = records.CountersRecord.FromString(writer.get(tables.COUNTERS) or b"")
-        now_ms = max(command.stamped_at_ms, counters.now_ms)
-        if command.HasField("rewind_time"):
-            now_ms = command.stamped_at_ms
-        ledger = Ledger(writer)
-        change = Change(ledger, self._writing, now_ms, command.share_bytes)
-        sessions = Sessions(ledger, now_ms)
+    def _apply_entry(self, writer: Writer, data: bytes) -> bytes:
+        if not data:
+            self.cluster_changes += 1
+            return b""
+        command = records.Command.FromString(data)
+        if not command.HasField("write_group"):
+            return self._apply_command(writer, command)
+        parts = list(map(records.Command.FromString, command.write_group.parts))
         try:
-            if command.client_id:
-                recalled = sessions.recall(command.client_id, command.sequence)
-                if recalled is not None:
-                    return recalled
+            check_level(command, self._workspace_of(writer).hot.level)
         except HoldfastError as error:
-            return _failure(error).SerializeToString()
-        is_charged = ledger.is_active and command.client_id and command.tenant_number
-        allowance = _allowance_of_caller(change, command) if is_charged else None
-        result = self._run(change, ledger, command)
-        data, created = result.SerializeToString(deterministic=True), 0
-        if allowance is not None:
-            created = _remember_for_tenant(sessions, command, allowance, result, data)
-        elif command.client_id:
-            created = sessions.remember(command.client_id, command.sequence, data)
-        counters = change.counters()
-        gone = sessions.expire(counters.sessions + created)
-        counters.sessions += created - gone
-        counters.now_ms = now_ms
-        counters.commands += 1
-        change.put_counters(counters)
-        ledger.settle()
-        self.appended_to.update((volume, CHANGE_LOG) for volume in ledger.written_volumes)
-        if command.WhichOneof("operation") in _CENSUS_STEPS and keeps_accounts(change):
-            census.advance(writer)
-        return data
+            results = [failure_of(error).SerializeToString()] * len(parts)
+        else:
+            results = self._apply_parts(writer, parts)
+        outcome = records.Result()
+        outcome.group.parts.extend(results)
+        return outcome.SerializeToString()
 
-    def _run(self, change: Change, ledger: Ledger, command: records.Command) -> records.Result:
+    def _apply_parts(self, writer: Writer, parts: list[records.Command]) -> list[bytes]:
+        results: list[bytes] = []
+        while len(results) < len(parts):
+            workspace, alone = self._workspace_of(writer), 1
+            shared = SharedParts(workspace)
+            try:
+                results += shared.apply(parts[len(results) :])
+                self._note_appends(workspace.ledger, shared.change)
+            except UndoneError as undone:
+                self._workspace, alone = None, undone.count
+            for part in parts[len(results) : len(results) + alone]:
+                results.append(self._apply_command(writer, part))
+        return results
+
+    def _note_appends(self, ledger: Ledger, change: Change) -> None:
+        self.appended_to |= change.appended_to
+        while ledger.written_volumes:
+            self.appended_to.add((ledger.written_volumes.pop(), CHANGE_LOG))
+
+    def _workspace_of(self, writer: Writer) -> Workspace:
+        if self._workspace is None:
+            self._workspace = Workspace(writer, self._writing)
+        assert self._workspace.writer is writer, "a store keeps its writer"
+        return self._workspace
+
+    def _apply_command(self, writer: Writer, command: records.Command) -> bytes:
         name = command.WhichOneof("operation")
         # A member too old for a command must stop, not skip it; levels keep that from happening.
         assert name is not None, "this build does not know a command that the cluster logged"
+        if name == "write_files":
+            return self._apply_once(self._workspace_of(writer), name, command)
+        self._workspace = None
+        self.cluster_changes += name not in _LOCAL
+        return self._apply_once(Workspace(writer, self._writing), name, command)
+
+    def _apply_once(self, workspace: Workspace, name: str, command: records.Command) -> bytes:
+        """Applies a command, unless its session has its result."""
+        writer, ledger, sessions = workspace.writer, workspace.ledger, workspace.sessions
+        if client_id := command.client_id:
+            try:
+                if (recalled := sessions.recall(client_id, command.sequence)) is not None:
+                    return recalled
+            except HoldfastError as error:
+                return failure_of(error).SerializeToString()
+        stored_counters = writer.get(tables.COUNTERS)
+        counters = records.CountersRecord.FromString(stored_counters or b"")
+        now_ms = command.stamped_at_ms
+        if name != "rewind_time":
+            now_ms = max(now_ms, counters.now_ms)
+        change = Change(ledger, self._writing, now_ms, command.share_bytes, workspace.hot)
+        is_charged = ledger.is_active and client_id and command.tenant_number
+        allowance = _allowance_of_caller(change, command) if is_charged else None
+        result = self._run(change, ledger, name, command)
+        data, created = result.SerializeToString(deterministic=True), 0
+        if allowance is not None:
+            created = _remember_for_tenant(sessions, command, now_ms, allowance, result, data)
+        elif client_id:
+            created = sessions.remember(command, now_ms, data, 0)
+        if writer.get(tables.COUNTERS) != stored_counters:
+            counters = change.counters()
+        counters.sessions += created - sessions.expire(counters.sessions + created, now_ms)
+        counters.now_ms = now_ms
+        counters.commands += 1
+        writer.put(tables.COUNTERS, counters.SerializeToString())
+        ledger.settle()
+        self._note_appends(ledger, change)
+        if name in _CENSUS_STEPS and keeps_accounts(change):
+            census.advance(writer)
+        return data
+
+    def _run(
+        self, change: Change, ledger: Ledger, name: str, command: records.Command
+    ) -> records.Result:
         try:
             if name != "bootstrap_cluster":
-                check_level(command, change.cluster().level)
-            _find_audited_tenant(change, command)
-            is_limited = ledger.is_active and is_held_to_limits(command)
-            with within_limits(change, ledger, name) if is_limited else nullcontext():
-                result = OPERATIONS[name].handler(change, getattr(command, name))
-            self.appended_to |= change.appended_to
-            if command.HasField("audit") and change.is_audited:
+                check_level(command, change.hot.level)
+            if is_audited := command.HasField("audit"):
+                _find_audited_tenant(change, command)
+            handler, arguments = OPERATIONS[name].handler, getattr(command, name)
+            if ledger.is_active and is_held_to_limits(command):
+                with within_limits(change, ledger, name):
+                    result = handler(change, arguments)
+            else:
+                result = handler(change, arguments)
+            if is_audited and change.is_audited:
                 _record(change, command)
         except HoldfastError as error:
-            result = _failure(error)
+            result = failure_of(error)
         return result
 
 
 def _allowance_of_caller(change: Change, command: records.Command) -> Allowance | None:
-    with suppress(NotFound):
-        return change.allowance(command.tenant_number)
-    return None
+    try:
+        return change.first_allowance(command.tenant_number)
+    except NotFound:
+        return None
 
 
 def _remember_for_tenant(
     sessions: Sessions,
     command: records.Command,
+    now_ms: int,
     allowance: Allowance,
     result: records.Result,
     data: bytes,
@@ -219,11 +273,11 @@ def _remember_for_tenant(
         return 0
     nbytes = charge_of(result)
     if nbytes > _LARGE_RESULT_BYTES and allowance.is_overdrawn(nbytes):
-        result = _failure(FailedPrecondition("the command was applied, but its result is not kept"))
+        result = failure_of(
+            FailedPrecondition("the command was applied, but its result is not kept")
+        )
         data, nbytes = result.SerializeToString(), charge_of(result)
-    return sessions.remember(
-        command.client_id, command.sequence, data, command.tenant_number, nbytes
-    )
+    return sessions.remember(command, now_ms, data, nbytes)
 
 
 def _find_audited_tenant(change: Change, command: records.Command) -> None:
@@ -241,8 +295,3 @@ def _record(change: Change, command: records.Command) -> None:
         logs = AuditLogs(change.writer, change.now_ms)
         logs.append(command.audit)
         logs.save()
-
-
-def _failure(error: HoldfastError) -> records.Result:
-    code, message, details = to_wire(error)
-    return records.Result(failure=records.Failure(code=code, message=message, details=details))

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from holdfast_kvstore.errors import HoldfastError, to_wire
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 
@@ -30,3 +31,9 @@ def declare(
 ) -> Callable[[_Handler[_Arguments]], Operation[_Arguments]]:
     """Turns the decorated handler into an `Operation`. The level has no default on purpose."""
     return lambda handler: Operation(name, level, handler)
+
+
+def failure_of(error: HoldfastError) -> records.Result:
+    """Returns the result of a command that was refused."""
+    code, message, details = to_wire(error)
+    return records.Result(failure=records.Failure(code=code, message=message, details=details))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_metanode.commands import write_group
 from holdfast_metanode.commands.audit import append_audit, change_audit, set_audit_retention
 from holdfast_metanode.commands.cluster import (
     bootstrap_cluster,
@@ -109,6 +110,7 @@ _DECLARED: tuple[Operation[Any], ...] = (
     undrain_node.apply,
     update_tenant.apply,
     update_volume.apply,
+    write_group.apply_nested,
 )
 OPERATIONS = {operation.name: operation for operation in _DECLARED}
 """By the name of the field of `Command.operation`."""

@@ -17,6 +17,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 _TENANT_RULES = (Rule(actions=list(Action)),)
+_VOLUMES_KEPT_MAX = 64
 _ON_FILES: dict[Action | None, Action] = {Action.WRITE: Action.CREATE}
 
 
@@ -213,7 +214,11 @@ class Caller:
 
     def covers_volume(self, name: str) -> bool:
         """Returns whether the key is valid for a volume and its snapshots."""
-        return bool(self._rules_on(name))
+        return (self.key is None and not self.site) or bool(self._rules_on(name))
+
+    def covers(self, volume: ns.VolumeRecord) -> bool:
+        """Returns whether a volume is the tenant's, and the key is valid for it."""
+        return volume.tenant_number == self.tenant_number and self.covers_volume(volume.name)
 
     def rights_in(self, name: str) -> VolumeRights:
         """Returns what the key may do in a volume or snapshot."""
@@ -223,6 +228,8 @@ class Caller:
         """As `rights_in`, for a volume that the caller goes on to open. Raises NotFound."""
         found = self._rights.get(volume_id)
         if found is None:
+            if len(self._rights) >= _VOLUMES_KEPT_MAX:
+                self._rights.clear()
             if self.key is None or not self.key.scope.rules:
                 # Opening checks the volume. Members of an earlier release refuse in this order.
                 found = self._rights_of(self._rules)

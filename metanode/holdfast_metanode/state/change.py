@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_kvstore.map_codec import encode_map
 from holdfast_metanode.state import tables
-from holdfast_metanode.state.accounting.ledger import Account, Ledger
 from holdfast_metanode.state.accounting.limits import Allowance
+from holdfast_metanode.state.hot_records import HotRecords
 from holdfast_metanode.state.view import MapCache, StateView
 from holdfast_metanode.store.interface import Writer
 from holdfast_proto import command_pb2 as records
@@ -18,9 +18,19 @@ from holdfast_proto import command_pb2 as records
 class Change(StateView):
     """What an operation may read and write. No clock, no randomness: only `now_ms`."""
 
-    def __init__(self, writer: Writer, cache: MapCache, now_ms: int, share_bytes: int = 0) -> None:
+    def __init__(
+        self,
+        writer: Writer,
+        cache: MapCache,
+        now_ms: int,
+        share_bytes: int = 0,
+        hot: HotRecords | None = None,
+    ) -> None:
         super().__init__(writer, cache)
-        self._writer = writer
+        self.writer = writer
+        """The transaction itself, for the tables of `state.namespace`."""
+        self.hot = hot or HotRecords(StateView(writer, cache))
+        self._first_allowances: dict[int, Allowance] = {}
         self._share_bytes = share_bytes
         self.now_ms = now_ms
         """The command's stamp, never less than that of a command before it; Unix ms."""
@@ -31,16 +41,11 @@ class Change(StateView):
         self.appended_to: set[tuple[int, int]] = set()
         """The topic id and number of each partition that has got records."""
 
-    @property
-    def writer(self) -> Writer:
-        """The transaction itself, for the tables of `state.namespace`."""
-        return self._writer
-
     @contextmanager
     def savepoint(self) -> Iterator[None]:
         """An exception in this context undoes the changes made in it, also of the map."""
         try:
-            with self._writer.savepoint():
+            with self.writer.savepoint():
                 yield
         except BaseException:
             self._cache.clear()
@@ -48,20 +53,29 @@ class Change(StateView):
 
     def allowance(self, tenant_number: int) -> Allowance:
         """Returns a tenant's account and limits. Raises NotFound."""
-        return Allowance(self, self.tenant_of_number(tenant_number), self._share_bytes)
+        return Allowance.of(self, self.tenant_of_number(tenant_number), self._share_bytes)
 
-    @property
-    def growth(self) -> Account:
-        """What this command has added to the accounts so far."""
-        return self._writer.pending if isinstance(self._writer, Ledger) else Account()
+    def first_allowance(self, tenant_number: int) -> Allowance:
+        """As `allowance`, at the start of the command. Call it before anything is changed."""
+        allowance = self._first_allowances.get(tenant_number)
+        if allowance is None:
+            share_bytes = self._share_bytes if self.hot.has_several_tenants else 0
+            allowance = Allowance(self.writer, self.hot.tenant(tenant_number), share_bytes)
+            self._first_allowances[tenant_number] = allowance
+        return allowance
+
+    def restart_allowances(self, share_bytes: int) -> None:
+        """Lets this object serve a further command. The ledger must be settled."""
+        self._share_bytes = share_bytes
+        self._first_allowances.clear()
 
     def put_cluster(self, record: records.ClusterRecord) -> None:
         """Replaces the cluster's record."""
-        self._writer.put(tables.CLUSTER, record.SerializeToString())
+        self.writer.put(tables.CLUSTER, record.SerializeToString())
 
     def put_counters(self, record: records.CountersRecord) -> None:
         """Replaces the counters."""
-        self._writer.put(tables.COUNTERS, record.SerializeToString())
+        self.writer.put(tables.COUNTERS, record.SerializeToString())
 
     def touch_view(self) -> None:
         """Data nodes must look again: something that they are told of has changed."""
@@ -72,53 +86,53 @@ class Change(StateView):
     def put_map(self, value: ClusterMap) -> None:
         """Installs the next map; its epoch must be the present one plus one."""
         assert value.epoch == self.epoch() + 1, "epochs count up by one"
-        self._writer.put(tables.MAP, encode_map(value))
-        self._writer.put(tables.EPOCH, value.epoch.to_bytes(8, "big"))
+        self.writer.put(tables.MAP, encode_map(value))
+        self.writer.put(tables.EPOCH, value.epoch.to_bytes(8, "big"))
         self._cache.keep(value)
         self.touch_view()
 
     def put_tenant(self, record: records.TenantRecord) -> None:
         """Creates or replaces a tenant."""
         number = record.number.to_bytes(4, "big")
-        self._writer.put(tables.TENANTS + number, record.SerializeToString())
-        self._writer.put(tables.TENANT_NAMES + record.name.encode(), number)
+        self.writer.put(tables.TENANTS + number, record.SerializeToString())
+        self.writer.put(tables.TENANT_NAMES + record.name.encode(), number)
 
     def delete_tenant(self, record: records.TenantRecord) -> None:
         """Removes a tenant without spaces."""
-        self._writer.delete(tables.u32_key(tables.TENANTS, record.number))
-        self._writer.delete(tables.TENANT_NAMES + record.name.encode())
+        self.writer.delete(tables.u32_key(tables.TENANTS, record.number))
+        self.writer.delete(tables.TENANT_NAMES + record.name.encode())
 
     def put_space(
         self, tenant_number: int, name: str, number: int, record: records.SpaceRecord
     ) -> None:
         """Creates a space."""
         key = number.to_bytes(4, "big")
-        self._writer.put(tables.SPACES + key, record.SerializeToString())
+        self.writer.put(tables.SPACES + key, record.SerializeToString())
         if not record.hidden:
-            self._writer.put(tables.space_name_key(tenant_number, name), key)
+            self.writer.put(tables.space_name_key(tenant_number, name), key)
 
     def delete_space(self, tenant_number: int, name: str, number: int) -> None:
         """Removes a space."""
-        self._writer.delete(tables.u32_key(tables.SPACES, number))
+        self.writer.delete(tables.u32_key(tables.SPACES, number))
         name_key = tables.space_name_key(tenant_number, name)
         # A hidden space may have the name of a visible one.
-        if self._writer.get(name_key) == number.to_bytes(4, "big"):
-            self._writer.delete(name_key)
+        if self.writer.get(name_key) == number.to_bytes(4, "big"):
+            self.writer.delete(name_key)
 
     def put_move(self, group: int, record: records.MoveRecord) -> None:
         """Notes who has to take over a group's blocks."""
-        self._writer.put(tables.u32_key(tables.MOVES, group), record.SerializeToString())
+        self.writer.put(tables.u32_key(tables.MOVES, group), record.SerializeToString())
 
     def delete_moves(self, groups: Iterable[int]) -> None:
         """Nothing of these groups moves any more."""
         for group in groups:
-            self._writer.delete(tables.u32_key(tables.MOVES, group))
+            self.writer.delete(tables.u32_key(tables.MOVES, group))
 
     def put_member(self, record: records.RegisterMember) -> None:
         """Creates or replaces a member's record."""
-        self._writer.put(tables.u64_key(tables.MEMBERS, record.id), record.SerializeToString())
+        self.writer.put(tables.u64_key(tables.MEMBERS, record.id), record.SerializeToString())
 
     def retire_member(self, member_id: int) -> None:
         """Removes a member; its id is not given again."""
-        self._writer.delete(tables.u64_key(tables.MEMBERS, member_id))
-        self._writer.put(tables.u64_key(tables.FORMER_MEMBERS, member_id), b"\x01")
+        self.writer.delete(tables.u64_key(tables.MEMBERS, member_id))
+        self.writer.put(tables.u64_key(tables.FORMER_MEMBERS, member_id), b"\x01")

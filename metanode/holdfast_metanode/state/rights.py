@@ -93,6 +93,8 @@ class VolumeRights:
         For a key with the prefix "a/", the path "a" can only mean the directory, so "a/" is
         returned, unless `exact` is set.
         """
+        if len(actions) == 1 and self.allows(actions[0], path):
+            return path
         for candidate in (path,) if exact or not path else (path, path + "/"):
             if all(self.allows(action, candidate) for action in actions):
                 return candidate

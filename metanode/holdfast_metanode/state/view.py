@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 from holdfast_kvstore.cluster_map import ClusterMap
 from holdfast_kvstore.errors import NotFound, Unavailable
@@ -11,7 +12,7 @@ from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.state import tables
 from holdfast_metanode.store.applied import read_applied
-from holdfast_metanode.store.interface import Reader
+from holdfast_metanode.store.interface import Reader, Store
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 
@@ -25,15 +26,13 @@ class MapCache:
     def __init__(self) -> None:
         self._newest: ClusterMap | None = None
 
-    def map_of(self, epoch: int, data: bytes) -> ClusterMap:
-        """The map of `epoch`, whose bytes are `data`."""
+    def find(self, epoch: int) -> ClusterMap | None:
+        """Returns the map of `epoch`, if it is the one that is kept."""
         found = self._newest
-        if found is None or found.epoch != epoch:
-            found = self._newest = decode_map(data)
-        return found
+        return found if found is not None and found.epoch == epoch else None
 
     def keep(self, value: ClusterMap) -> None:
-        """Notes a map that was just made."""
+        """Notes a map that was just made or decoded."""
         self._newest = value
 
     def clear(self) -> None:
@@ -45,27 +44,23 @@ class StateView:
     """Typed reads of one transaction. Shorter-lived than the transaction."""
 
     def __init__(self, source: Reader, cache: MapCache) -> None:
-        self._source = source
-        self._cache = cache
-
-    @property
-    def reader(self) -> Reader:
+        self.reader = source
         """The transaction itself, for the tables of `state.namespace`."""
-        return self._source
+        self._cache = cache
 
     # ------------------------------------------------------------------------ cluster
 
     def applied(self) -> records.AppliedRecord:
         """Position in the Raft log; index 0 in an empty store."""
-        return read_applied(self._source)
+        return read_applied(self.reader)
 
     def bootstrapped(self) -> bool:
         """Whether the cluster was bootstrapped."""
-        return self._source.get(tables.CLUSTER) is not None
+        return self.reader.get(tables.CLUSTER) is not None
 
     def cluster(self) -> records.ClusterRecord:
         """Raises Unavailable before the cluster was bootstrapped."""
-        data = self._source.get(tables.CLUSTER)
+        data = self.reader.get(tables.CLUSTER)
         if data is None:
             raise Unavailable(
                 "this member does not belong to a running cluster yet: start the other members, "
@@ -75,15 +70,15 @@ class StateView:
 
     def counters(self) -> records.CountersRecord:
         """All zero in an empty store."""
-        return records.CountersRecord.FromString(self._source.get(tables.COUNTERS) or b"")
+        return records.CountersRecord.FromString(self.reader.get(tables.COUNTERS) or b"")
 
     def epoch(self) -> int:
         """Of the cluster map; 0 before the cluster was bootstrapped."""
-        return int.from_bytes(self._source.get(tables.EPOCH) or b"", "big")
+        return int.from_bytes(self.reader.get(tables.EPOCH) or b"", "big")
 
     def map_bytes(self) -> bytes:
         """The cluster map as `holdfast_kvstore.map_codec` draws it. Raises Unavailable."""
-        data = self._source.get(tables.MAP)
+        data = self.reader.get(tables.MAP)
         if data is None:
             self.cluster()
             raise AssertionError("a bootstrapped cluster has a map")
@@ -91,13 +86,16 @@ class StateView:
 
     def map(self) -> ClusterMap:
         """The cluster map. Raises Unavailable before the cluster was bootstrapped."""
-        return self._cache.map_of(self.epoch(), self.map_bytes())
+        found = self._cache.find(self.epoch())
+        if found is None:
+            self._cache.keep(found := decode_map(self.map_bytes()))
+        return found
 
     # ------------------------------------------------------------------------ tenants, spaces
 
     def tenant_number(self, name: str) -> int | None:
         """Number of a tenant, or None."""
-        data = self._source.get(tables.TENANT_NAMES + name.encode())
+        data = self.reader.get(tables.TENANT_NAMES + name.encode())
         return None if data is None else int.from_bytes(data, "big")
 
     def tenant(self, name: str) -> records.TenantRecord:
@@ -111,22 +109,22 @@ class StateView:
         """Raises NotFound."""
         if number == ARCHIVE_TENANT:
             return records.TenantRecord(name="holdfast/audit", number=number)
-        data = self._source.get(tables.u32_key(tables.TENANTS, number))
+        data = self.reader.get(tables.u32_key(tables.TENANTS, number))
         if data is None:
             raise NotFound(f"tenant number {number} does not exist: it was deleted")
         return records.TenantRecord.FromString(data)
 
     def tenants(self) -> Iterator[records.TenantRecord]:
         """By number."""
-        for _, data in self._source.scan(tables.TENANTS):
+        for _, data in self.reader.scan(tables.TENANTS):
             yield records.TenantRecord.FromString(data)
 
     def find_space(self, tenant_number: int, name: str) -> records.SpaceRecord | None:
         """A space by name, or None."""
-        number = self._source.get(tables.space_name_key(tenant_number, name))
+        number = self.reader.get(tables.space_name_key(tenant_number, name))
         if number is None:
             return None
-        data = self._source.get(tables.SPACES + number)
+        data = self.reader.get(tables.SPACES + number)
         assert data is not None, "a space's name points at its record"
         return records.SpaceRecord.FromString(data)
 
@@ -143,7 +141,7 @@ class StateView:
 
     def space_of_number(self, tenant: records.TenantRecord, number: int) -> records.SpaceRecord:
         """Raises NotFound, with the same message for a deleted space and another tenant's."""
-        data = self._source.get(tables.u32_key(tables.SPACES, number))
+        data = self.reader.get(tables.u32_key(tables.SPACES, number))
         found = None if data is None else records.SpaceRecord.FromString(data)
         if found is None or SpaceSpec.decode(found.spec).tenant_number != tenant.number:
             raise NotFound(
@@ -153,13 +151,13 @@ class StateView:
 
     def spaces(self) -> Iterator[records.SpaceRecord]:
         """All of them, by number."""
-        for _, data in self._source.scan(tables.SPACES):
+        for _, data in self.reader.scan(tables.SPACES):
             yield records.SpaceRecord.FromString(data)
 
     def spaces_of(self, tenant_number: int) -> Iterator[records.SpaceRecord]:
         """A tenant's spaces, by name."""
-        for _, number in self._source.scan(tables.u32_key(tables.SPACE_NAMES, tenant_number)):
-            data = self._source.get(tables.SPACES + number)
+        for _, number in self.reader.scan(tables.u32_key(tables.SPACE_NAMES, tenant_number)):
+            data = self.reader.get(tables.SPACES + number)
             assert data is not None, "a space's name points at its record"
             yield records.SpaceRecord.FromString(data)
 
@@ -167,27 +165,43 @@ class StateView:
 
     def move(self, group: int) -> records.MoveRecord | None:
         """Who still has to take over a group's blocks; None when nothing moves."""
-        data = self._source.get(tables.u32_key(tables.MOVES, group))
+        data = self.reader.get(tables.u32_key(tables.MOVES, group))
         return None if data is None else records.MoveRecord.FromString(data)
 
     def moves(self) -> Iterator[tuple[int, records.MoveRecord]]:
         """(group, move) of every group that moves, by group."""
-        for key, data in self._source.scan(tables.MOVES):
+        for key, data in self.reader.scan(tables.MOVES):
             yield tables.u32_of(key), records.MoveRecord.FromString(data)
 
     def members(self) -> list[records.RegisterMember]:
         """Members that registered their address, by id."""
-        found = self._source.scan(tables.MEMBERS)
+        found = self.reader.scan(tables.MEMBERS)
         return [records.RegisterMember.FromString(data) for _, data in found]
 
     def former_members(self) -> frozenset[int]:
         """Ids of the members that were removed."""
-        found = self._source.scan(tables.FORMER_MEMBERS)
+        found = self.reader.scan(tables.FORMER_MEMBERS)
         return frozenset(tables.u64_of(key) for key, _ in found)
 
     def is_former_member(self, member_id: int) -> bool:
         """Whether a member of this id was removed; an id is not used twice."""
-        return self._source.get(tables.u64_key(tables.FORMER_MEMBERS, member_id)) is not None
+        return self.reader.get(tables.u64_key(tables.FORMER_MEMBERS, member_id)) is not None
+
+
+class OpenView:
+    """A context that gives typed reads of a store's last commit."""
+
+    __slots__ = ("_cache", "_reading")
+
+    def __init__(self, store: Store, cache: MapCache) -> None:
+        self._reading = store.read()
+        self._cache = cache
+
+    def __enter__(self) -> StateView:
+        return StateView(self._reading.__enter__(), self._cache)
+
+    def __exit__(self, *details: Any) -> None:
+        self._reading.__exit__(*details)
 
 
 def space_info(record: records.SpaceRecord, spec: SpaceSpec | None = None) -> meta.SpaceInfo:

@@ -6,7 +6,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
+
+from holdfast_metanode.store.savepoint import Savepoint
 
 EXPORTED = "data.mdb"
 """The name of the file that `Store.export` writes."""
@@ -42,10 +44,16 @@ class Writer(Reader, Protocol):
     def put(self, key: bytes, value: bytes) -> bytes | None:
         """Sets `key`, and returns its previous value or None."""
 
+    def put_all(self, values: dict[bytes, bytes]) -> dict[bytes, bytes]:
+        """As `put` for each key, and cheaper for new keys that follow each other.
+
+        Returns the previous values of the keys that had one.
+        """
+
     def delete(self, key: bytes) -> bytes | None:
         """Removes `key`, and returns its value, or None if it was absent."""
 
-    def savepoint(self) -> AbstractContextManager[None]:
+    def savepoint(self) -> Savepoint[Any]:
         """An exception in this context undoes the changes made in it, and no others."""
 
 
@@ -79,7 +87,10 @@ class Store(Protocol):
         """A view of the last commit. Short: it holds back reuse of space."""
 
     def write(self) -> AbstractContextManager[Writer]:
-        """The next transaction; an exception in its context undoes it."""
+        """The next transaction; an exception in its context undoes it.
+
+        The writer is the same object each time, until a checkpoint is installed.
+        """
 
     def verify(self) -> None:
         """Raises a HoldfastError unless every row is intact and none is missing; any thread.

@@ -13,7 +13,7 @@ import os
 import shutil
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import holdfast_native
@@ -32,6 +32,7 @@ from holdfast_metanode.store.interface import EXPORTED, Checkpoint, Reader, Writ
 from holdfast_metanode.store.live import Live
 from holdfast_metanode.store.rows import DamageError
 from holdfast_metanode.store.view import View
+from holdfast_metanode.store.write_back import WriteBack
 
 _LIVE = "live-"
 _INCOMING = "incoming-"
@@ -89,6 +90,7 @@ class LmdbStore:
         self._closed = threading.Event()
         self._copies = Copies(bytes_max, self._closed)
         self._staged: Checkpoint | None = None
+        self._writer = WriteBack(data_key)
         self._publishing = threading.Lock()
         """Held while checkpoints get their names and older ones go: the writer's thread installs
         while a job may be taking one."""
@@ -118,17 +120,18 @@ class LmdbStore:
 
     # ------------------------------------------------------------------------ transactions
 
-    @contextmanager
-    def read(self) -> Iterator[Reader]:
+    def read(self) -> View:
         """See `Store.read`. Raises Closed."""
+        return self._begin(is_writing=False)
+
+    def _begin(self, *, is_writing: bool) -> View:
         live = self._enter()
         try:
-            with live.environment.begin(buffers=False) as transaction:
-                view = View(live.environment, transaction, self._data_key, self._report)
-                with closing(view):
-                    yield view
-        finally:
+            transaction = live.environment.begin(write=is_writing)
+            return View(transaction, self._data_key, self._report, live.leave)
+        except BaseException:
             live.leave()
+            raise
 
     def _enter(self) -> Live:
         """The live environment, which stays open until its `leave`."""
@@ -142,13 +145,17 @@ class LmdbStore:
     @contextmanager
     def write(self) -> Iterator[Writer]:
         """See `Store.write`. Raises Corrupt, and commits nothing, if it has met a damaged row."""
-        environment = self._live.environment
         try:
-            with environment.begin(write=True) as transaction:
-                view = View(environment, transaction, self._data_key, self._report)
-                view.begin_writing()
-                yield view
-                view.end_writing()
+            with self._begin(is_writing=True) as view:
+                writer, is_committed = self._writer, False
+                try:
+                    writer.begin(view)
+                    yield writer
+                    writer.finish()
+                    view.transaction.commit()
+                    is_committed = True
+                finally:
+                    writer.end(is_committed=is_committed)
         except rows.LMDB_DAMAGE as error:
             raise self._report(error) from error
 
@@ -272,6 +279,7 @@ class LmdbStore:
             installed = self._checkpoints.publish(self._folder / f"{_INCOMING}{index}", staged)
             assert installed.index == index, "what is installed is not behind the own checkpoints"
             retired, self._live = self._live, self._adopt(self._folder / f"{_INCOMING}{index}.live")
+        self._writer = WriteBack(self._data_key)
         retired.retire()
         self._checkpoints.discard(retired.folder)
 

@@ -15,6 +15,7 @@ from holdfast_kvstore.errors import Corrupt, NotFound, Unavailable
 from holdfast_metanode.store.applied import read_applied
 from holdfast_metanode.store.interface import EXPORTED, PIECE_BYTES, Checkpoint, Reader, Writer
 from holdfast_metanode.store.rows import MODULUS, fingerprint
+from holdfast_metanode.store.savepoint import Savepoint
 
 
 class MemoryDisk:
@@ -53,7 +54,7 @@ class _Table:
 class _View:
     def __init__(self, table: _Table) -> None:
         self._table = table
-        self._undo: list[tuple[bytes, bytes | None]] = []
+        self.undo: list[tuple[bytes, bytes | None]] = []
 
     def get(self, key: bytes) -> bytes | None:
         return self._table.values.get(key)
@@ -78,23 +79,24 @@ class _View:
     def put(self, key: bytes, value: bytes) -> bytes | None:
         return self._replace(key, bytes(value))
 
+    def put_all(self, values: dict[bytes, bytes]) -> dict[bytes, bytes]:
+        previous = {key: self.put(key, value) for key, value in values.items()}
+        return {key: value for key, value in previous.items() if value is not None}
+
     def delete(self, key: bytes) -> bytes | None:
         return self._replace(key, None)
 
     def _replace(self, key: bytes, value: bytes | None) -> bytes | None:
         previous = self._table.replace(key, value)
-        self._undo.append((key, previous))
+        self.undo.append((key, previous))
         return previous
 
-    @contextmanager
-    def savepoint(self) -> Iterator[None]:
-        mark = len(self._undo)
-        try:
-            yield
-        except BaseException:
-            while len(self._undo) > mark:
-                self._table.replace(*self._undo.pop())
-            raise
+    def savepoint(self) -> Savepoint[int]:
+        return Savepoint(self._restore, len(self.undo))
+
+    def _restore(self, kept: int) -> None:
+        while len(self.undo) > kept:
+            self._table.replace(*self.undo.pop())
 
 
 class MemoryStore:
@@ -104,6 +106,7 @@ class MemoryStore:
         self._disk = disk or MemoryDisk()
         self._lock = threading.RLock()
         self._table = _load(self._disk.content)
+        self._writer = _View(self._table)
 
     @property
     def used_bytes(self) -> int:
@@ -121,9 +124,9 @@ class MemoryStore:
     def write(self) -> Iterator[Writer]:
         """See `Store.write`."""
         with self._lock:
-            view = _View(self._table)
-            with view.savepoint():
-                yield view
+            with self._writer.savepoint():
+                yield self._writer
+            self._writer.undo.clear()
 
     def verify(self) -> None:
         """See `Store.verify`."""
@@ -187,6 +190,7 @@ class MemoryStore:
                 raise NotFound(f"no checkpoint of index {index} was staged")
             self._disk.checkpoint, self._disk.content = staged
             self._table = _load(self._disk.content)
+            self._writer = _View(self._table)
 
     def empty_trash(self) -> None:
         """See `Store.empty_trash`."""

@@ -13,6 +13,7 @@ import struct
 import sys
 from collections.abc import Iterator
 from itertools import islice
+from operator import add
 from zlib import adler32, crc32
 
 import lmdb
@@ -40,7 +41,7 @@ LMDB_DAMAGE = (
 )
 EXIT_ROW_DAMAGED = 3
 EXIT_FILE_DAMAGED = 4
-_SESSION_RESULTS = b"C"
+_SESSION_RESULTS = ord("C")
 _ROWS_PER_STEP = 10_000
 
 
@@ -77,7 +78,7 @@ def fingerprint(key: bytes, value: bytes) -> int:
     protobuf writes a map's entries in any order. Releases word the results of commands differently,
     and members apply entries in different batches, so those rows do not count.
     """
-    if key == APPLIED or key[:1] == _SESSION_RESULTS:
+    if key == APPLIED or key[0] == _SESSION_RESULTS:
         return 0
     return (crc32(key) | 1) * ((len(value) + 1) << 16 | adler32(value) & 0xFFFF)
 
@@ -93,6 +94,37 @@ def decrypted(data_key: holdfast_native.EncryptionKey | None, key: bytes, stored
     if value is None:
         raise RowDamageError(key, "cannot be decrypted")
     return value
+
+
+def checksum_of(key: bytes, row: bytes | None) -> int:
+    """Returns what a row that must exist has added to the totals. Raises DamageError."""
+    if row is None:
+        raise DamageError("its rows are missing or out of order")
+    of_key = crc32(key)
+    checksum = of_key << 32 | crc32(row[:-8], of_key)
+    if checksum != int.from_bytes(row[-8:]):
+        raise RowDamageError(key)
+    return checksum
+
+
+def encode_all(
+    data_key: holdfast_native.EncryptionKey | None, keys: list[bytes], values: list[bytes]
+) -> tuple[list[bytes], int, int]:
+    """Returns the stored rows, the sum of their checksums, and the sum of their fingerprints.
+
+    Every change passes through here, so it repeats `checksums` and `fingerprint` without calls.
+    """
+    stored = values
+    if data_key is not None:
+        stored = [encrypted(data_key, *row) for row in zip(keys, values, strict=True)]
+    of_keys = list(map(crc32, keys))
+    of_values = list(map(crc32, stored, of_keys))
+    fingerprint_sum = 0
+    for key, value, of_key in zip(keys, values, of_keys, strict=True):
+        if key[0] != _SESSION_RESULTS and key != APPLIED:
+            fingerprint_sum += (of_key | 1) * ((len(value) + 1) << 16 | adler32(value) & 0xFFFF)
+    rows = list(map(add, stored, map(CHECKSUMS.pack, of_keys, of_values)))
+    return rows, (sum(of_keys) << 32) + sum(of_values), fingerprint_sum
 
 
 def totals_row(checksum_sum: int, fingerprint_sum: int) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import random
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -14,8 +15,16 @@ from hypothesis import strategies as st
 
 import holdfast_native
 from holdfast_kvstore.errors import Corrupt, NotFound
-from holdfast_metanode.store import Checkpoint, LmdbStore, MemoryDisk, MemoryStore, Store
+from holdfast_metanode.store import (
+    Checkpoint,
+    LmdbStore,
+    MemoryDisk,
+    MemoryStore,
+    Store,
+    write_back,
+)
 from holdfast_metanode.store.applied import APPLIED
+from holdfast_metanode.store.rows import MODULUS, fingerprint
 from holdfast_proto import command_pb2 as records
 
 Opener = Callable[[str], Store]
@@ -96,6 +105,63 @@ def test_a_backward_scan_starts_before_its_end(open_store: Opener) -> None:
         assert [key for key, _ in reader.scan_backwards(b"b", b"3")] == [b"b2", b"b1"]
         assert [key for key, _ in reader.scan_backwards(b"z", b"9")] == [b"z1"]
         assert not list(reader.scan_backwards(b"a", b"1"))
+    store.close()
+
+
+def change_at_random(writer, model: dict[bytes, bytes], draw: random.Random) -> None:
+    """Makes the same changes to both. It raises KeyError now and then, to have them undone."""
+    for _ in range(draw.randrange(12)):
+        number, value, action = (
+            draw.randrange(200),
+            draw.randbytes(draw.randrange(3)),
+            draw.random(),
+        )
+        key = b"same prefix%03d" % number
+        if action < 0.2:
+            assert writer.put(key, value) == model.get(key)
+            model[key] = value
+        elif action < 0.6:
+            assert writer.delete(key) == model.pop(key, None)
+        elif action < 0.7:
+            values = {b"same prefix%03d" % (number + n): value for n in range(draw.randrange(4))}
+            assert writer.put_all(values) == {it: model[it] for it in values if it in model}
+            model |= values
+        elif action < 0.8:
+            assert writer.get(key) == model.get(key)
+        elif action < 0.85:
+            assert list(writer.scan(b"same")) == sorted(model.items())
+        elif action < 0.92:
+            with suppress(KeyError), writer.savepoint():
+                change_at_random(writer, changed := dict(model), draw)
+                model.clear()
+                model |= changed
+        elif action > 0.96:
+            raise KeyError
+
+
+def test_a_writer_agrees_with_a_dict_whatever_it_caches(open_store: Opener, monkeypatch) -> None:
+    monkeypatch.setattr(write_back, "_CACHED_ROWS_MAX", 30)
+    store, model, draw = open_store("a"), {}, random.Random(0)
+    for _ in range(500):
+        with suppress(KeyError), store.write() as writer:
+            assert writer.fingerprint == sum(fingerprint(*row) for row in model.items()) % MODULUS
+            change_at_random(writer, changed := dict(model), draw)
+            model = changed
+        with store.read() as reader:
+            assert dict(reader.scan(b"same")) == model
+    store.verify()
+    store.close()
+
+
+def test_a_scan_sees_changes_ahead_of_it(open_store: Opener) -> None:
+    store = open_store("a")
+    put(store, 1, a1=b"old", a2=b"old", a3=b"old")
+    with store.write() as writer:
+        rows = writer.scan(b"a")
+        assert next(rows) == (b"a1", b"old")
+        writer.delete(b"a2")
+        writer.put(b"a3", b"new")
+        assert list(rows) == [(b"a3", b"new")]
     store.close()
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import struct
-from contextlib import suppress
 
 import structlog
 
@@ -28,19 +27,29 @@ from holdfast_metanode.commands.files import (
 )
 from holdfast_metanode.commands.files.audit import BatchAudit
 from holdfast_metanode.commands.files.context import Batch, FileOperation
+from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.files.operations import Operation
 from holdfast_metanode.commands.files.sharing import SharingGate
-from holdfast_metanode.commands.files.translation import copy_paths_back, translate, unknown_kind
+from holdfast_metanode.commands.files.small_files import add_small_files
+from holdfast_metanode.commands.files.translation import (
+    copy_paths_back,
+    small_puts,
+    translate,
+    unknown_kind,
+)
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
 _LOG = structlog.get_logger("state")
 _WORK_MAX = 10_000
 """Rows after which the rest of a batch is left to the next one, so that Raft keeps its pace."""
+_SHORT_PATH_TRIES = 16
+"""Puts that the short path may decline, before the rest of a batch does not try it any more."""
+BUGS = (ArithmeticError, AssertionError, LookupError, TypeError, ValueError, struct.error)
+"""Tenants choose this input. A bug that it provokes must not stop every member, at every start."""
 FILE_OPERATIONS = {
     declared.kind: declared
     for declared in (
@@ -78,24 +87,22 @@ FILE_OPERATIONS = {
 }
 
 
-class _OverdrawnError(Exception):
-    """Undoes a batch, which is then applied again without its deletes."""
-
-
 @declare("write_files", level=levels.VOLUMES)
 def apply(change: Change, command: records.WriteFiles) -> records.Result:
     """Raises NotFound for the tenant, and Unauthenticated for a revoked or expired key."""
-    change.tenant_of_number(command.principal.tenant_number)
+    change.hot.tenant(command.principal.tenant_number)
     try:
-        with suppress(_OverdrawnError), change.writer.savepoint():
-            outcome = _apply_all(batch := Batch(change, command), command)
+        with (savepoint := change.writer.savepoint()):
+            volumes = OpenVolumes(change.writer)
+            outcome = apply_all(batch := Batch(change, command, volumes), command)
+            volumes.save()
             if batch.has_overdrawn_by_removing:
-                raise _OverdrawnError
+                savepoint.undo()
+                volumes = OpenVolumes(change.writer)
+                outcome = apply_all(Batch(change, command, volumes, may_remove=False), command)
+                volumes.save()
             return outcome
-        with change.writer.savepoint():
-            return _apply_all(Batch(change, command, may_remove=False), command)
-    # Tenants choose this input. A bug that it provokes must not stop every member, at every start.
-    except (ArithmeticError, AssertionError, LookupError, TypeError, ValueError, struct.error):
+    except BUGS:
         _LOG.exception("a batch of file operations failed unexpectedly and was undone")
         raise Internal(
             "internal error in the metadata node; nothing was changed: see its log, and report the "
@@ -103,17 +110,25 @@ def apply(change: Change, command: records.WriteFiles) -> records.Result:
         ) from None
 
 
-def _apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
-    outcome = records.Result(batch=ns.BatchResults(grace_ms=command.grace_ms))
-    add_result = outcome.batch.results.add
-    audit = None
-    gate = SharingGate(batch) if batch.writer.get(tables.LOCAL_SITE) else None
-    for message in command.operations:
-        result = add_result()
+def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
+    """Applies the operations. The caller saves the batch's open volumes."""
+    outcome = records.Result()
+    reply, messages = outcome.batch, command.operations
+    reply.grace_ms = command.grace_ms
+    results, count, audit = reply.results, len(messages), None
+    gate = SharingGate(batch) if batch.change.hot.is_site else None
+    tries = _SHORT_PATH_TRIES if gate is None else 0
+    while (done := len(results)) < count and (not done or batch.work <= _WORK_MAX):
+        if tries and (puts := small_puts(messages, done)) is not None:
+            add_small_files(batch, puts, reply, _WORK_MAX)
+            if len(results) > done:
+                continue
+            tries -= 1
+        message, result = messages[done], results.add()
         try:
             operation = translate(message)
             declared = FILE_OPERATIONS[type(operation)]
-            if declared is delete.undelete and not has_level(batch.writer, levels.RECOVERY):
+            if declared is delete.undelete and batch.change.hot.level < levels.RECOVERY:
                 raise unknown_kind(message)
             _apply_one(batch, gate, declared, operation, result)
         except HoldfastError as error:
@@ -125,13 +140,10 @@ def _apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
                 audit = audit or BatchAudit(batch, command.caller)
                 copy_paths_back(operation, message)
                 audit.record(message, result, is_copy=declared.source_needs == (Action.READ,))
-        if batch.work > _WORK_MAX:
-            break
     if gate is not None and gate.held_back:
         # Sent on its own, the rest of a batch could overtake what was held back.
-        while len(outcome.batch.results) < len(command.operations):
-            set_error(add_result(), not_now("the batch was too much work"))
-    batch.save()
+        while len(results) < count:
+            set_error(results.add(), not_now("the batch was too much work"))
     if audit is not None:
         audit.save()
     return outcome

@@ -10,7 +10,8 @@ from typing import Any, TypeVar
 from holdfast_kvstore.errors import FailedPrecondition, StorageFull
 from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.files import operations as ops
-from holdfast_metanode.state.access import Caller
+from holdfast_metanode.commands.files.open_volumes import OpenVolumes
+from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.change import Change
@@ -19,7 +20,7 @@ from holdfast_metanode.state.namespace.editor import Editor
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.locks import Locks
 from holdfast_metanode.state.namespace.rows import Rows
-from holdfast_metanode.state.namespace.slices import SliceOwner, Slices
+from holdfast_metanode.state.namespace.slices import SliceOwner
 from holdfast_metanode.state.namespace.tree import Tree
 from holdfast_metanode.state.namespace.uploads import WritableUploads
 from holdfast_proto import command_pb2 as records
@@ -34,17 +35,24 @@ _SLICE_ROWS_BYTES = 160
 
 
 class Batch:
-    """One `WriteFiles` command while it is applied. `save` must be called at the end."""
+    """One `WriteFiles` command while it is applied."""
 
     def __init__(
-        self, change: Change, command: records.WriteFiles, may_remove: bool = True
+        self,
+        change: Change,
+        command: records.WriteFiles,
+        volumes: OpenVolumes,
+        may_remove: bool = True,
     ) -> None:
         writer, now_ms = change.writer, change.now_ms
+        assert isinstance(writer, Ledger), "commands write through the ledger"
         self.change = change
         self.writer = writer
         self.now_ms = now_ms
-        self.caller = Caller.of(writer, command.principal, now_ms)
-        self.slices = Slices(writer, now_ms, command.grace_ms)
+        self.caller = change.hot.caller(command.principal, now_ms)
+        self._open_editors = volumes.editors
+        self.slices = volumes.slices
+        self.slices.begin_command(now_ms, command.grace_ms)
         self.other_work = 0
         """Work that neither the trees nor the slice table count."""
         self.origin = self.hops = 0
@@ -54,11 +62,11 @@ class Batch:
         self._seed = command.seed
         self._ids = 0
         self._is_store_full = command.store_full
-        self._allowance = change.allowance(self.caller.tenant_number)
+        self._allowance = change.first_allowance(self.caller.tenant_number)
         self._may_remove = may_remove
         self._has_removed = False
         self._locks: dict[int, Locks] = {}
-        self.usage = catalog.usage_of(writer, self.caller.tenant_number)
+        self.usage = volumes.usage(self.caller.tenant_number)
         self._editors: dict[int, Editor] = {}
         self._snapshots: dict[int, Tree] = {}
 
@@ -67,7 +75,7 @@ class Batch:
         """Roughly the number of rows that were touched."""
         work = self.other_work + self.slices.touched
         for editor in self._editors.values():
-            work += editor.tree.lookups * (1 + editor.tree.rows.depth // 8)
+            work += editor.tree.lookups * editor.work_per_lookup
         for locks in self._locks.values():
             work += locks.work
         return work
@@ -76,8 +84,14 @@ class Batch:
         """Raises StorageFull or QuotaExceeded if the tenant's metadata must not grow."""
         if self._is_store_full:
             raise StorageFull(STORE_FULL)
-        if self._allowance.is_full(self.change.growth.metadata_bytes):
+        if self._allowance.is_full(self.writer.pending_bytes()):
             raise self._allowance.refusal()
+
+    def has_room_for(self, nbytes: int) -> bool:
+        """Returns whether `check_room` would still pass after the metadata has grown this much."""
+        return not (
+            self._is_store_full or self._allowance.is_full(self.writer.pending_bytes() + nbytes)
+        )
 
     def check_margin(self, operation: ops.Operation) -> None:
         """Raises QuotaExceeded if the tenant is overdrawn, unless `operation` removes or renews."""
@@ -89,19 +103,19 @@ class Batch:
         elif (
             not isinstance(operation, _RENEWALS)
             and not is_unlock
-            and self._allowance.is_overdrawn(self.change.growth.metadata_bytes)
+            and self._allowance.is_overdrawn(self.writer.pending_bytes())
         ):
             raise self._allowance.refusal()
 
     @property
     def has_overdrawn_by_removing(self) -> bool:
         """Whether its deletes must be undone. They add rows in a clone, or with versioning."""
-        added_bytes = self.change.growth.metadata_bytes
+        added_bytes = self.writer.pending_bytes()
         return self._has_removed and added_bytes > 0 and self._allowance.is_overdrawn(added_bytes)
 
     def check_storage(self, owner: SliceOwner, shapes: Sequence[ns.SliceShape]) -> None:
         """Raises QuotaExceeded unless the tenant has room for slices of these shapes."""
-        growth = self.change.growth
+        growth = self.writer.pending
         sizes = (it.chunks * stored_chunk_bytes(owner.redundancy, it.size_class) for it in shapes)
         self._allowance.check_storage(growth, sum(sizes))
         if self._allowance.is_overdrawn(growth.metadata_bytes + _SLICE_ROWS_BYTES * len(shapes)):
@@ -116,18 +130,26 @@ class Batch:
         """Returns a volume for writing. Raises NotFound, PermissionDenied, FailedPrecondition."""
         editor = self._editors.get(volume_id)
         if editor is None:
-            volume = self.caller.open_volume(self.writer, volume_id)
-            if volume.snapshot:
-                raise FailedPrecondition(
-                    f"{catalog.full_name(volume)!r} is a snapshot, which is read-only: clone it to "
-                    "get a writable copy",
-                    read_only="true",
-                )
-            editor = Editor(self.writer, volume, self.usage, self.slices, self.now_ms)
-            self._editors[volume_id] = editor
-            self.is_audited |= bool(volume.audit)
+            editor = self._editors[volume_id] = self._open_editor(volume_id)
+            self.is_audited |= bool(editor.volume.audit)
             self.other_work += editor.tree.rows.depth
         editor.log.origin, editor.log.hops = self.origin, self.hops
+        return editor
+
+    def _open_editor(self, volume_id: int) -> Editor:
+        editor = self._open_editors.get(volume_id)
+        if editor is not None and self.caller.covers(editor.volume):
+            editor.begin_command(self.now_ms)
+            return editor
+        volume = self.caller.open_volume(self.writer, volume_id)
+        if volume.snapshot:
+            raise FailedPrecondition(
+                f"{catalog.full_name(volume)!r} is a snapshot, which is read-only: clone it to "
+                "get a writable copy",
+                read_only="true",
+            )
+        editor = Editor(self.writer, volume, self.usage, self.slices, self.now_ms)
+        self._open_editors[volume_id] = editor
         return editor
 
     def tree(self, volume_id: int) -> Tree:
@@ -151,13 +173,6 @@ class Batch:
         if volume_id not in self._locks:
             self._locks[volume_id] = Locks(self.writer, self.editor(volume_id).volume, self.now_ms)
         return self._locks[volume_id]
-
-    def save(self) -> None:
-        """Writes what was held back."""
-        for editor in self._editors.values():
-            editor.save()
-        if self._editors:
-            catalog.put_usage(self.writer, self.caller.tenant_number, self.usage)
 
 
 _Operation = TypeVar("_Operation", bound=ops.Operation)

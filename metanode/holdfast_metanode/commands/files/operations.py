@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from holdfast_proto import namespace_pb2 as ns
@@ -108,6 +108,19 @@ class Put(Operation):
     data: Data
     attributes: ns.AttributeUpdate | None
     etag: str
+
+
+@dataclass(slots=True)
+class SmallPuts:
+    """Consecutive puts into one volume, each with nothing but a path and inline data.
+
+    They may have the condition `if_absent`.
+    """
+
+    volume: int
+    first_path: str
+    files: Iterator[tuple[str, bytes]]
+    count_max: int
 
 
 @dataclass(slots=True)

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import struct
-from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Any, NamedTuple
+from functools import partial
+from typing import Any, NamedTuple, cast
 
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import owners
 from holdfast_metanode.store.interface import Reader, Writer
+from holdfast_metanode.store.savepoint import Savepoint
 from holdfast_proto import command_pb2 as records
 
 _ACCOUNT = struct.Struct(">QQ")
 _OWNER = struct.Struct(">IQ")
 """The tenant of an id, and the number of rows that keep the id."""
+_LAYER_ROWS, _SLICES, _VOLUMES = map(ord, (tables.LAYER_ROWS, tables.SLICES, tables.VOLUMES))
+_layer_row_bytes = partial(owners.row_bytes, cast(owners.Rule, owners.RULES[tables.LAYER_ROWS]))
+_KNOWN_IDS_MAX = 4096
 
 
 class Account(NamedTuple):
@@ -53,31 +55,50 @@ def _owner_of(reader: Reader, number: int) -> tuple[int, int]:
     return _OWNER.unpack(data) if data else (0, 0)
 
 
+class _Unsettled:
+    """The growth that is not in the accounts yet."""
+
+    __slots__ = ("id_bytes", "id_rows", "limited_bytes", "naming_rows", "stored", "tenant_bytes")
+
+    def __init__(self) -> None:
+        self.tenant_bytes: dict[int, int] = {}
+        self.stored: dict[int, int] = {}
+        self.id_bytes: dict[int, int] = {}
+        self.id_rows: dict[int, int] = {}
+        self.naming_rows: dict[bytes, bytes] = {}
+        self.limited_bytes = 0
+        """The sum of the metadata bytes, without those of audit records."""
+
+    def copy(self) -> _Unsettled:
+        other = _Unsettled()
+        other.tenant_bytes, other.stored = self.tenant_bytes.copy(), self.stored.copy()
+        other.id_bytes, other.id_rows = self.id_bytes.copy(), self.id_rows.copy()
+        other.naming_rows, other.limited_bytes = self.naming_rows.copy(), self.limited_bytes
+        return other
+
+
+_Saved = tuple[Savepoint[Any], _Unsettled | None]
+
+
 class Ledger:
     """A `Writer` that notes by how much each change grows its owner. `settle` stores the sums.
 
     Until the census has begun it only passes calls on, as members of an older release require.
+    It can serve many commands, as long as the census stands still and nothing else writes.
     """
 
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
         self.get, self.scan, self.scan_backwards = writer.get, writer.scan, writer.scan_backwards
-        self._census = census = census_of(writer)
+        census = census_of(writer)
+        self.is_active = census is not None
+        """Whether the cluster keeps accounts."""
         self._is_complete = census is not None and census.phase == census.COMPLETE
         self._counted_below = census.next_key if census and census.phase == census.COUNTING else b""
-        self._tenant_bytes: Counter[int] = Counter()
-        self._stored_bytes: Counter[int] = Counter()
-        self._id_bytes: Counter[int] = Counter()
-        self._id_rows: Counter[int] = Counter()
-        self._audit_bytes: Counter[int] = Counter()
-        self._naming_rows: dict[bytes, bytes] = {}
+        self._unsettled = _Unsettled()
+        self._tenants_of_ids: dict[int, int] = {}
         self.written_volumes: set[int] = set()
-        """The ids of the volumes whose records were stored or deleted."""
-
-    @property
-    def is_active(self) -> bool:
-        """Whether the cluster keeps accounts."""
-        return self._census is not None
+        """The ids of the volumes whose records were stored or deleted. The caller clears it."""
 
     @property
     def fingerprint(self) -> int:
@@ -87,105 +108,159 @@ class Ledger:
     @property
     def pending(self) -> Account:
         """The growth that is not settled yet, of all tenants together, without audit records."""
-        metadata_bytes = self._tenant_bytes.total() + self._id_bytes.total()
-        return Account(metadata_bytes - self._audit_bytes.total(), self._stored_bytes.total())
+        return Account(self._unsettled.limited_bytes, sum(self._unsettled.stored.values()))
+
+    def pending_bytes(self) -> int:
+        """Returns `pending.metadata_bytes`."""
+        return self._unsettled.limited_bytes
 
     def put(self, key: bytes, value: bytes) -> bytes | None:
         """See `Writer.put`."""
         previous = self._writer.put(key, value)
-        if key[:1] == tables.VOLUMES:
+        table = key[0]
+        if table == _LAYER_ROWS and self._is_complete:  # Most rows are of this table.
+            nbytes = _layer_row_bytes(key, value)
+            if previous is not None:
+                nbytes -= _layer_row_bytes(key, previous)
+            unsettled, number = self._unsettled, int.from_bytes(key[1:9])
+            unsettled.id_bytes[number] = unsettled.id_bytes.get(number, 0) + nbytes
+            unsettled.limited_bytes += nbytes
+            return previous
+        if table == _VOLUMES:
             self.written_volumes.add(tables.u64_of(key))
-        if self._census is not None and (rule := owners.rule_of(key)) is not None:
+        if self.is_active and (rule := owners.rule_of(key)) is not None:
             sign = int(self._is_complete or key < self._counted_below)
             self.charge(rule, key, value, sign)
             if previous is not None:
                 self.charge(rule, key, previous, -sign)
             if key.startswith(owners.NAMING_TABLES):
-                self._naming_rows[key] = value
+                self._unsettled.naming_rows[key] = value
         return previous
+
+    def put_all(self, values: dict[bytes, bytes]) -> dict[bytes, bytes]:
+        """See `Writer.put_all`."""
+        first = min(values, default=b"")[:9]
+        is_one_layer = first[:1] == tables.LAYER_ROWS and max(values).startswith(first)
+        if len(values) < 2 or not (is_one_layer and self._is_complete):
+            found = {key: self.put(key, value) for key, value in values.items()}
+            return {key: value for key, value in found.items() if value is not None}
+        previous = self._writer.put_all(values)
+        nbytes = sum(map(_layer_row_bytes, values, values.values()))
+        nbytes -= sum(map(_layer_row_bytes, previous, previous.values()))
+        _add(self._unsettled.id_bytes, tables.u64_of(first), nbytes)
+        self._unsettled.limited_bytes += nbytes
+        return previous
+
+    def replace(self, key: bytes, value: bytes, tenant_number: int, extra_bytes: int) -> None:
+        """As `put`, without decoding the row, if it is small and stays with its tenant.
+
+        `extra_bytes` is by how much the charge for its companions grows.
+        """
+        previous = self._writer.put(key, value)
+        assert previous is not None, "a row that is replaced exists"
+        if self._is_complete or key < self._counted_below:
+            unsettled, nbytes = self._unsettled, len(value) - len(previous) + extra_bytes
+            _add(unsettled.tenant_bytes, tenant_number, nbytes)
+            unsettled.limited_bytes += nbytes
 
     def delete(self, key: bytes) -> bytes | None:
         """See `Writer.delete`."""
         previous = self._writer.delete(key)
-        if key[:1] == tables.VOLUMES:
+        if key[0] == _VOLUMES:
             self.written_volumes.add(tables.u64_of(key))
         is_counted = previous is not None and (self._is_complete or key < self._counted_below)
         if is_counted and (rule := owners.rule_of(key)) is not None:
             self.charge(rule, key, previous or b"", -1)
         return previous
 
-    @contextmanager
-    def savepoint(self) -> Iterator[None]:
+    def savepoint(self) -> Savepoint[_Saved]:
         """See `Writer.savepoint`."""
-        saved = [(table, dict(table)) for table in self._unsettled()]
-        try:
-            with self._writer.savepoint():
-                yield
-        except BaseException:
-            for table, content in saved:
-                table.clear()
-                dict.update(table, content)
-            raise
+        unsettled = self._unsettled
+        is_empty = not (unsettled.id_bytes or unsettled.tenant_bytes)
+        saved = self._writer.savepoint(), None if is_empty else unsettled.copy()
+        return Savepoint(self._restore, saved)
+
+    def _restore(self, saved: _Saved) -> None:
+        saved[0].undo()
+        self._unsettled = _Unsettled() if saved[1] is None else saved[1].copy()
+        self._tenants_of_ids.clear()
 
     def charge(self, rule: owners.Rule, key: bytes, value: bytes, sign: int) -> None:
         """Adds a row to its owner's account, or takes it off. A `sign` of 0 only notes its id."""
         owner, nbytes = rule.owner(key, value), sign * owners.row_bytes(rule, key, value)
+        unsettled = self._unsettled
         if rule.is_by_id:
-            self._id_bytes[owner] += nbytes
+            unsettled.id_bytes[owner] = unsettled.id_bytes.get(owner, 0) + nbytes
+            unsettled.limited_bytes += nbytes
             if rule.keeps_id:
-                self._id_rows[owner] += sign
+                unsettled.id_rows[owner] = unsettled.id_rows.get(owner, 0) + sign
         elif owner:
-            self._tenant_bytes[owner] += nbytes
-            if key[:1] == tables.SLICES:
-                self._stored_bytes[owner] += sign * owners.slice_bytes(value)
-            elif key.startswith(owners.AUDIT_TABLES):
-                self._audit_bytes[owner] += nbytes
+            _add(unsettled.tenant_bytes, owner, nbytes)
+            if key[0] == _SLICES:
+                _add(unsettled.stored, owner, sign * owners.slice_bytes(value))
+            if not key.startswith(owners.AUDIT_TABLES):
+                unsettled.limited_bytes += nbytes
 
     def settle(self) -> dict[int, Account]:
         """Stores the accounts, and returns the growth of each tenant whose rows were written."""
-        new_owners: dict[int, int] | None = None
-        for number, nbytes in self._id_bytes.items():
-            tenant_number, rows = stored = _owner_of(self._writer, number)
-            if not tenant_number:
-                new_owners = self._new_owners() if new_owners is None else new_owners
-                tenant_number = new_owners.get(number, 0)
-            if not tenant_number:
-                continue
-            self._tenant_bytes[tenant_number] += nbytes
-            rows, key = max(0, rows + self._id_rows[number]), tables.u64_key(tables.OWNERS, number)
-            if self._is_complete and not rows:
-                self._writer.delete(key)
-            elif (tenant_number, rows) != stored:
-                self._writer.put(key, _OWNER.pack(tenant_number, rows))
-        growths = {
-            number: Account(nbytes, self._stored_bytes[number])
-            for number, nbytes in self._tenant_bytes.items()
-        }
-        for number, growth in growths.items():
+        unsettled, self._unsettled = self._unsettled, _Unsettled()
+        tenant_bytes = unsettled.tenant_bytes
+        new_owners: dict[int, int] = {}
+        for number, nbytes in unsettled.id_bytes.items():
+            tenant_number = self._tenants_of_ids.get(number)
+            if tenant_number is None or unsettled.id_rows.get(number):
+                tenant_number = self._settle_owner(number, unsettled, new_owners)
+            if tenant_number:
+                tenant_bytes[tenant_number] = tenant_bytes.get(tenant_number, 0) + nbytes
+        growths = {}
+        for number, nbytes in tenant_bytes.items():
+            growth = growths[number] = Account(nbytes, unsettled.stored.get(number, 0))
             if any(growth):
                 self._add_to_account(number, growth)
-        for table in self._unsettled():
-            table.clear()
         return growths
 
-    def _unsettled(self) -> tuple[dict[Any, Any], ...]:
-        counters = self._tenant_bytes, self._stored_bytes, self._id_bytes, self._id_rows
-        return (*counters, self._audit_bytes, self._naming_rows)
+    def _settle_owner(self, number: int, unsettled: _Unsettled, new_owners: dict[int, int]) -> int:
+        """Counts the rows that keep an id, and returns its tenant. It may fill `new_owners`."""
+        tenant_number, rows = stored = _owner_of(self._writer, number)
+        if not tenant_number:
+            if not new_owners:
+                new_owners.update(self._new_owners(unsettled.naming_rows))
+            tenant_number = new_owners.get(number, 0)
+        if not tenant_number:
+            return 0
+        rows = max(0, rows + unsettled.id_rows.get(number, 0))
+        key = tables.u64_key(tables.OWNERS, number)
+        if self._is_complete and not rows:
+            self._writer.delete(key)
+            self._tenants_of_ids.pop(number, None)
+            return tenant_number
+        if (tenant_number, rows) != stored:
+            self._writer.put(key, _OWNER.pack(tenant_number, rows))
+        if len(self._tenants_of_ids) >= _KNOWN_IDS_MAX:
+            self._tenants_of_ids.clear()
+        self._tenants_of_ids[number] = tenant_number
+        return tenant_number
 
-    def _new_owners(self) -> dict[int, int]:
+    def _new_owners(self, naming_rows: dict[bytes, bytes]) -> dict[int, int]:
         """Returns the tenants of the ids that this command's records name."""
         found: dict[int, int] = {}
-        for key in sorted(self._naming_rows, key=lambda key: key.startswith(tables.REPLICAS)):
-            tenant_number, number, layers = owners.named_by(key, self._naming_rows[key])
+        for key in sorted(naming_rows, key=lambda key: key.startswith(tables.REPLICAS)):
+            tenant_number, number, layers = owners.named_by(key, naming_rows[key])
             tenant_number = tenant_number or found.get(number) or tenant_of_id(self._writer, number)
             found |= dict.fromkeys((number, *layers), tenant_number)
         return found
 
     def _add_to_account(self, tenant_number: int, growth: Account) -> None:
-        before = account_of(self._writer, tenant_number)
-        after = [max(0, used + added) for used, added in zip(before, growth, strict=True)]
         key = tables.u32_key(tables.ACCOUNTS, tenant_number)
-        if any(after):
-            self._writer.put(key, _ACCOUNT.pack(*after))
+        data = self.get(key)
+        metadata_bytes, stored_bytes = _ACCOUNT.unpack(data) if data else (0, 0)
+        metadata_bytes = max(0, metadata_bytes + growth.metadata_bytes)
+        stored_bytes = max(0, stored_bytes + growth.stored_bytes)
+        if metadata_bytes or stored_bytes:
+            self._writer.put(key, _ACCOUNT.pack(metadata_bytes, stored_bytes))
         else:
             self._writer.delete(key)
+
+
+def _add(sums: dict[int, int], number: int, amount: int) -> None:
+    sums[number] = sums.get(number, 0) + amount

@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import QuotaExceeded
 from holdfast_metanode.state.accounting.ledger import Account, account_of, census_of
 from holdfast_metanode.state.view import StateView
+from holdfast_metanode.store.interface import Reader
 from holdfast_proto import accounts_pb2
 from holdfast_proto import command_pb2 as records
 
@@ -21,11 +22,16 @@ def default_share(state_bytes_max: int, free_bytes: int) -> int:
 class Allowance:
     """One tenant's account and limits at the start of a command. Methods take the growth since."""
 
-    def __init__(self, view: StateView, tenant: records.TenantRecord, share_bytes: int) -> None:
+    def __init__(self, reader: Reader, tenant: records.TenantRecord, share_bytes: int) -> None:
+        """`share_bytes` is the limit of a tenant that has none of its own, or 0."""
         self._tenant = tenant
-        self._used = account_of(view.reader, tenant.number)
-        has_neighbors = view.counters().tenants > 1
-        self._limit_bytes = tenant.metadata_limit_bytes or (share_bytes if has_neighbors else 0)
+        self._used = account_of(reader, tenant.number)
+        self._limit_bytes = tenant.metadata_limit_bytes or share_bytes
+
+    @classmethod
+    def of(cls, view: StateView, tenant: records.TenantRecord, share_bytes: int) -> Allowance:
+        """Returns the allowance of a tenant. Its share applies only beside other tenants."""
+        return cls(view.reader, tenant, share_bytes if view.counters().tenants > 1 else 0)
 
     def is_full(self, added_bytes: int = 0) -> bool:
         """Returns whether the tenant's metadata must not grow."""
@@ -82,4 +88,4 @@ def describe_account(
 ) -> accounts_pb2.TenantAccount | None:
     """Returns a tenant's account, or None if the cluster keeps none yet."""
     has_accounts = census_of(view.reader) is not None
-    return Allowance(view, tenant, share_bytes).describe() if has_accounts else None
+    return Allowance.of(view, tenant, share_bytes).describe() if has_accounts else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import count as count_from
 
 from holdfast_kvstore.errors import Expired, InvalidArgument
 from holdfast_kvstore.triggers import BACKLOG_MAX
@@ -18,7 +19,7 @@ class ChangeLog:
     def __init__(self, writer: Writer, volume: ns.VolumeRecord, now_ms: int) -> None:
         self._writer = writer
         self._volume = volume
-        self._now_ms = now_ms
+        self.now_ms = now_ms
         self._prefix = rows_prefix(volume.private_rows) + CHANGE
         self.origin = 0
         """Is recorded with the next changes."""
@@ -32,7 +33,7 @@ class ChangeLog:
     def append(self, kind: str, node: Node | None = None, source: str = "") -> None:
         """Records one change. `node` is as the change left it, or as a delete found it."""
         position = self._volume.position = self._volume.position + 1
-        record = ns.ChangeRecord(kind=kind, source=source, time_ms=self._now_ms, origin=self.origin)
+        record = ns.ChangeRecord(kind=kind, source=source, time_ms=self.now_ms, origin=self.origin)
         if self.hops:
             record.hops = self.hops
         if node is not None:
@@ -41,9 +42,25 @@ class ChangeLog:
                 record.etag, record.size = node.inode.etag, size_of(node.inode)
         self._writer.put(self._prefix + position.to_bytes(8, "big"), record.SerializeToString())
 
+    def next_etags(self) -> Iterator[str]:
+        """Yields what `next_etag` returns now, and after each further change."""
+        return map(f"{self._volume.id:x}-%x".__mod__, count_from(self._volume.position + 1))
+
+    def append_puts(self, files: list[tuple[str, int, int, str]]) -> None:
+        """Records puts without origin or hops, from their paths, inode numbers, sizes and ETags."""
+        record, rows = ns.ChangeRecord(), {}
+        record.kind, record.time_ms = "put", self.now_ms
+        for position, file in enumerate(files, self._volume.position + 1):
+            record.path, record.inode, record.size, record.etag = file
+            rows[self._prefix + position.to_bytes(8)] = record.SerializeToString()
+        self._volume.position += len(files)
+        self._writer.put_all(rows)
+
     def trim(self, rows_max: int) -> None:
         """Drops up to `rows_max` changes beyond the retention limit."""
         volume = self._volume
+        if volume.position - volume.position_dropped <= volume.changes_kept:
+            return
         last = dropped_position(volume)
         for _ in range(min(rows_max, count_changes(volume, volume.position_dropped, last))):
             volume.position_dropped = next_position(volume, volume.position_dropped)

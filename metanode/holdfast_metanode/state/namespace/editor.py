@@ -17,6 +17,7 @@ from holdfast_metanode.state.namespace.rows import ORPHAN, WritableRows
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.state.namespace.tree import (
     DIRECTORY,
+    FILE,
     ROOT,
     Node,
     Tree,
@@ -35,10 +36,11 @@ _TRIMMED_CHANGES_MAX = 1024
 def new_inode(kind: ns.InodeKind.ValueType, now_ms: int) -> ns.Inode:
     """Returns an empty inode with default attributes."""
     now_ns = now_ms * 1_000_000
-    mode = 0o644 if kind == ns.INODE_KIND_FILE else 0o755 if kind == DIRECTORY else 0o777
-    return ns.Inode(
-        kind=kind, mode=mode, mtime_ns=now_ns, ctime_ns=now_ns, atime_ns=now_ns, links=1
-    )
+    mode = 0o644 if kind == FILE else 0o755 if kind == DIRECTORY else 0o777
+    inode = ns.Inode()  # Assignments cost less than keyword arguments.
+    inode.kind, inode.mode, inode.links = kind, mode, 1
+    inode.mtime_ns = inode.ctime_ns = inode.atime_ns = now_ns
+    return inode
 
 
 def bytes_freed(inode: ns.Inode) -> int:
@@ -52,7 +54,7 @@ def has_level(reader: Reader, level: int) -> bool:
 
 
 class Editor:
-    """One volume within one command. `save` must be called at the end."""
+    """One volume within one command, or several of a group. `save` must be called at the end."""
 
     def __init__(
         self,
@@ -70,6 +72,14 @@ class Editor:
         self.now_ms = now_ms
         self.tree = Tree(self.rows, volume)
         self.log = ChangeLog(writer, volume, now_ms)
+        self.work_per_lookup = 1 + self.rows.depth // 8
+        self._commands = 1
+
+    def begin_command(self, now_ms: int) -> None:
+        """Goes on with the next command, whose work is counted as with a new editor."""
+        self.now_ms = self.log.now_ms = now_ms
+        self.tree.lookups, self.tree.known_directories = 0, {b"": ROOT}
+        self._commands += 1
 
     @cached_property
     def confines_links(self) -> bool:
@@ -102,7 +112,7 @@ class Editor:
             else:
                 self.rows.put(inode_key(number), inode.SerializeToString(deterministic=True))
         self.tree.unsaved.clear()
-        self.log.trim(_TRIMMED_CHANGES_MAX)
+        self.log.trim(_TRIMMED_CHANGES_MAX * self._commands)
         catalog.put_volume(self.writer, self.volume)
 
     # ------------------------------------------------------------------------ inodes
@@ -182,12 +192,17 @@ class Editor:
             self.tree.lookups += 4
         return number
 
+    def changed_directory(self, number: int) -> ns.Inode:
+        """Returns the inode of a directory whose entries change now. `save` writes it."""
+        inode = self.tree.unsaved[number] = self.tree.inode(number)
+        inode.mtime_ns = inode.ctime_ns = self.now_ms * 1_000_000
+        return inode
+
     def _count_entries(self, directory: int, name: bytes, change: int) -> ns.Inode:
-        inode = self.tree.unsaved[directory] = self.tree.inode(directory)
+        inode = self.changed_directory(directory)
         inode.size += change
         if name.endswith(b"/"):
             inode.subdirectories += change
-        inode.mtime_ns = inode.ctime_ns = self.now_ms * 1_000_000
         return inode
 
 

@@ -16,9 +16,14 @@ _PART_BYTES = 448
 _MARKER = b"\0"
 
 
+def short_entry_key(directory: int, name: bytes) -> bytes | None:
+    """Returns the key of a name's only row, or None if the name has several parts."""
+    return ENTRY + directory.to_bytes(8) + name if len(name) <= _PART_BYTES else None
+
+
 def find_entry(rows: Rows, directory: int, name: bytes) -> int | None:
     """Returns the inode number of a name, or None."""
-    value = rows.get(_keys(directory, name)[-1])
+    value = rows.get(short_entry_key(directory, name) or _keys(directory, name)[-1])
     return None if value is None else int.from_bytes(value, "big")
 
 

@@ -1,0 +1,118 @@
+"""Applies consecutive parts of a `WriteGroup` together, and writes what they share only once.
+
+Each part gets the result that it would get alone. While records are held back, a tenant's account
+is not exact, and no single part can be undone. So a part is applied alone if its tenant comes near
+its limit, or if it fails unexpectedly. Only the count of work can be a little lower than alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from holdfast_kvstore.errors import HoldfastError, InvalidArgument, NotFound
+from holdfast_metanode.commands.files import batch
+from holdfast_metanode.commands.files.context import Batch
+from holdfast_metanode.commands.files.open_volumes import OpenVolumes
+from holdfast_metanode.commands.operation import declare, failure_of
+from holdfast_metanode.commands.workspace import Workspace
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.accounting.limits import Allowance
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.sessions import charge_of
+from holdfast_proto import command_pb2 as records
+
+_MARGIN_BYTES = 256 << 10
+"""How near to its limit a tenant may come."""
+
+
+@declare("write_group", level=levels.RECOVERY)
+def apply_nested(_change: Change, _group: records.WriteGroup) -> records.Result:
+    """The state machine takes the group of an entry apart, so this gets only one within another."""
+    raise InvalidArgument("a group of commands cannot be a part of another group")
+
+
+class UndoneError(Exception):
+    """Nothing was changed. The first `count` parts must be applied alone, in a new workspace."""
+
+    def __init__(self, count: int) -> None:
+        super().__init__(count)
+        self.count = count
+
+
+class SharedParts:
+    """For one call of `apply`."""
+
+    def __init__(self, workspace: Workspace) -> None:
+        self._ledger, self._sessions = workspace.ledger, workspace.sessions
+        self.change = Change(workspace.ledger, workspace.maps, 0, 0, workspace.hot)
+        self._counters = self.change.counters()
+        self._volumes = OpenVolumes(workspace.ledger)
+        self._payer = (0, 0)
+        """The tenant whose growth the ledger has not settled, and its share."""
+
+    def apply(self, parts: Sequence[records.Command]) -> list[bytes]:
+        """Returns the results of the parts before the first that must be applied alone.
+
+        Raises UndoneError if that shows only afterwards.
+        """
+        results: list[bytes] = []
+        with self._ledger.savepoint():
+            try:
+                for part in parts:
+                    if (allowance := self._admit(part)) is None:
+                        break
+                    results.append(self._apply_once(part))
+                    if self._is_near_limit(allowance):
+                        raise UndoneError(len(results))
+                if results:
+                    self._volumes.save()
+                    self.change.put_counters(self._counters)
+                    self._ledger.settle()
+            except batch.BUGS:
+                raise UndoneError(len(results) + 1) from None
+        return results
+
+    def _admit(self, part: records.Command) -> Allowance | None:
+        """Returns the allowance of the part's tenant, or None if the part must be applied alone."""
+        tenant_number = part.write_files.principal.tenant_number
+        if part.tenant_number not in (0, tenant_number) or part.HasField("audit"):
+            return None
+        if part.version > self.change.hot.level:
+            return None
+        if (payer := (tenant_number, part.share_bytes)) != self._payer:
+            self._ledger.settle()
+            self.change.restart_allowances(part.share_bytes)
+            self._payer = payer
+        try:
+            allowance = self.change.first_allowance(tenant_number)
+        except NotFound:  # Also for a part of another kind: no tenant has the number 0.
+            return None
+        return None if self._is_near_limit(allowance) else allowance
+
+    def _is_near_limit(self, allowance: Allowance) -> bool:
+        return allowance.is_full(self._ledger.pending_bytes() + _MARGIN_BYTES)
+
+    def _apply_once(self, part: records.Command) -> bytes:
+        change, sessions, counters = self.change, self._sessions, self._counters
+        if client_id := part.client_id:
+            try:
+                if (recalled := sessions.recall(client_id, part.sequence)) is not None:
+                    return recalled
+            except HoldfastError as error:
+                return failure_of(error).SerializeToString()
+        change.now_ms = counters.now_ms = now_ms = max(part.stamped_at_ms, counters.now_ms)
+        command = part.write_files
+        try:
+            result = batch.apply_all(Batch(change, command, self._volumes), command)
+        except HoldfastError as error:
+            result = failure_of(error)
+        data = result.SerializeToString(deterministic=True)
+        if client_id:
+            is_charged = self._ledger.is_active and part.tenant_number
+            if sessions.remember(part, now_ms, data, charge_of(result) if is_charged else 0):
+                counters.sessions += 1
+        if gone := sessions.expire(counters.sessions, now_ms):
+            counters.sessions -= gone
+            self._payer = (0, 0)  # They may be another tenant's.
+        counters.commands += 1
+        return data

@@ -1,0 +1,145 @@
+"""Groups, caches and the short path of puts change no result and no row."""
+
+import random
+from contextlib import closing
+from dataclasses import replace
+from itertools import groupby
+
+import pytest
+
+from holdfast_metanode.commands.files import batch, operations
+from holdfast_metanode.commands.machine import CHANGE_LOG, Applied, StateMachine
+from holdfast_metanode.commands.registry import level_of
+from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.accounting import owners
+from holdfast_metanode.store import LmdbStore, MemoryStore
+from holdfast_metanode.store.applied import APPLIED
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
+from tests.metanode.accounts import check_accounts
+from tests.metanode.commands.random_log import RandomLog
+from tests.rounds import draw_seed, rounds
+
+Kind = ns.WriteOperation
+
+
+def random_log(level):
+    print(f"HOLDFAST_SEED={(seed := draw_seed())}")
+    log = RandomLog(seed, level)
+    for _ in range(rounds(700, 5000)):
+        log.step()
+    return log
+
+
+@pytest.fixture(scope="module")
+def log():
+    return random_log(levels.RECOVERY)
+
+
+def group_of(parts):
+    group = records.WriteGroup(parts=[part.SerializeToString() for part in parts])
+    return records.Command(version=levels.RECOVERY, write_group=group)
+
+
+def results_of(result):
+    return list(map(records.Result.FromString, result.group.parts)) or [result]
+
+
+def replay(store, commands, *, reopens=False):
+    """Returns the results, those of groups taken apart. Some entries share a transaction."""
+    machine, results, draw = StateMachine(store), [], random.Random(0)
+    machine.start_at(1, 1, b"")
+    entries = [Applied(n, 1, it.SerializeToString()) for n, it in enumerate(commands, 2)]
+    while entries:
+        count = draw.choice([1, 1, 5])
+        for data in machine.apply(entries[:count]):
+            results += results_of(records.Result.FromString(data))
+        del entries[:count]
+        machine = StateMachine(store) if reopens else machine
+    return results
+
+
+def rows_of(store):
+    with store.read() as reader:
+        rows = {key: value for table in owners.RULES for key, value in reader.scan(table)}
+    del rows[APPLIED]
+    return rows
+
+
+def check_replay(log, store, commands, **options):
+    results = replay(store, commands, **options)
+    for command, result, expected in zip(log.commands, results, log.results, strict=True):
+        assert result == expected, command
+    assert rows_of(store) == rows_of(log.store)
+    with store.write() as writer:
+        assert writer.fingerprint == log.machine.fingerprints[-1][1]
+
+
+def test_groups_give_the_results_and_rows_of_single_entries(log, tmp_path):
+    commands, draw = [], random.Random(1)
+    for is_write, run in groupby(log.commands, lambda it: it.HasField("write_files")):
+        left = list(run)
+        while is_write and left:
+            count = draw.choice([1, 4, 16])
+            commands.append(group_of(left[:count]))
+            del left[:count]
+        commands += left
+    with closing(LmdbStore(tmp_path, 1 << 28)) as store:
+        check_replay(log, store, commands)
+        store.verify()
+        with store.read() as reader:
+            check_accounts(reader)
+
+
+def test_a_machine_that_is_opened_again_gives_the_same_results_and_rows(log, tmp_path):
+    with closing(LmdbStore(tmp_path, 1 << 28)) as store:
+        check_replay(log, store, log.commands, reopens=True)
+
+
+@pytest.mark.parametrize(("level", "work_max"), [(levels.VOLUMES, 8), (levels.RECOVERY, 10_000)])
+def test_the_short_path_gives_the_results_and_rows_of_the_general_one(level, work_max, monkeypatch):
+    monkeypatch.setattr(batch, "_WORK_MAX", work_max)
+    log = random_log(level)
+    monkeypatch.setattr(batch, "_SHORT_PATH_TRIES", 0)
+    check_replay(log, MemoryStore(), log.commands)
+
+
+def part(log, kind, path, client=b"c"):
+    operation = Kind(kind=kind, volume=log.volumes[1][0], path=path)
+    files = records.WriteFiles(principal=records.Principal(tenant_number=1), operations=[operation])
+    return records.Command(client_id=client, sequence=1, tenant_number=1, write_files=files)
+
+
+def test_a_bug_in_one_part_undoes_only_that_part(monkeypatch):
+    def fail_late(applied, _operation, _result):
+        applied.writer.put(tables.SCAN, b"left over")
+        applied.editor(log.volumes[1][0]).count(5, 5)
+        raise ZeroDivisionError
+
+    log = RandomLog(0, levels.RECOVERY)
+    broken = replace(batch.FILE_OPERATIONS[operations.Mkdir], handler=fail_late)
+    monkeypatch.setitem(batch.FILE_OPERATIONS, operations.Mkdir, broken)
+    before = list(log.commands)
+    kinds = {b"a": Kind.PUT, b"b": Kind.MKDIR, b"c": Kind.PUT}
+    parts = [part(log, kind, name.decode(), name) for name, kind in kinds.items()]
+    assert [log.raw(it).failure.code for it in parts] == ["", "internal", ""]
+    check_replay(log, MemoryStore(), [*before, group_of(parts)])
+    assert tables.SCAN not in rows_of(log.store)
+
+
+def test_a_group_wakes_the_followers_of_its_volumes_and_no_other_watcher():
+    log = RandomLog(0, levels.RECOVERY)
+    log.machine.appended_to.clear()
+    changes = log.machine.cluster_changes
+    log.raw(group_of([part(log, Kind.PUT, "a", b"a"), part(log, Kind.PUT, "b", b"b")]))
+    assert log.machine.appended_to == {(log.volumes[1][0], CHANGE_LOG)}
+    assert log.machine.cluster_changes == changes
+
+
+def test_a_group_is_refused_below_its_level():
+    log = RandomLog(0, levels.VOLUMES)
+    group, rows = group_of([part(log, Kind.PUT, "a")]), rows_of(log.store)
+    assert level_of(group) == levels.RECOVERY
+    (result,) = results_of(log.raw(group))
+    assert "needs cluster level 9" in result.failure.message
+    assert rows_of(log.store) == rows
