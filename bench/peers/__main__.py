@@ -20,7 +20,7 @@ from bench.peers.sql import tpch
 from bench.peers.streams import kafka
 from bench.peers.vectors import million, puts
 from bench.peers.vectors import search as vectors
-from bench.peers.volumes import clients, creates, large_files, scale
+from bench.peers.volumes import clients, creates, growth, large_files, scale
 from bench.peers.weights import comparison as weights
 from bench.report import machine, print_table, update_json
 
@@ -30,6 +30,7 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "many-clients": clients.measure,
     "large-files": large_files.measure,
     "many-files": scale.measure,
+    "growth": growth.measure,
     "s3": s3.measure,
     "mount": mount.measure,
     "weights": weights.measure,

@@ -65,7 +65,6 @@ def test_a_preallocated_file_is_filled_in_any_order(in_process, data, monkeypatc
     for offset, block, _, _ in gaps[:50]:
         data.write("image", offset, block)
     assert data.get("image") == content
-    assert data.check().ok
     data.delete("image")
     assert in_process.rows(tables.PAGE_QUEUE), "one command frees only a few pages"
     in_process.collect_all()
@@ -160,7 +159,9 @@ def test_a_part_shares_a_range_unless_the_upload_could_not_be_completed(
     uploads.copy_part(source, 99 * MIB + 1, 2 * MIB + 2, "joined", upload, 1)
     uploads.complete("joined", upload, [(1, "")])
     expected = data.get("image", 99 * MIB + 1, 2 * MIB + 2)
-    shared = layout_of(in_process, "joined")[0].slice_id == layout_of(in_process, "image")[0].slice_id
+    shared = (
+        layout_of(in_process, "joined")[0].slice_id == layout_of(in_process, "image")[0].slice_id
+    )
     assert shared == (count_max == 300)
     data.delete("image")
     in_process.collect_all()

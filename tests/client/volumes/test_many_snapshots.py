@@ -121,7 +121,10 @@ def test_a_full_store_gets_no_further_index_rows(in_process):
     before = in_process.rows(tables.LAYER_INDEX)
     assert in_process.rows(tables.INDEX_QUEUE)
     in_process.rig.apply(collect_garbage=records.CollectGarbage(is_store_full=True))
-    assert (in_process.rows(tables.LAYER_INDEX), in_process.rows(tables.INDEX_QUEUE)) == (before, {})
+    assert (in_process.rows(tables.LAYER_INDEX), in_process.rows(tables.INDEX_QUEUE)) == (
+        before,
+        {},
+    )
     assert volume.batch.get(FILES) == list(FILES.values())
 
 

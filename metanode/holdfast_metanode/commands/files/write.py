@@ -53,7 +53,9 @@ def _write_at(
         return
     extents = ExtentTree(batch.writer, inode.extents)
     extents.splice(offset, end, new)
-    store_content(batch.editor(operation.target.volume), node, extents, max(inode.size, end), result)
+    store_content(
+        batch.editor(operation.target.volume), node, extents, max(inode.size, end), result
+    )
 
 
 def _write_inline(inode: ns.Inode, offset: int, data: bytes) -> None:

@@ -132,7 +132,9 @@ def import_rows(change: Change, command: pb.SiteCommand) -> None:
             if len(key) == INODE_KEY_BYTES + 8 and change.cluster().level >= levels.RECOVERY:
                 key, part = key[:INODE_KEY_BYTES], inode.extents
                 inode = ns.Inode.FromString(rows.get(key) or b"")
-                inode.extents = _joined(writer, inode, part).pack(slices.pages, volume.tenant_number)
+                inode.extents = _joined(writer, inode, part).pack(
+                    slices.pages, volume.tenant_number
+                )
             rows.put_inode(key, inode)
 
 

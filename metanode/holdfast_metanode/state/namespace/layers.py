@@ -11,7 +11,13 @@ from collections.abc import Iterator
 from holdfast_kvstore.errors import QuotaExceeded
 from holdfast_kvstore.objects.limits import LAYERS_MAX
 from holdfast_metanode.state import tables
-from holdfast_metanode.state.namespace.rows import Indexed, Stack, ancestors, is_indexed, rows_prefix
+from holdfast_metanode.state.namespace.rows import (
+    Indexed,
+    Stack,
+    ancestors,
+    is_indexed,
+    rows_prefix,
+)
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns

@@ -22,7 +22,9 @@ _PAGE_BYTES_MAX = 512 << 10
 _PART_LEAVES = 256
 
 
-def changed_rows(reader: Reader, base: int, layer: int, after: bytes, in_parts: bool = False) -> pb.RowPage:
+def changed_rows(
+    reader: Reader, base: int, layer: int, after: bytes, in_parts: bool = False
+) -> pb.RowPage:
     """Returns rows that turn the content of the frozen layer `base` into that of `layer`.
 
     A row can differ only if it lies in a layer that the two do not have in common. Merges between
