@@ -51,7 +51,7 @@ def data(in_process):
 def test_a_preallocated_file_is_filled_in_any_order(in_process, data, monkeypatch):
     monkeypatch.setattr(compaction, "_SPAN_BYTES", 0)  # as if the ranges lay far apart
     generator, count = random.Random(1), 2 * (EXTENTS_MAX + 1000)
-    content = generator.randbytes(16 * count)
+    content = bytearray(generator.randbytes(16 * count))
     blocks = [FileWrite(at, content[at : at + 16]) for at in range(0, len(content), 16)]
     scattered, gaps = blocks[::2], blocks[1::2]
     generator.shuffle(scattered)
@@ -61,9 +61,12 @@ def test_a_preallocated_file_is_filled_in_any_order(in_process, data, monkeypatc
     update(data, "image", scattered)
     assert len(layout_of(in_process, "image")) == len(scattered)
     assert data.posix.stat(FileRef("image")).hole_bytes == len(content) // 2
-    update(data, "image", gaps[50:])
+    filled = rounds(1000, len(gaps))
+    update(data, "image", gaps[50:filled])
     for offset, block, _, _ in gaps[:50]:
         data.write("image", offset, block)
+    for offset, _, _, _ in gaps[filled:]:
+        content[offset : offset + 16] = bytes(16)
     assert data.get("image") == content
     data.delete("image")
     assert in_process.rows(tables.PAGE_QUEUE), "one command frees only a few pages"

@@ -101,8 +101,9 @@ class ExtentTree:
         highest = max(map(_height, items))
         while height < highest or len(items) > _ROOT_ITEMS_MAX:
             raised: list[_Item] = []
-            for own, run in groupby(items, _height):
-                raised += _paged(pages, tenant_number, list(run)) if own == height else run
+            for own, group in groupby(items, _height):
+                run = list(group)
+                raised += _paged(pages, tenant_number, run) if own == height else run
             items, height = raised, height + 1
         return _pack(items)
 
