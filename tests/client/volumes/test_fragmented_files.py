@@ -93,16 +93,17 @@ def test_level_8_keeps_extents_in_the_inode_and_its_limit(dict_transfers, monkey
         patch.setattr(levels, "LEVEL_MAX", levels.VOLUMES)
         cluster = InProcess()
     data = cluster.volume("data", create=True)
-    scatter(data, "image", EXTENTS_MAX)
-    with pytest.raises(holdfast.InvalidArgument, match="the limit is 32768"):
+    monkeypatch.setattr(extent_tree, "EXTENTS_MAX", 3000)
+    scatter(data, "image", 3000)
+    with pytest.raises(holdfast.InvalidArgument, match="the limit is 3000"):
         data.write("image", MIB // 2, b"more")
     assert not cluster.rows(tables.EXTENT_PAGES)
     before = layout_of(cluster, "image")
     cluster.rig.apply(raise_level=records.RaiseLevel(level=levels.RECOVERY))
     data.write("image", MIB // 2, b"more")
     assert layout_of(cluster, "image")[1:] == before
-    monkeypatch.setattr(extent_tree, "PAGED_EXTENTS_MAX", EXTENTS_MAX + 1)
-    with pytest.raises(holdfast.InvalidArgument, match="the limit is 32769"):
+    monkeypatch.setattr(extent_tree, "PAGED_EXTENTS_MAX", 3001)
+    with pytest.raises(holdfast.InvalidArgument, match="the limit is 3001"):
         data.write("image", MIB // 4, b"too much")
     cluster.check_references()
 
@@ -212,7 +213,7 @@ def test_random_changes_with_copies_versions_and_snapshots(in_process, data, tin
         data.objects.configure(versioning="enabled")
     files, snapshots, versions = {path: bytearray() for path in "abc"}, {}, {}
     data.batch.put(dict.fromkeys(files, b""))
-    for step in range(150):
+    for step in range(rounds(100, 200)):
         (path, other), choice = generator.sample(list(files), 2), generator.random()
         change(generator, data, path, files[path])
         if choice < 0.15:

@@ -134,7 +134,7 @@ def test_random_histories_keep_every_snapshots_content(in_process, tiny_steps, r
     generator, paths = random.Random(seed + run), [f"{a}/{b}" for a in "abc" for b in "wxyz"]
     models = {"v": {}}
     in_process.volume("v", create=True)
-    for step in range(250):
+    for step in range(rounds(180, 300)):
         name = generator.choice(list(models))
         live = name.partition("@")[0]
         volume, files, choice = in_process.volume(live), models[live], generator.random()

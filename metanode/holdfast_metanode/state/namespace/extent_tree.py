@@ -94,7 +94,7 @@ class ExtentTree:
         if (count := self.count) <= _ROOT_ITEMS_MAX:
             return layout.pack(self.between(0, END))
         if not has_level(self._reader, levels.RECOVERY):
-            check_extent_count(count)
+            check_extent_count(count, EXTENTS_MAX)
             return layout.pack(self.between(0, END))
         check_extent_count(count, PAGED_EXTENTS_MAX)
         items, height = self._items, 0
