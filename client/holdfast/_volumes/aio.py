@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 _Arguments = ParamSpec("_Arguments")
 _Result = TypeVar("_Result")
+_PLAIN = frozenset([str, bytes, int, bool, float, type(None)])
 
 
 class VolumeAio:
@@ -99,15 +100,18 @@ class VolumeAio:
 
         @wraps(call)
         async def run(*args: _Arguments.args, **kwargs: _Arguments.kwargs) -> _Result:
-            ordered = with_device_views((args, kwargs))
+            ordered: Any = (args, kwargs)
+            if not (is_plain := _PLAIN.issuperset(map(type, (*args, *kwargs.values())))):
+                ordered = with_device_views(ordered)
+            may_block = not is_plain and _may_block(ordered)
             work = partial(run_delegated, partial(call, *ordered[0], **ordered[1]))
-            return await on_loop(work if may_idle else partial(in_slot, work, _may_block(ordered)))
+            return await on_loop(work if may_idle else partial(in_slot, work, may_block))
 
         return run
 
 
 def _may_block(argument: Any) -> bool:
-    if type(argument) in (str, bytes, int):
+    if type(argument) in _PLAIN:
         return False
     if isinstance(argument, list | tuple):
         return any(map(_may_block, argument))

@@ -39,7 +39,7 @@ _Change = (
     | TopicRequest
     | TriggerRequest
 )
-_WAIT_S_MAX = 5.0
+_WAIT_S_MAX = 20.0
 """Of one read that waits. A longer wait takes several, so that a member that hangs is noticed."""
 _WAITING_READS_MAX = 256
 """Each has a connection. Further followers poll, and share batches."""

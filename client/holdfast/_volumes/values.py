@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, make_dataclass
 from typing import Literal
 
 from holdfast._volumes.access_rules import AccessRule
@@ -63,11 +63,15 @@ class Entry:
         return self.mtime_ns / 1e9
 
 
+_DraftEntry = make_dataclass("_DraftEntry", [each.name for each in fields(Entry)], slots=True)
+"""Has the layout of `Entry`, whose frozen constructor took a sixth of the time of a batched put."""
+
+
 def entry_of(named: ns.NamedInode) -> Entry:
     """Converts an entry of a response."""
     inode = named.inode
     kind, metadata = _KINDS[inode.kind], inode.metadata
-    return Entry(
+    entry: Entry = _DraftEntry(
         named.path,
         kind,
         inode.content_bytes if kind == "directory" else inode.size,
@@ -83,6 +87,8 @@ def entry_of(named: ns.NamedInode) -> Entry:
         inode.target,
         dict(metadata) if metadata else {},
     )
+    entry.__class__ = Entry
+    return entry
 
 
 @dataclass(frozen=True, slots=True)
