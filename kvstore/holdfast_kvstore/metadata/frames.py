@@ -14,6 +14,7 @@ from enum import IntEnum
 import msgpack
 
 from holdfast_kvstore.errors import HoldfastError, InvalidArgument, from_wire, to_wire
+from holdfast_kvstore.text import shortened
 
 PLAIN_PREFACE = b"HFM1p"
 TLS_PREFACE = b"HFM1t"
@@ -25,6 +26,9 @@ HEADERS_BYTES_MAX = 16 << 10
 IDLE_S_MAX = 300.0
 """The server closes a connection that has had no call for this long."""
 
+# A gRPC client drops a status with more than 8 KiB of metadata, and errors quote their input.
+_MESSAGE_BYTES_MAX = 3_600
+_DETAIL_BYTES_MAX = 1_200
 _HEAD = struct.Struct(">IB")
 _CALL = struct.Struct(">IB")
 _TIMEOUT_MS_MAX = 2**32 - 1
@@ -122,7 +126,14 @@ def parse_call(body: bytes) -> tuple[str, bytes, float]:
 
 def error_frame(error: HoldfastError) -> bytes:
     """Returns an ERROR frame."""
-    return frame(Kind.ERROR, msgpack.packb(to_wire(error), unicode_errors="replace"))
+    return frame(Kind.ERROR, msgpack.packb(to_short_wire(error), unicode_errors="replace"))
+
+
+def to_short_wire(error: HoldfastError) -> tuple[str, str, dict[str, str]]:
+    """As `to_wire`, without the middle of long texts."""
+    code, message, details = to_wire(error)
+    details = {name: shortened(value, _DETAIL_BYTES_MAX) for name, value in details.items()}
+    return code, shortened(message, _MESSAGE_BYTES_MAX), details
 
 
 def parse_error(body: bytes) -> HoldfastError:

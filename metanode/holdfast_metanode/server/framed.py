@@ -10,7 +10,13 @@ from contextlib import aclosing
 from time import monotonic, thread_time
 from typing import cast
 
-from holdfast_kvstore.errors import HoldfastError, Unauthenticated, Unavailable, Unsupported
+from holdfast_kvstore.errors import (
+    DeadlineExceeded,
+    HoldfastError,
+    Unauthenticated,
+    Unavailable,
+    Unsupported,
+)
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.frames import FrameError, Kind
 from holdfast_metanode.auth.connection import Connection
@@ -208,11 +214,17 @@ class FramedConnection(asyncio.Protocol):
         self._until_s = monotonic() + frames.IDLE_S_MAX
 
     async def _stream(self, route: Route, body: bytes) -> bytes:
-        async with aclosing(self._server.dispatcher.stream(route, body, self._context)) as items:
-            async for item in items:
-                self._write(frames.frame(Kind.ITEM, item))
-                if self._writable is not None:
-                    await self._writable
+        """Ends with an error at the deadline, so that the caller can keep its connection."""
+        items = self._server.dispatcher.stream(route, body, self._context)
+        self._until_s += _LINGER_S
+        try:
+            async with asyncio.timeout(self._context.deadline_s - monotonic()), aclosing(items):
+                async for item in items:
+                    self._write(frames.frame(Kind.ITEM, item))
+                    if self._writable is not None:
+                        await self._writable
+        except TimeoutError:
+            raise DeadlineExceeded("the stream has reached its deadline") from None
         return b""
 
     async def _received(self, requests: deque[bytes]) -> AsyncIterator[bytes]:

@@ -16,18 +16,15 @@ import msgpack
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
-from holdfast_kvstore.errors import HoldfastError, Unavailable, to_wire
+from holdfast_kvstore.errors import HoldfastError, Unavailable
+from holdfast_kvstore.metadata.frames import to_short_wire
 from holdfast_kvstore.reloading import reloading_credentials
-from holdfast_kvstore.text import shortened
 from holdfast_metanode.auth.connection import Connection
 from holdfast_metanode.raft.channels import OPTIONS
 from holdfast_metanode.server.relay import Relay
 from holdfast_metanode.services.dispatcher import Dispatcher, Route
 from holdfast_metanode.services.registry import SERVICES
 
-# A gRPC client drops a status with more than 8 KiB of metadata, and errors quote their input.
-_MESSAGE_BYTES_MAX = 3_600
-_DETAIL_BYTES_MAX = 1_200
 _HEALTH_INTERVAL_S = 0.2
 
 
@@ -113,9 +110,8 @@ class GrpcServer(grpc.GenericRpcHandler):  # type: ignore[misc,unused-ignore]
 
 async def _end_with(context: Any, error: HoldfastError) -> NoReturn:
     """Ends the call with `error`, so that the caller can raise the same."""
-    code, message, details = to_wire(error)
-    details = {name: shortened(value, _DETAIL_BYTES_MAX) for name, value in details.items()}
+    code, message, details = to_short_wire(error)
     trailers = (("holdfast-code", code), ("holdfast-details-bin", msgpack.packb(details)))
     context.set_trailing_metadata(trailers)
-    await context.abort(grpc.StatusCode[error.grpc_status], shortened(message, _MESSAGE_BYTES_MAX))
+    await context.abort(grpc.StatusCode[error.grpc_status], message)
     raise AssertionError("abort raises")

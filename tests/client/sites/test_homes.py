@@ -11,6 +11,7 @@ import holdfast
 from holdfast.cli.exit_codes import ExitCode
 from holdfast.local_cluster.gateways import is_serving
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_kvstore.objects.limits import EXTENTS_MAX, RANGES_MAX
 from tests.client.sites.conftest import (
     FENCE_S,
     HASTY,
@@ -24,6 +25,23 @@ from tests.client.sites.conftest import (
 
 pytestmark = pytest.mark.process
 DATA = random.Random(2).randbytes(18 << 20)
+
+
+def test_a_file_of_more_ranges_than_one_row_can_carry_moves_whole(shared):
+    ranges = [(n << 20, n.to_bytes(4)) for n in range(1, EXTENTS_MAX + 100)]
+    shared.home.put("image", b"")
+    for first in range(0, len(ranges), RANGES_MAX):
+        writes = [holdfast.FileWrite(*each) for each in ranges[first : first + RANGES_MAX]]
+        shared.home.posix.update(holdfast.FileRef("image"), writes).close()
+    shared.home.put("later", b"row")
+    with shared.home.pin("image") as file:
+        before = file.content_id()
+    shared.sharing.share("us", replica=True)
+    shared.sharing.move_home("us")
+    with shared.away.pin("image") as file:
+        assert (shared.away.info().home, file.content_id()) == ("us", before)
+        assert all(file.read(offset, 4) == data for offset, data in ranges[::1000])
+    assert shared.away.get("later") == b"row"
 
 
 def test_a_move_takes_everything_along(shared, clients, run_at):

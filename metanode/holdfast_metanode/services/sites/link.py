@@ -16,6 +16,8 @@ from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.sites.admin import check_site
 from holdfast_metanode.services.sites.status import directory_entries
 from holdfast_metanode.services.sites.volume_calls import VolumeCalls, propose
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.sites import diverged, records
 from holdfast_metanode.state.sites.gate import why_not_served
@@ -176,4 +178,5 @@ def _replica_state(reader: Reader, volume_id: int) -> pb.BeginExport:
         point=replica.point,
         snapshots=[snapshot.id for snapshot in replica.snapshots],
         peers=[p.info.name for p in records.peers(reader) if volume.tenant_number in p.tenants],
+        takes_parts=has_level(reader, levels.RECOVERY),
     )

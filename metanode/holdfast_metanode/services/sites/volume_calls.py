@@ -171,7 +171,9 @@ def _rows(reader: Reader, volume: ns.VolumeRecord, site: str, query: pb.RowQuery
         raise FailedPrecondition("the home has ended this round, which starts again")
     if query.is_private:
         return differences.private_rows(reader, running.record, query.after)
-    return differences.changed_rows(reader, export.base_layer, running.record.layer, query.after)
+    return differences.changed_rows(
+        reader, export.base_layer, running.record.layer, query.after, query.takes_parts
+    )
 
 
 def _leased(
