@@ -12,6 +12,7 @@ from holdfast_proto import meta_pb2 as meta
 class _SharedSlices(Slices):
     def begin_command(self, now_ms: int, grace_ms: int) -> None:
         self._now_ms, self.grace_ms, self.touched = now_ms, grace_ms, 0
+        vars(self).pop("pages", None)  # It may hold the drafts of operations that failed.
 
 
 class OpenVolumes:

@@ -139,15 +139,13 @@ class Ledger:
 
     def put_all(self, values: dict[bytes, bytes]) -> dict[bytes, bytes]:
         """See `Writer.put_all`."""
-        first = min(values, default=b"")[:9]
-        is_one_layer = first[:1] == tables.LAYER_ROWS and max(values).startswith(first)
-        if len(values) < 2 or not (is_one_layer and self._is_complete):
+        if len(values) < 2 or not (self._is_complete and _is_one_layer(values)):
             found = {key: self.put(key, value) for key, value in values.items()}
             return {key: value for key, value in found.items() if value is not None}
         previous = self._writer.put_all(values)
         nbytes = sum(map(_layer_row_bytes, values, values.values()))
         nbytes -= sum(map(_layer_row_bytes, previous, previous.values()))
-        _add(self._unsettled.id_bytes, tables.u64_of(first), nbytes)
+        _add(self._unsettled.id_bytes, tables.u64_of(next(iter(values))), nbytes)
         self._unsettled.limited_bytes += nbytes
         return previous
 
@@ -260,6 +258,11 @@ class Ledger:
             self._writer.put(key, _ACCOUNT.pack(metadata_bytes, stored_bytes))
         else:
             self._writer.delete(key)
+
+
+def _is_one_layer(values: dict[bytes, bytes]) -> bool:
+    prefix = min(values)[:9]
+    return prefix[0] == _LAYER_ROWS and max(values).startswith(prefix)
 
 
 def _add(sums: dict[int, int], number: int, amount: int) -> None:
