@@ -13,7 +13,6 @@ from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import (
     ETAG_CHARACTERS_MAX,
-    EXTENTS_MAX,
     INLINE_BYTES_MAX,
     XATTR_BYTES_MAX,
 )
@@ -26,6 +25,7 @@ from holdfast_kvstore.objects.names import (
 from holdfast_metanode.commands.files.operations import Data, Target
 from holdfast_metanode.state.namespace import catalog, objects, versions
 from holdfast_metanode.state.namespace.editor import Editor, bytes_freed
+from holdfast_metanode.state.namespace.extent_tree import check_extent_count
 from holdfast_metanode.state.namespace.listing import describe_object
 from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, Node, Tree
 from holdfast_proto import namespace_pb2 as ns
@@ -164,15 +164,6 @@ def check_inline(data: Data, offset: int) -> None:
         )
 
 
-def check_extent_count(count: int) -> None:
-    """Raises InvalidArgument if a file cannot have this many extents."""
-    if count > EXTENTS_MAX:
-        raise InvalidArgument(
-            f"the file would consist of {count} separately written ranges, and the limit is "
-            f"{EXTENTS_MAX}: write larger ranges, or put the file as a whole"
-        )
-
-
 def packed(extents: list[Extent]) -> bytes:
     """Returns the stored form of a file's extents. Raises InvalidArgument if there are too many."""
     check_extent_count(len(extents))
@@ -211,43 +202,6 @@ def store_file(
     describe(editor.tree, target, node, result)
     editor.log.append("put", node)
     return node
-
-
-def store_content(
-    editor: Editor,
-    node: Node,
-    extents: list[Extent],
-    size: int,
-    result: ns.OperationResult,
-    attributes: ns.AttributeUpdate | None = None,
-    is_rewritten: bool = False,
-) -> None:
-    """Stores a file that was changed in place. Raises before it changes anything.
-
-    With versioning, the old content stays if it was put as a whole, or if none of it is left.
-    """
-    inode = node.inode
-    inode.extents = packed(extents)
-    inode.mtime_ns = inode.ctime_ns = editor.now_ms * 1_000_000
-    if attributes is not None:
-        set_attributes(inode, attributes)
-    old = None
-    if editor.volume.versioning and (not inode.edited or (is_rewritten and inode.size)):
-        old = node._replace(inode=editor.tree.inode(node.number))
-    retained = versions.is_retained(editor, old)
-    catalog.check_quotas(
-        editor.volume, editor.usage, size - (0 if retained else inode.size), retained
-    )
-    editor.count(size - inode.size, 0)
-    inode.version = versions.begin_version(editor, node.path, old)
-    inode.size, inode.edited = size, True
-    inode.hole_bytes = max(0, size - len(inode.inline) - sum(each.length for each in extents))
-    inode.etag, inode.stored_at_ms = editor.log.next_etag(), editor.now_ms
-    editor.update(node.number, inode)
-    node.describe(result.entry)
-    result.extent_count, result.dead_bytes = len(extents), layout.dead_bytes(extents)
-    editor.tree.lookups += len(extents) // 4
-    editor.log.append("write", node)
 
 
 def describe(tree: Tree, target: Target, node: Node, result: ns.OperationResult) -> None:
