@@ -10,6 +10,7 @@ from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Range, Reader, release_all
 from holdfast._volumes.values import CheckReport, Entry, VolumeInfo
 from holdfast.errors import Corrupt, HoldfastError, NotFound, Unavailable
+from holdfast_kvstore.objects.limits import EXTENTS_MAX
 from holdfast_proto import namespace_pb2 as ns
 
 _FILES_AT_ONCE = 256
@@ -80,12 +81,24 @@ class _Check:
             if isinstance(file, Layout):
                 self.checked_bytes += file.size
                 ranges += _stored_ranges(file)
+                self._verify_rest(query, file)
             elif not isinstance(file, NotFound):  # it was deleted meanwhile
                 self._note(query.path, file)
         try:
             self._read(ranges)
         finally:
             release_all(files)
+
+    def _verify_rest(self, query: ns.ReadOperation, file: Layout) -> None:
+        """One call verifies only `EXTENTS_MAX` extents, and some lie before its range."""
+        for first in range(EXTENTS_MAX, len(file.extents), EXTENTS_MAX // 2):
+            part = file.extents[first : first + EXTENTS_MAX // 2]
+            query.range.start, query.range.end = part[0].offset, part[-1].end
+            (found,) = self._reader.open_each([query])
+            if isinstance(found, Layout):
+                found.release()
+            elif not isinstance(found, NotFound):
+                self._note(query.path, found)
 
     def compare(self, info: VolumeInfo) -> None:
         for inode, entry in self._linked.items():

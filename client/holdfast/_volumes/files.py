@@ -21,7 +21,7 @@ from holdfast._volumes.operations import (
 from holdfast._volumes.values import Entry, entry_of
 from holdfast.errors import InvalidArgument, NotFound, Unsupported
 from holdfast_kvstore.checks import check_text
-from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
+from holdfast_kvstore.objects.limits import FILE_BYTES_MAX, PATH_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_proto import namespace_pb2 as ns
 
@@ -51,7 +51,8 @@ class Files:
         Raises:
             NotFound, IsADirectory: There is no such file.
         """
-        with self._reader.open(checked_path(path)) as file:
+        wanted = clamped_range(FILE_BYTES_MAX, offset, length)
+        with self._reader.open_range(checked_path(path), *wanted) as file:
             return self._reader.read_bytes(file, *clamped_range(file.size, offset, length))
 
     def read_into(self, path: str, memory: Any, offset: int = 0, length: int | None = None) -> int:
@@ -71,10 +72,10 @@ class Files:
             capacity = len(target.view)
             if target.view.readonly:
                 raise InvalidArgument("the memory to read into is read-only")
-            with self._reader.open(checked_path(path)) as file:
-                start, end = clamped_range(
-                    file.size, offset, capacity if length is None else length
-                )
+            length = capacity if length is None else length
+            wanted = clamped_range(FILE_BYTES_MAX, offset, length)
+            with self._reader.open_range(checked_path(path), *wanted) as file:
+                start, end = clamped_range(file.size, offset, length)
                 if end - start > capacity:
                     raise InvalidArgument(
                         f"{end - start} bytes do not fit in memory of {capacity} bytes"

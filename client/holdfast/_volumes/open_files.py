@@ -15,6 +15,7 @@ from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer
 from holdfast._volumes.operations import clamped_range, write_operation
 from holdfast._volumes.values import Entry, entry_of
 from holdfast.errors import AlreadyExists, InvalidArgument
+from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_file_path
 from holdfast_proto import namespace_pb2 as ns
 
@@ -192,7 +193,8 @@ class WritableFile(io.BufferedIOBase):
             raise io.UnsupportedOperation("the file is not open for reading")
         self._store()
         length = None if size is None or size < 0 else size
-        with self._reader.open(self.name) as file:
+        wanted = clamped_range(FILE_BYTES_MAX, self._position, length)
+        with self._reader.open_range(self.name, *wanted) as file:
             data = self._reader.read_bytes(file, *clamped_range(file.size, self._position, length))
         self._position += len(data)
         return data

@@ -6,6 +6,7 @@ import pytest
 
 import holdfast
 from holdfast import CopySource, FileRef, FileWrite
+from holdfast._volumes import check
 from holdfast._volumes.data import compaction
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, RANGES_MAX
@@ -14,7 +15,7 @@ from holdfast_metanode.commands.files import multipart
 from holdfast_metanode.controller.scan.lost_files import LostFiles
 from holdfast_metanode.controller.scan.pages import Pages
 from holdfast_metanode.state import levels, tables
-from holdfast_metanode.state.namespace import catalog, extent_tree
+from holdfast_metanode.state.namespace import catalog, extent_tree, reads
 from holdfast_metanode.state.sites import differences
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -137,6 +138,18 @@ def test_a_mostly_dead_slice_is_freed_without_filling_holes(in_process, data):
     assert first not in {extent.slice_id for extent in left}
     assert sum(extent.length for extent in left) == 300 * 4096
     assert data.get("image", 299 * MIB) == block
+
+
+def test_a_check_verifies_the_references_at_the_end_of_a_long_layout(in_process, data, monkeypatch):
+    for module in (check, reads):
+        monkeypatch.setattr(module, "EXTENTS_MAX", 100)
+    scatter(data, "image", 300)
+    data.append("image", b"last")
+    assert data.check().ok
+    key = tables.SLICES + layout_of(in_process, "image")[-1].slice_id
+    with in_process.rig.store.write() as writer:
+        writer.delete(key)
+    assert "no counted reference" in data.check().problems[0][1]
 
 
 def test_a_scan_names_the_files_whose_pages_lead_to_a_lost_chunk(in_process, data):
