@@ -12,7 +12,7 @@ from holdfast_kvstore.audit import (
     PROTOCOL_PATTERN,
     host_of_peer,
 )
-from holdfast_metanode.auth.connection import Connection
+from holdfast_metanode.connection import Connection
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
 

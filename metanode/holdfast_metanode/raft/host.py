@@ -405,7 +405,6 @@ class RaftHost:
     def _install(self, snapshot: RaftSnapshot) -> None:
         checkpoint = checkpoint_of(records.CheckpointDescriptor.FromString(snapshot.data))
         self._machine.install(checkpoint)
-        self._machine.cluster_changes += 1
         self._snapshots.installed(checkpoint)
         self._applied, self._unapplied = snapshot.index, []
         self._moved = True

@@ -19,7 +19,7 @@ from holdfast_kvstore.errors import (
 )
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.frames import FrameError, Kind
-from holdfast_metanode.auth.connection import Connection
+from holdfast_metanode.connection import Connection
 from holdfast_metanode.services.dispatcher import REQUEST_BYTES_MAX, Dispatcher, Route
 
 AUTHENTICATION_S = 20.0
@@ -208,7 +208,7 @@ class FramedConnection(asyncio.Protocol):
             data = frames.error_frame(error)
         finally:
             self.task = None
-        if context.identity is not None and context.identity.key_id:
+        if context.has_tenant_key:
             self._parser.body_bytes_max = _TENANT_FRAME_BYTES_MAX
         self._write(data)
         self._until_s = monotonic() + frames.IDLE_S_MAX

@@ -19,7 +19,7 @@ from grpc_reflection.v1alpha import reflection
 from holdfast_kvstore.errors import HoldfastError, Unavailable
 from holdfast_kvstore.metadata.frames import to_short_wire
 from holdfast_kvstore.reloading import reloading_credentials
-from holdfast_metanode.auth.connection import Connection
+from holdfast_metanode.connection import Connection
 from holdfast_metanode.raft.channels import OPTIONS
 from holdfast_metanode.server.relay import Relay
 from holdfast_metanode.services.dispatcher import Dispatcher, Route

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
+from dataclasses import dataclass
 from itertools import islice
 
 from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
@@ -10,7 +11,6 @@ from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.sites import LINK_TOKEN
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.auth import api_keys
-from holdfast_metanode.auth.connection import Identity
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.access import Caller, api_key_id, find_access_key
 from holdfast_metanode.state.view import StateView
@@ -25,6 +25,18 @@ SITE_CALLER: ContextVar[tuple[records.TenantRecord, Caller] | None] = ContextVar
     "site_caller", default=None
 )
 """Who makes the present call, if it has been admitted from another site."""
+
+
+@dataclass(slots=True)
+class Identity:
+    """The holder of a tenant's API key or of an access key."""
+
+    tenant: records.TenantRecord
+    caller: Caller
+    actor: str
+    key_id: str
+    basis: tuple[tuple[str, str], int] | None = None
+    """The credential and the `StateMachine.cluster_changes` for which it holds."""
 
 
 def authenticate(member: MemberContext, view: StateView) -> tuple[records.TenantRecord, Caller]:
@@ -47,9 +59,10 @@ def _identify(member: MemberContext, view: StateView) -> tuple[records.TenantRec
     call = CALL.get()
     connection, basis = call.connection, (call.credential, member.machine.cluster_changes)
     found = connection.identity
-    if found is None or connection.identity_basis != basis or _may_have_expired(member, found):
+    if not isinstance(found, Identity) or found.basis != basis or _may_have_expired(member, found):
         found = connection.identity = _by_key(member, view, *call.credential)
-        connection.identity_basis, connection.is_authenticated = basis, True
+        found.basis, connection.is_authenticated = basis, True
+        connection.has_tenant_key |= found.actor != SITE_GATEWAY
     call.tenant, call.actor, call.key = found.tenant, found.actor, found.key_id
     return found.tenant, found.caller
 

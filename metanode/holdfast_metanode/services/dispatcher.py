@@ -38,8 +38,8 @@ from holdfast_metanode.audit import events as audit
 from holdfast_metanode.audit.call import CALL, AuditCall
 from holdfast_metanode.audit.rules import AuditRule, rule_of
 from holdfast_metanode.audit.text import cleaned
-from holdfast_metanode.auth.connection import Connection
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.connection import Connection
 from holdfast_metanode.services.key_uses import KeyUses
 from holdfast_metanode.services.refusals import claim, count_event
 from holdfast_proto.audit_pb2 import AuditRecord

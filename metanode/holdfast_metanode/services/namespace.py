@@ -91,7 +91,8 @@ class NamespaceService(NamespaceServicer):
             log = {(request.operations[0].volume, CHANGE_LOG)}
             # No other task runs between a read and the start of the wait, so no change is missed.
             while _has_no_news(request, reply) and (now_ms := member.clock.monotonic_ms()) < end_ms:
-                await member.appends.appended(log, (end_ms - now_ms) / 1000)
+                if not await member.appends.appended(log, (end_ms - now_ms) / 1000):
+                    break
                 reply, audited_reads = await read(member, run, has_read_point=True)
         if audited_reads:
             self._member.require_leader()
