@@ -25,6 +25,7 @@ from holdfast.errors import (
 from holdfast_kvstore.map_delta import patch_map
 from holdfast_kvstore.metadata.calls import Watch
 from holdfast_kvstore.metadata.client import MetadataClient
+from holdfast_kvstore.reasons import Reason
 from holdfast_native import Client, NativeError
 from holdfast_proto import meta_pb2 as pb
 
@@ -304,4 +305,4 @@ def _now_s() -> float:
 def _is_final(error: HoldfastError) -> bool:
     """Returns whether the cluster will never accept the key again. A suspension can end."""
     is_refusal = isinstance(error, Unauthenticated | PermissionDenied)
-    return is_refusal and error.details.get("reason") != "suspended"
+    return is_refusal and error.reason is not Reason.SUSPENDED

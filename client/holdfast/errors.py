@@ -2,6 +2,8 @@
 
 Exceptions report invalid use and failed metadata calls. A key that is not stored, or that a failed
 data node cannot serve, is never an exception: the call's result has a status for each key.
+
+Where the class does not say enough, an error's `reason` is a `Reason`.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ from holdfast_kvstore.errors import (
     WrongCluster,
     WrongNode,
 )
+from holdfast_kvstore.reasons import Reason
 
 __all__ = [
     "AlreadyExists",
@@ -61,6 +64,7 @@ __all__ = [
     "OutcomeUnknown",
     "PermissionDenied",
     "QuotaExceeded",
+    "Reason",
     "SpaceMismatch",
     "StaleEpoch",
     "StorageFull",

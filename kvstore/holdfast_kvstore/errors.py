@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import ClassVar
 
+from holdfast_kvstore.reasons import Reason, reason_of
+
 
 class HoldfastError(Exception):
     """The base of all Holdfast errors. It is raised itself only for a newer peer's unknown code.
@@ -32,6 +34,18 @@ class HoldfastError(Exception):
     def __init__(self, message: str, **details: str) -> None:
         super().__init__(message)
         self.details = details
+        if isinstance(reason := details.get("reason"), Reason):
+            del details["reason"]
+            self.reason = reason
+
+    @property
+    def reason(self) -> Reason | None:
+        """Why the error was raised, if its class does not say enough. It is kept in `details`."""
+        return reason_of(self.details)
+
+    @reason.setter
+    def reason(self, reason: Reason) -> None:
+        self.details.update([reason.detail])
 
     @property
     def message(self) -> str:
@@ -161,9 +175,9 @@ class Unavailable(HoldfastError):
     grpc_status = "UNAVAILABLE"
     retryable = True
 
-    UNREACHED: ClassVar[str] = "unreached"
+    UNREACHED: ClassVar[str] = Reason.UNREACHED.value
     """The value of `details["reason"]` if no metadata node responded."""
-    UNTRUSTED: ClassVar[str] = "untrusted"
+    UNTRUSTED: ClassVar[str] = Reason.UNTRUSTED.value
     """The value of `details["reason"]` if the CA did not sign the server's certificate."""
 
 
@@ -195,7 +209,7 @@ class Busy(Unavailable):
     code = "busy"
     grpc_status = "RESOURCE_EXHAUSTED"
 
-    THROTTLED: ClassVar[str] = "throttled"
+    THROTTLED: ClassVar[str] = Reason.THROTTLED.value
     """The value of `details["reason"]` if a healthy server is holding the tenant back."""
 
 

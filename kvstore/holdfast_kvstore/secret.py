@@ -26,6 +26,7 @@ from holdfast_kvstore.errors import (
     Unauthenticated,
 )
 from holdfast_kvstore.policies import TIMES
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.text import as_utf8
 
 SECRET_BYTES_MIN = 16
@@ -43,7 +44,6 @@ _FILE_BYTES_MAX = 1 << 16
 _COMMENT = re.compile(r"([\s\0\ufeff\u200b]|\x1b\[[0-9;]*m)*(#|(;+|//+)(\s|$))")
 """Invisible characters and terminal colors may precede the marker. `;` and `//` start a comment
 only before white space, because base64 text may start with `//`."""
-_REASON = "secret"
 _CONTEXT = b"holdfast request credential v1"
 _FORM = re.compile(r"v1:(0|[1-9][0-9]{0,18}):([0-9a-f]{32}):([0-9a-f]{64})\Z")
 
@@ -226,7 +226,7 @@ def sign(secret: Secret, method: str, digest: bytes, now_s: int, nonce: bytes) -
 
 def naming_origin(error: HoldfastError, secret: Secret) -> HoldfastError:
     """`error` as the caller is to read it: a refused secret is named by where it was read."""
-    if error.details.get("reason") != _REASON or not secret.origin:
+    if error.reason is not Reason.SECRET or not secret.origin:
         return error
     message = (
         f"the secret from {secret.origin} is not this cluster's: use the one that its metadata "
@@ -234,7 +234,7 @@ def naming_origin(error: HoldfastError, secret: Secret) -> HoldfastError:
     )
     if secret.differs_from_first_line:
         message += f". If they run an earlier release with this file, {UPGRADE_GUIDE}"
-    return Unauthenticated(message, reason=_REASON)
+    return Unauthenticated(message, reason=Reason.SECRET)
 
 
 def verify(
@@ -263,7 +263,7 @@ def verify(
         raise Unauthenticated(
             "the secret that this request was signed with is not this cluster's (or the request "
             "was modified in transit)",
-            reason=_REASON,
+            reason=Reason.SECRET,
         )
     if abs(now_s - signed_at_s) > skew_s:
         raise Unauthenticated(

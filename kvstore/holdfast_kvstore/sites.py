@@ -14,6 +14,7 @@ from cryptography.x509.oid import NameOID
 
 from holdfast_kvstore.bearer import TokenKind
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, from_wire
+from holdfast_kvstore.reasons import Reason
 from holdfast_proto import sites_pb2 as pb
 
 LEASE_MS = 4_000
@@ -31,19 +32,14 @@ LINK_TOKEN = TokenKind("site", "a site gateway's token", "holdfast gateway site"
 LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,62}")
 """The name or the value of a site's label."""
 _SERVER_NAME = "holdfast-site"
-
-ROUTE = "route"
-"""The detail of an error that has changed nothing, and after which the client sends again."""
-MOVED, WAIT = "moved", "wait"
-ADOPT = "adopt"
-"""The data of a write may lie at the previous home: have it copied, and commit again."""
+ROUTE, WAIT = Reason.WAIT.detail
 
 
 def moved(name: str, volume_id: int, home: str) -> HoldfastError:
     """Returns the error for a call that must go to the volume's home."""
     return FailedPrecondition(
         f"volume {name!r} has its home at site {home!r}: do this there",
-        route=MOVED,
+        reason=Reason.MOVED,
         volume=str(volume_id),
     )
 
@@ -51,7 +47,7 @@ def moved(name: str, volume_id: int, home: str) -> HoldfastError:
 def not_now(message: str) -> HoldfastError:
     """Returns the error for a call that may succeed in a moment. It is not `retryable`, because a
     retry under the same sequence number would only recall this result."""
-    return FailedPrecondition(message, route=WAIT)
+    return FailedPrecondition(message, reason=Reason.WAIT)
 
 
 def checked_reply(reply: pb.SiteReply) -> pb.SiteReply:

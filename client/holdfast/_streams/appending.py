@@ -17,6 +17,7 @@ from holdfast._volumes.namespace import Namespace
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import slices
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import SUMMARY, Data, Summary, summarize
 from holdfast_proto import namespace_pb2 as ns
@@ -199,20 +200,20 @@ def check_partition(name: str, partition: int) -> None:
     limits.check_topic_name(name)
     check_integer("partition", partition, -(2**63), 2**63 - 1)
     if not 0 <= partition < limits.PARTITIONS_MAX:
-        raise NotFound(f"topic {name!r} has no partition {partition!r}", reason="no_partition")
+        raise NotFound(f"topic {name!r} has no partition {partition!r}", reason=Reason.NO_PARTITION)
 
 
 def _summary(name: str, partition: int, data: Data) -> Summary:
     check_partition(name, partition)
     if not isinstance(data, Data):
         raise InvalidArgument(
-            f"a record batch must be bytes, not {type(data).__name__}", reason="invalid_batch"
+            f"a record batch must be bytes, not {type(data).__name__}", reason=Reason.INVALID_BATCH
         )
     if len(data) > limits.BATCH_BYTES_MAX:
         raise InvalidArgument(
             f"a record batch has {len(data)} bytes, and no topic takes more than "
             f"{limits.BATCH_BYTES_MAX}",
-            reason="batch_too_large",
+            reason=Reason.BATCH_TOO_LARGE,
         )
     return summarize(partition, data)
 

@@ -11,6 +11,7 @@ from holdfast._streams.streams import Streams
 from holdfast._streams.values import Fetched
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.limits import FETCH_WAIT_MS_MAX
 from holdfast_kvstore.streams.records import Record, decode_batches
 
@@ -123,7 +124,7 @@ class Consumer:
                 self._positions[partition], has_skipped = start_after_loss(result, offset), True
             elif result.topic_id != self._topic_id:
                 raise NotFound(
-                    f"topic {self._topic!r} was deleted and created again", reason="no_topic"
+                    f"topic {self._topic!r} was deleted and created again", reason=Reason.NO_TOPIC
                 )
             elif result.data:
                 found.append(records_from(result, partition, offset))

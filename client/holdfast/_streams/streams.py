@@ -14,6 +14,7 @@ from holdfast.errors import HoldfastError, InvalidArgument, NotFound, VersionSke
 from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.metadata.calls import Method
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.redundancy import Redundancy
 from holdfast_kvstore.streams.limits import (
     METADATA_BYTES_MAX,
@@ -221,7 +222,7 @@ class Streams:
         those in some of its partitions. Raises NotFound if it has none there."""
         names = sorted({each.topic for each in self.committed(group)} if topic is None else {topic})
         if not names:
-            raise NotFound(f"group {group!r} has no committed offsets", reason="no_group")
+            raise NotFound(f"group {group!r} has no committed offsets", reason=Reason.NO_GROUP)
         check_group_name(group)
         selected = None if partitions is None else list(partitions)
         for name in names if selected != [] else ():
@@ -279,7 +280,7 @@ def _request(
         try:
             check_integer(setting, value, least, most)
         except InvalidArgument as error:
-            raise InvalidArgument(error.message, reason=f"invalid_{setting}") from None
+            raise InvalidArgument(error.message, reason=Reason(f"invalid_{setting}")) from None
         setattr(request, setting, value)
     for key, text in (properties or {}).items():
         check_text("the name of a property", key)

@@ -24,7 +24,7 @@ from holdfast._meta.audit.origin import on_behalf_of
 from holdfast._vectors.manifests import VERSIONS, version_of
 from holdfast._vectors.mount import Channel, Conflict
 from holdfast._volumes.values import Entry
-from holdfast.errors import AlreadyExists, HoldfastError, NotFound
+from holdfast.errors import AlreadyExists, HoldfastError, NotFound, Reason
 
 _CREDENTIAL = re.compile(r"Credential=(\w+)/")
 _FILE = re.compile(
@@ -123,7 +123,7 @@ class _Handler(BaseHTTPRequestHandler):
         except AlreadyExists:
             reply = _Reply(412)
         except (HoldfastError, Conflict) as error:
-            is_missing = isinstance(error, NotFound) and "gone" not in error.details
+            is_missing = isinstance(error, NotFound) and error.reason is not Reason.VOLUME_GONE
             if not (is_missing and self.command in ("GET", "HEAD")):
                 channel.fail(error)
             reply = _Reply(404 if is_missing else 400)

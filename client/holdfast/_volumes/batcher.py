@@ -12,7 +12,8 @@ from typing import Generic, TypeVar
 from holdfast.errors import DeadlineExceeded, HoldfastError, Internal, OutcomeUnknown
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX
-from holdfast_kvstore.sites import ROUTE, not_now
+from holdfast_kvstore.reasons import ROUTES, Reason
+from holdfast_kvstore.sites import not_now
 from holdfast_kvstore.waiting import Loop, Signal, current_loop
 from holdfast_proto import namespace_pb2 as ns
 
@@ -185,9 +186,10 @@ def outcome_of(result: ns.OperationResult) -> Outcome:
     return result
 
 
-def route_of(outcome: Outcome) -> str | None:
+def route_of(outcome: Outcome) -> Reason | None:
     """Returns why an operation on a shared volume has to be sent again, or None."""
-    return outcome.details.get(ROUTE) if isinstance(outcome, HoldfastError) else None
+    reason = outcome.reason if isinstance(outcome, HoldfastError) else None
+    return reason if reason in ROUTES else None
 
 
 def checked(outcome: Outcome) -> ns.OperationResult:

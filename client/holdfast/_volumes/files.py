@@ -23,6 +23,7 @@ from holdfast.errors import InvalidArgument, NotFound, Unsupported
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX, PATH_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal
+from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
 
 _Kind = ns.WriteOperation
@@ -106,7 +107,7 @@ class Files:
         try:
             self.stat(path)
         except NotFound as error:
-            if "gone" in error.details:
+            if error.reason is Reason.VOLUME_GONE:
                 raise
             return False
         return True
@@ -305,7 +306,7 @@ class Files:
         try:
             self._namespace.write(operation)
         except NotFound as error:
-            if not missing_ok or "gone" in error.details:
+            if not missing_ok or error.reason is Reason.VOLUME_GONE:
                 raise
 
     def _apply(self, operation: ns.WriteOperation) -> Entry:

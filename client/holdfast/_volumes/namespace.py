@@ -18,12 +18,13 @@ from holdfast._session import Session
 from holdfast._volumes.batcher import Batcher, Operation, Outcome, checked, outcome_of, route_of
 from holdfast._volumes.data.spares import Spares
 from holdfast._volumes.leases import Lease, Leases
-from holdfast._volumes.sites.router import NOT_APPLIED, VOLUME_CALLS, Router
+from holdfast._volumes.sites.router import VOLUME_CALLS, Router
 from holdfast._volumes.values import POLL_S
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unsupported, VersionSkew
 from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.metadata.calls import Method, Reply
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.waiting import Slots, interruptible, sleep
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
@@ -183,7 +184,7 @@ class Namespace:
             with self.session.metadata.numbered(request):
                 yield
         except HoldfastError as error:
-            if not error.retryable or error.details.get("reason") == NOT_APPLIED:
+            if not error.retryable or error.reason is Reason.NOT_APPLIED:
                 raise
             raise OutcomeUnknown(f"the change may or may not have been applied: {error}") from error
 

@@ -12,6 +12,7 @@ import typer
 from holdfast import AdminClient, Cluster, Context, Timeouts, Tls, Transport, connect
 from holdfast.errors import ConfigInvalid, Unavailable
 from holdfast_kvstore.objects.access import ANY_TENANT, split_token
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.secret import load_api_key
 
 _MISSING = {
@@ -111,10 +112,10 @@ class ConnectionOptions:
         try:
             yield
         except Unavailable as error:
-            reason = error.details.get("reason")
-            if reason == Unavailable.UNTRUSTED:
+            reason = error.reason
+            if reason is Reason.UNTRUSTED:
                 raise ConfigInvalid(error.message) from error
-            if self.address_from is None or reason != Unavailable.UNREACHED:
+            if self.address_from is None or reason is not Reason.UNREACHED:
                 raise
             raise Unavailable(
                 f"{error.message}; the address comes from context file {self.address_from}: is "

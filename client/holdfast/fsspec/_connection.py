@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from holdfast import Cluster, NotFound, Volume
+from holdfast.errors import Reason
 from holdfast.fsspec._errors import os_errors
 
 _Result = TypeVar("_Result")
@@ -35,7 +36,7 @@ class Connection:
             try:
                 return action(self.volume(name), inner)
             except NotFound as error:
-                if "gone" not in error.details:
+                if error.reason is not Reason.VOLUME_GONE:
                     raise
             self._volumes.clear()  # A new volume may have the name of the deleted one.
             return action(self.volume(name), inner)

@@ -17,7 +17,7 @@ from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
 
 from holdfast import Timeouts, Tls, Transport, Volume, connect
-from holdfast.errors import HoldfastError, IsADirectory, NotFound
+from holdfast.errors import HoldfastError, IsADirectory, NotFound, Reason
 from holdfast.fsspec._connection import Connection
 from holdfast.fsspec._errors import os_error, os_errors
 from holdfast.fsspec._file import HoldfastFile
@@ -93,7 +93,7 @@ class HoldfastFileSystem(AbstractFileSystem):
 
         def call(inners: list[str], volume: Volume, _: str) -> list[Any]:
             outcomes = action(volume, inners)
-            if isinstance(outcomes[0], NotFound) and "gone" in outcomes[0].details:
+            if isinstance(outcomes[0], NotFound) and outcomes[0].reason is Reason.VOLUME_GONE:
                 raise outcomes[0]
             return outcomes
 

@@ -18,7 +18,8 @@ from holdfast.site_link._peer import Peer
 from holdfast.site_link._transfers import call_like, pieces_of
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key
-from holdfast_kvstore.sites import IMPORT_GRACE_MS, REPLICA_DAMAGED, ROUTE, WAIT
+from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.sites import IMPORT_GRACE_MS, REPLICA_DAMAGED
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
@@ -222,7 +223,7 @@ def _ask_for_home(peer: Peer, request: pb.SiteCall) -> None:
             peer.call(request, _CALL_S)
             return
         except HoldfastError as error:
-            if error.details.get(ROUTE) != WAIT or monotonic() > end_s:
+            if error.reason is not Reason.WAIT or monotonic() > end_s:
                 raise
         Event().wait(_LOOK_S)
 

@@ -22,6 +22,7 @@ from holdfast_datanode.identity import DataDirectory, Identity
 from holdfast_kvstore.errors import HoldfastError, Internal, NotFound, Unavailable, WrongCluster
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.randomness import RANDOM
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.tickets import TICKET_VERSION_MAX
 from holdfast_proto import meta_pb2
 from holdfast_proto.recovery_pb2 import NodeKnowledge
@@ -137,7 +138,7 @@ class Membership:
 
     def _report_if_restored(self, error: HoldfastError, known: NodeKnowledge | None) -> bool:
         """Returns whether `error` asks for a report. Without `known`, the stored one is sent."""
-        if error.details.get("reason") != "restored":
+        if error.reason is not Reason.RESTORED:
             return False
         if self._identity is not None:
             report = NodeKnowledge(node=self._identity.node, cluster_id=self._identity.cluster_id)

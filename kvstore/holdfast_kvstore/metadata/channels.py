@@ -31,6 +31,7 @@ from holdfast_kvstore.metadata.calls import (
     TlsPems,
 )
 from holdfast_kvstore.metadata.fork_gate import GATE
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.reconnect import drive_reconnect
 
 _OPTIONS = (
@@ -189,7 +190,7 @@ def _public_error(error: grpc.RpcError, address: str) -> HoldfastError:
         return from_wire(code, details, _details(trailers.get("holdfast-details-bin")))
     kind = _BY_STATUS.get(status, Internal)
     text = f"metadata node {address} responded with {status.name}: {details}"
-    return kind(text, reason=Unavailable.UNREACHED) if kind is Unavailable else kind(text)
+    return kind(text, reason=Reason.UNREACHED) if kind is Unavailable else kind(text)
 
 
 def _trailers(error: grpc.RpcError) -> dict[str, str | bytes]:

@@ -36,6 +36,7 @@ from holdfast_kvstore.metadata.connection import NEEDS_TLS, OnlyGrpcError
 from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.metadata.pool import Pool
 from holdfast_kvstore.randomness import RANDOM
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.tls_files import is_unknown_issuer
 from holdfast_kvstore.waiting import Signal, current_loop, in_thread
 
@@ -178,7 +179,7 @@ class MetadataClient:
 
     def turn_from(self, address: str, error: HoldfastError) -> bool:
         """Chooses the member to ask after `error`, and returns whether to ask it at once."""
-        if error.details.get("reason") == Busy.THROTTLED:
+        if error.reason is Reason.THROTTLED:
             return False
         is_redirect = isinstance(error, NotLeader)
         was_reader = self.members.stop_reading_at(address, monotonic(), has_failed=not is_redirect)
@@ -191,7 +192,7 @@ class MetadataClient:
     def reconnect(self, address: str, failure: HoldfastError, timeout_s: float) -> None:
         """Spends up to `timeout_s` on a gRPC channel that `failure` says is not connected.
         Raises Closed."""
-        if failure.details.get("reason") == Unavailable.UNREACHED and self._uses_grpc(address):
+        if failure.reason is Reason.UNREACHED and self._uses_grpc(address):
             self._grpc_until_s.pop(address, None)  # It may come back with a later release.
             _blocking(partial(self._channels.reconnect, address, timeout_s))
 
@@ -248,18 +249,18 @@ class MetadataClient:
             return Unavailable(
                 f"CA file {self._tls.ca_path} did not sign the certificates of the metadata nodes "
                 f"at {asked}: use this cluster's CA certificate",
-                reason=Unavailable.UNTRUSTED,
+                reason=Reason.UNTRUSTED,
             )
         if not isinstance(last, Unavailable):
             return DeadlineExceeded(text)
-        if last.details.get("reason") != Unavailable.UNREACHED:
+        if last.reason is not Reason.UNREACHED:
             return Unavailable(text)
         if self._tls is None and any(sign in last.message for sign in _SIGNS_OF_TLS):
             text += (
                 "; if the cluster uses TLS, pass --ca-cert (HOLDFAST_CA_CERT; in Python "
                 "tls=holdfast.Tls(...))"
             )
-        return Unavailable(text, reason=Unavailable.UNREACHED)
+        return Unavailable(text, reason=Reason.UNREACHED)
 
 
 def _blocking(call: Callable[[], _Result]) -> _Result:

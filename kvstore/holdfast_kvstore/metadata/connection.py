@@ -23,6 +23,7 @@ from holdfast_kvstore.errors import (
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.calls import Credential, Headers
 from holdfast_kvstore.metadata.frames import Kind
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.secret import SIGNATURE_HEADER
 from holdfast_kvstore.waiting import in_thread, wait_for_descriptor
 
@@ -234,5 +235,5 @@ class Connection:
         self.is_lost = True
         return Unavailable(
             f"the connection to metadata node {self.address} failed: {cause}",
-            reason=Unavailable.UNREACHED,
+            reason=Reason.UNREACHED,
         )

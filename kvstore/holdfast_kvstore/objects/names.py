@@ -12,6 +12,7 @@ from holdfast_kvstore.objects.limits import (
     PATH_BYTES_MAX,
     STORED_PATH_BYTES_MAX,
 )
+from holdfast_kvstore.reasons import Reason
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z")
 _DOTS = re.compile(rb"(?:\A|/)\.\.?(?:/|\Z)")
@@ -51,7 +52,7 @@ def encode_literal(path: str, bytes_max: int = STORED_PATH_BYTES_MAX) -> bytes:
         raise InvalidArgument(
             f"path {shortened(path)} is too long: it has {len(data)} bytes, and the limit is "
             f"{bytes_max}",
-            reason="too_long",
+            reason=Reason.TOO_LONG,
         )
     if 0 in data:
         raise InvalidArgument(f"path {shortened(path)} contains a NUL character")

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from holdfast_kvstore.errors import Corrupt, InvalidArgument
+from holdfast_kvstore.reasons import Reason
 from holdfast_native import crc32c
 
 Data = bytes | bytearray | memoryview
@@ -60,15 +61,15 @@ def header_of(batch: Data) -> Header:
     if len(batch) > 16 and batch[16] != MAGIC:
         raise _invalid(f"has format {batch[16]}, and only format 2 (Kafka 0.11) is supported")
     if len(batch) < HEADER.size:
-        raise _invalid("is shorter than its header", "corrupt_batch")
+        raise _invalid("is shorter than its header", Reason.CORRUPT_BATCH)
     header = Header._make(HEADER.unpack_from(batch))
     if header.length + LENGTH_END != len(batch):
         is_cut = not HEADER.size <= header.length + LENGTH_END < len(batch)
         if is_cut:
-            raise _invalid("does not have the length that it states", "corrupt_batch")
+            raise _invalid("does not have the length that it states", Reason.CORRUPT_BATCH)
         raise _invalid("is followed by other data: pass one batch at a time")
     if crc32c(memoryview(batch)[CRC_END:]) != header.crc:
-        raise _invalid("does not match its checksum", "corrupt_batch")
+        raise _invalid("does not match its checksum", Reason.CORRUPT_BATCH)
     return header
 
 
@@ -76,7 +77,7 @@ def summarize(partition: int, batch: Data) -> Summary:
     """Validates a batch that is to be appended. Raises InvalidArgument."""
     header = header_of(batch)
     if header.attributes & _TRANSACTIONAL:
-        raise _invalid("belongs to a transaction, which is not supported", "transactional")
+        raise _invalid("belongs to a transaction, which is not supported", Reason.TRANSACTIONAL)
     if header.attributes & CODEC_MASK > _CODEC_MAX or header.attributes & _LOG_APPEND_TIME:
         raise _invalid("has an unknown compression codec, or timestamps of a broker")
     if header.records < 1 or header.last_offset_delta != header.records - 1:
@@ -107,5 +108,5 @@ def holds_records(data: Data, records: int) -> bool:
         return False
 
 
-def _invalid(what: str, reason: str = "invalid_batch") -> InvalidArgument:
+def _invalid(what: str, reason: Reason = Reason.INVALID_BATCH) -> InvalidArgument:
     return InvalidArgument(f"the record batch {what}", reason=reason)

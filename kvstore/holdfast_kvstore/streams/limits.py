@@ -6,6 +6,7 @@ import re
 
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.reasons import Reason
 
 TOPICS_MAX = 10_000
 """Topics of one tenant."""
@@ -46,7 +47,7 @@ def check_topic_name(name: object) -> None:
         raise InvalidArgument(
             f"topic name {shortened(str(name))} is not valid: use 1 to 249 letters, digits, "
             "'.', '_' and '-'",
-            reason="invalid_topic",
+            reason=Reason.INVALID_TOPIC,
         )
 
 
@@ -60,7 +61,7 @@ def check_group_name(name: object) -> None:
         raise InvalidArgument(
             f"group name {shortened(str(name))} is not valid: use 1 to {GROUP_BYTES_MAX} bytes of "
             "text without control characters",
-            reason="invalid_group",
+            reason=Reason.INVALID_GROUP,
         )
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import structlog
 
 from holdfast_kvstore.errors import HoldfastError
-from holdfast_kvstore.sites import ROUTE, WAIT
+from holdfast_kvstore.reasons import Reason, reason_of
 from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.limited import keeps_accounts
@@ -124,7 +124,9 @@ class Collector:
         for _ in range(_WAITS_MAX):
             done = await self._member.proposer.propose(records.Command(write_files=batch))
             pairs = zip(batch.operations, done.batch.results, strict=False)
-            waiting = [each for each, result in pairs if result.error.details.get(ROUTE) == WAIT]
+            waiting = [
+                each for each, result in pairs if reason_of(result.error.details) is Reason.WAIT
+            ]
             if not waiting:
                 return
             del batch.operations[:]

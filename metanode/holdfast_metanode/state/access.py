@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
 from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, Action, matches
 from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.sites import moved
 from holdfast_metanode.state import key_history, rights, tables
 from holdfast_metanode.state.namespace.catalog import volume_of_id
@@ -199,7 +200,7 @@ class Caller:
     def require_group(self, name: str) -> None:
         """Raises PermissionDenied unless the key may use a consumer group."""
         if not self.covers_group(name):
-            raise self._denied(f"use group {shortened(name)}", reason="group")
+            raise self._denied(f"use group {shortened(name)}", reason=Reason.GROUP_DENIED)
 
     # ------------------------------------------------------------------------ volumes
 
@@ -263,7 +264,7 @@ class Caller:
     def _own_volume(self, reader: Reader, volume_id: int) -> ns.VolumeRecord:
         volume = volume_of_id(reader, volume_id) or _owner_of_moved_snapshot(reader, volume_id)
         if volume is None or volume.tenant_number != self.tenant_number:
-            raise NotFound("the volume or snapshot was deleted", gone="volume")
+            raise NotFound("the volume or snapshot was deleted", reason=Reason.VOLUME_GONE)
         return volume
 
     def _denied(self, what: str, **details: str) -> PermissionDenied:

@@ -9,6 +9,7 @@ from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer
 from holdfast._volumes.objects.values import checked_key, version_number
 from holdfast.errors import ConditionFailed, InvalidArgument, Unsupported
 from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ def copy_from(writer: Writer, operation: ns.WriteOperation, source: CopySource) 
         with source.objects.open(source.key, source.version) as file:
             if source.etag not in ("", file.info.etag):
                 message = f"the source {shortened(source.key)} has changed"
-                raise ConditionFailed(message, reason="source", etag=file.info.etag)
+                raise ConditionFailed(message, reason=Reason.SOURCE_CHANGED, etag=file.info.etag)
             is_part = operation.kind == ns.WriteOperation.COPY_PART
             end = operation.offset + operation.size if is_part else file.info.size
             if end > file.info.size:

@@ -11,6 +11,7 @@ from holdfast._volumes.operations import Attributes
 from holdfast.errors import InvalidArgument
 from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal, shortened, version_id
+from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
 
 Versioning = Literal["off", "enabled", "suspended"]
@@ -57,7 +58,9 @@ def version_number(version: str | None) -> int | None:
     if version == "null":
         return 0
     if not _VERSION.match(version):
-        raise InvalidArgument(f"{shortened(version)} is not a version id", reason="version")
+        raise InvalidArgument(
+            f"{shortened(version)} is not a version id", reason=Reason.INVALID_VERSION
+        )
     return int(version, 16)
 
 

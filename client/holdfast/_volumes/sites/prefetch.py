@@ -15,6 +15,7 @@ from holdfast._volumes.sites.home import Home
 from holdfast._volumes.values import Entry
 from holdfast.errors import HoldfastError, NotFound
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key, chunks_for
+from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
@@ -78,7 +79,7 @@ class Prefetch:
         files = self._reader.open_each(queries(kinds.OPEN, True))
         for file in files:
             if isinstance(file, HoldfastError) and (
-                not isinstance(file, NotFound) or "gone" in file.details
+                not isinstance(file, NotFound) or file.reason is Reason.VOLUME_GONE
             ):
                 release_all(files)
                 raise file

@@ -16,7 +16,8 @@ from holdfast._volumes.leases import Lease
 from holdfast._volumes.sites.home import Home
 from holdfast.errors import Expired, HoldfastError, Unavailable, Unsupported, VersionSkew
 from holdfast_kvstore.metadata.calls import Method, Reply
-from holdfast_kvstore.sites import ADOPT, LEASE_MS, MOVED
+from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.sites import LEASE_MS
 from holdfast_kvstore.waiting import current_loop, sleep
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -35,8 +36,6 @@ VOLUME_CALLS = {
     methods.CLONE_VOLUME.path: "",
 }
 """By method: the kind of call that it is forwarded as, if any."""
-NOT_APPLIED = "not_applied"
-"""The reason of an Unavailable that is known to have changed nothing."""
 _LOCATION_S = 1.0
 """A home that is lost cannot say that it has moved, so the local site is asked this often."""
 _CHANGE_WAIT_S = 3 * LEASE_MS / 1000
@@ -52,7 +51,7 @@ class _Patience:
     def pause(self, error: HoldfastError) -> None:
         """Raises Unavailable with the message of `error` when the time is up."""
         if monotonic() > self._end_s:
-            raise Unavailable(error.message, reason=NOT_APPLIED) from None
+            raise Unavailable(error.message, reason=Reason.NOT_APPLIED) from None
         sleep(self._pause_s)
         self._pause_s = min(1.5 * self._pause_s, _PAUSE_S_MAX)
 
@@ -100,7 +99,9 @@ class Router:
             outcomes = (lease.home.writes if lease.home else self._writes).run(some)
             is_bound |= not all(isinstance(each, HoldfastError) for each in outcomes)
             gone = Expired("the volume's home has moved twice during this write: start again")
-            return [gone if is_bound and route_of(each) == MOVED else each for each in outcomes]
+            return [
+                gone if is_bound and route_of(each) is Reason.MOVED else each for each in outcomes
+            ]
 
         return self._run(operations, send, _CHANGE_WAIT_S)
 
@@ -141,7 +142,7 @@ class Router:
             first = outcomes[left[0]]
             assert isinstance(first, HoldfastError), "only an error has a route"
             try:
-                if route_of(first) != ADOPT:
+                if route_of(first) is not Reason.ADOPT:
                     home = self._follow(first, number, home, patience)
                 elif left[0] in adopted:
                     outcomes[left[0]] = Expired(first.message)
@@ -180,7 +181,7 @@ class Router:
                 return self._call_elsewhere(home, kind, request)  # type: ignore[no-any-return]
             except HoldfastError as error:
                 stays = not kind or (kind == "delete_snapshot" and "@" not in request.name)
-                if not route_of(error) or (route_of(error) == MOVED and stays):
+                if not route_of(error) or (route_of(error) is Reason.MOVED and stays):
                     raise
                 is_change = kind not in ("describe", "snapshots")
                 metadata_s = self._namespace.session.timeouts.metadata_s
@@ -208,7 +209,7 @@ class Router:
         found = home
         if home is not None:
             found = self._locate(home.location.volume, number)
-        elif route_of(error) == MOVED:
+        elif route_of(error) is Reason.MOVED:
             found = self._locate(int(error.details["volume"]), number)
         if found is home:
             patience.pause(error)

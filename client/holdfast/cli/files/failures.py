@@ -12,6 +12,7 @@ from holdfast.cli.exit_codes import ExitCode, exit_code_of
 from holdfast.cli.files.store import FILE_ERRORS, FileError
 from holdfast.cli.output.console import print_error
 from holdfast.errors import AlreadyExists, HoldfastError, OutcomeUnknown, Unauthenticated
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.text import printable
 
 _TIMEOUTS_MAX = 256
@@ -34,7 +35,7 @@ class Failures:
         if isinstance(error, HoldfastError):
             reason, code = error.message, exit_code_of(error)
             is_timeout = error.retryable or isinstance(error, OutcomeUnknown)
-            is_fatal = isinstance(error, Unauthenticated) or "gone" in error.details
+            is_fatal = isinstance(error, Unauthenticated) or error.reason is Reason.VOLUME_GONE
         else:
             reason = error.strerror or str(error)
             code = ExitCode.NOT_FOUND if isinstance(error, FileNotFoundError) else ExitCode.FAILED

@@ -16,6 +16,7 @@ from holdfast.cli.output.node_health import is_responsive
 from holdfast.cli.validation.scratch import scratch_tenants
 from holdfast.errors import DeadlineExceeded, Unavailable
 from holdfast_kvstore.addresses import split_address
+from holdfast_kvstore.reasons import Reason
 from holdfast_proto import meta_pb2 as pb
 
 _CONNECT_S = 1.0
@@ -36,7 +37,7 @@ def is_ready(admin: AdminClient, inventory: Inventory, data_nodes: int) -> bool:
     try:
         status = admin.status()
     except (Unavailable, DeadlineExceeded) as error:
-        if error.details.get("reason") == Unavailable.UNTRUSTED:
+        if error.reason is Reason.UNTRUSTED:
             raise
         return False
     findings = [*_metanodes(status, inventory), *_datanodes(status, inventory, data_nodes)]

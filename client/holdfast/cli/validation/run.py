@@ -19,7 +19,7 @@ from holdfast.cli.validation.measurement import NodeMeter
 from holdfast.cli.validation.mount import exercise_mount
 from holdfast.cli.validation.outliers import find_outliers
 from holdfast.cli.validation.scratch import ScratchTenant, new_tenant_name, remove_tenant
-from holdfast.errors import DeadlineExceeded, HoldfastError, Unavailable
+from holdfast.errors import DeadlineExceeded, HoldfastError, Reason, Unavailable
 from holdfast.local_cluster.stop_signals import StopSignals
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import meta_pb2 as pb
@@ -85,7 +85,7 @@ class Validation:
                     wait_for("", lambda: health.is_ready(self._admin, *expected), self._plan.wait_s)
             status, findings = health.check_health(self._connection, self._admin, *expected)
         except (Unavailable, DeadlineExceeded) as error:
-            if error.details.get("reason") == Unavailable.UNTRUSTED:
+            if error.reason is Reason.UNTRUSTED:
                 raise
             self._add(problem("metadata nodes", error.message, health.log_advice("metanode")))
             return None

@@ -8,7 +8,7 @@ from threading import Lock
 from typing import Generic, TypeVar
 
 from holdfast import Cluster, Space, VectorIndex, Volume
-from holdfast.errors import HoldfastError, InvalidArgument, NotFound
+from holdfast.errors import HoldfastError, InvalidArgument, NotFound, Reason
 
 REOPEN_AFTER_S = 30.0
 """Opening a handle checks the key. Calls on blocks do not, so this bounds how long they outlive
@@ -98,7 +98,7 @@ class Client:
 
 
 def _is_volume_stale(error: HoldfastError) -> bool:
-    return isinstance(error, NotFound) and "gone" in error.details
+    return isinstance(error, NotFound) and error.reason is Reason.VOLUME_GONE
 
 
 def _is_space_stale(error: HoldfastError) -> bool:

@@ -26,6 +26,7 @@ from holdfast.errors import HoldfastError
 from holdfast.gateways._server.config import Upstream
 from holdfast.gateways._server.metrics import GatewayMetrics
 from holdfast.gateways._server.process import become_worker, private_memory_bytes
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.request_metrics import OK
 
 TablePath = tuple[str, ...]
@@ -246,7 +247,9 @@ def _work(
             outcome = {}
         except HoldfastError as error:
             outcome = (
-                {} if "gone" in error.details else _failure(type(error).__name__, error.message)
+                {}
+                if error.reason is Reason.VOLUME_GONE
+                else _failure(type(error).__name__, error.message)
             )
         except Exception as error:
             outcome = _failure("Internal", f"{type(error).__name__}: {error}")

@@ -28,6 +28,7 @@ from holdfast.gateways._server.client_cache import ClientCache
 from holdfast.gateways._server.config import GatewayConfig, Upstream
 from holdfast.gateways._server.http import Disconnected, Response
 from holdfast_kvstore.errors import from_wire
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.text import shortened
 
 Facts = dict[str, Any]
@@ -43,7 +44,7 @@ _LOG = structlog.get_logger("gateway")
 
 def has_lost_worker(error: Exception) -> bool:
     """Whether a worker has ended during a call, most likely because of its own tenant."""
-    return isinstance(error, OutcomeUnknown) and "worker" in error.details
+    return isinstance(error, OutcomeUnknown) and error.reason is Reason.WORKER_ENDED
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,7 +179,7 @@ class TenantWorkers:
             f"the gateway's process for this tenant has ended, because {worker.end_reason}: a file "
             "may be damaged, or too many large requests ran at once. "
             "A change may have been applied",
-            worker="ended",
+            reason=Reason.WORKER_ENDED,
         )
 
     def _worker_of(self, tenant: str) -> _Worker:

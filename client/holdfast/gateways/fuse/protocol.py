@@ -6,6 +6,7 @@ import errno
 import os
 
 from holdfast import errors
+from holdfast.errors import Reason
 
 ROOT = 1
 """The kernel's number for the root of a mount."""
@@ -45,12 +46,13 @@ _NUMBERS: dict[type[BaseException], int] = {
     errors.Unsupported: errno.EOPNOTSUPP,
     errors.InvalidArgument: errno.EINVAL,
 }
-_REASONS = {
-    "too_long": errno.ENAMETOOLONG,
-    "no_xattr": errno.ENODATA,
-    "xattrs_full": errno.ENOSPC,
-    "too_many_links": errno.EMLINK,
-    "too_many_locks": errno.ENOLCK,
+_REASONS: dict[Reason | None, int] = {
+    Reason.STALE: errno.ESTALE,
+    Reason.TOO_LONG: errno.ENAMETOOLONG,
+    Reason.NO_XATTR: errno.ENODATA,
+    Reason.XATTRS_FULL: errno.ENOSPC,
+    Reason.TOO_MANY_LINKS: errno.EMLINK,
+    Reason.TOO_MANY_LOCKS: errno.ENOLCK,
 }
 
 
@@ -63,10 +65,8 @@ def number_of(error: BaseException) -> int:
     """Returns the error number that a program gets for an exception."""
     if isinstance(error, OSError):
         return error.errno or errno.EIO
-    if isinstance(error, errors.NotFound) and "stale" in error.details:
-        return errno.ESTALE
-    if isinstance(error, errors.HoldfastError) and error.details.get("reason") in _REASONS:
-        return _REASONS[error.details["reason"]]
+    if isinstance(error, errors.HoldfastError) and error.reason in _REASONS:
+        return _REASONS[error.reason]
     return next((_NUMBERS[kind] for kind in type(error).__mro__ if kind in _NUMBERS), errno.EIO)
 
 

@@ -7,23 +7,23 @@ from typing import Any
 from kio.schema.errors import ErrorCode
 
 from holdfast import errors
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason
 
-_BY_REASON = {
-    "no_group": ErrorCode.group_id_not_found,
-    "group": ErrorCode.group_authorization_failed,
-    "invalid_topic": ErrorCode.invalid_topic_exception,
-    "invalid_partitions": ErrorCode.invalid_partitions,
-    "invalid_max_batch_bytes": ErrorCode.invalid_config,
-    "invalid_group": ErrorCode.invalid_group_id,
-    "invalid_batch": ErrorCode.invalid_record,
-    "corrupt_batch": ErrorCode.corrupt_message,
-    "batch_too_large": ErrorCode.message_too_large,
-    "metadata_too_large": ErrorCode.offset_metadata_too_large,
-    "transactional": ErrorCode.transactional_id_authorization_failed,
-    "offset_out_of_range": ErrorCode.offset_out_of_range,
-    "out_of_order_sequence": ErrorCode.out_of_order_sequence_number,
-    "producer_fenced": ErrorCode.invalid_producer_epoch,
+_BY_REASON: dict[Reason | None, ErrorCode] = {
+    Reason.NO_GROUP: ErrorCode.group_id_not_found,
+    Reason.GROUP_DENIED: ErrorCode.group_authorization_failed,
+    Reason.INVALID_TOPIC: ErrorCode.invalid_topic_exception,
+    Reason.INVALID_PARTITIONS: ErrorCode.invalid_partitions,
+    Reason.INVALID_MAX_BATCH_BYTES: ErrorCode.invalid_config,
+    Reason.INVALID_GROUP: ErrorCode.invalid_group_id,
+    Reason.INVALID_BATCH: ErrorCode.invalid_record,
+    Reason.CORRUPT_BATCH: ErrorCode.corrupt_message,
+    Reason.BATCH_TOO_LARGE: ErrorCode.message_too_large,
+    Reason.METADATA_TOO_LARGE: ErrorCode.offset_metadata_too_large,
+    Reason.TRANSACTIONAL: ErrorCode.transactional_id_authorization_failed,
+    Reason.OFFSET_OUT_OF_RANGE: ErrorCode.offset_out_of_range,
+    Reason.OUT_OF_ORDER_SEQUENCE: ErrorCode.out_of_order_sequence_number,
+    Reason.PRODUCER_FENCED: ErrorCode.invalid_producer_epoch,
 }
 _BY_CLASS: dict[type[HoldfastError], ErrorCode] = {
     errors.NotFound: ErrorCode.unknown_topic_or_partition,
@@ -66,7 +66,5 @@ def error_fields(error: KafkaError | HoldfastError, retriable: ErrorCode) -> dic
         code = retriable
     else:
         by_class = (code for kind, code in _BY_CLASS.items() if isinstance(error, kind))
-        code = _BY_REASON.get(error.details.get("reason", "")) or next(
-            by_class, ErrorCode.unknown_server_error
-        )
+        code = _BY_REASON.get(error.reason) or next(by_class, ErrorCode.unknown_server_error)
     return {"error_code": code, "error_message": str(error)[:_MESSAGE_MAX]}

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar, TypeVarTuple
 
 from holdfast import Volume
-from holdfast.errors import HoldfastError, NotFound
+from holdfast.errors import HoldfastError, NotFound, Reason
 from holdfast.gateways._server.client_cache import ClientCache
 
 Result = TypeVar("Result")
@@ -107,4 +107,4 @@ class Backend:
 
 
 def _is_volume_gone(outcome: HoldfastError | object) -> bool:
-    return isinstance(outcome, NotFound) and "gone" in outcome.details
+    return isinstance(outcome, NotFound) and outcome.reason is Reason.VOLUME_GONE

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from holdfast_kvstore.errors import FailedPrecondition, StorageFull
 from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.state.accounting.ledger import Ledger
@@ -146,7 +147,7 @@ class Batch:
             raise FailedPrecondition(
                 f"{catalog.full_name(volume)!r} is a snapshot, which is read-only: clone it to "
                 "get a writable copy",
-                read_only="true",
+                reason=Reason.READ_ONLY,
             )
         editor = Editor(self.writer, volume, self.usage, self.slices, self.now_ms)
         self._open_editors[volume_id] = editor

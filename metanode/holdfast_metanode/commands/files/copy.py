@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import ConditionFailed, Unsupported
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal, shortened
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
@@ -53,7 +54,7 @@ def find_source(batch: Batch, operation: ops.FromSource) -> ns.Inode:
     if operation.source.etag not in ("", source.etag):
         raise ConditionFailed(
             f"the source {shortened(operation.source.path)} has changed",
-            reason="source",
+            reason=Reason.SOURCE_CHANGED,
             etag=source.etag,
         )
     if source.extents and tree.volume.redundancy != target.redundancy:

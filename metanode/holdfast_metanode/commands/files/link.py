@@ -6,6 +6,7 @@ from holdfast_kvstore.errors import InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import LINKS_MAX, TARGET_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
@@ -28,7 +29,7 @@ def link(batch: Batch, operation: ops.Link, result: ns.OperationResult) -> None:
     if inode.links >= LINKS_MAX:
         raise QuotaExceeded(
             f"{source.quoted} has {LINKS_MAX} hard links, which is the limit",
-            reason="too_many_links",
+            reason=Reason.TOO_MANY_LINKS,
         )
     editor.charge(0, 1)
     inode.links += 1

@@ -7,6 +7,7 @@ from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PARTS_MAX
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
@@ -131,7 +132,7 @@ def _chosen(operation: ops.CompleteUpload, stored: dict[int, ns.Inode]) -> list[
         last = wanted.number
         if last not in stored or wanted.etag not in ("", stored[last].etag):
             raise InvalidArgument(
-                f"part {last} was not uploaded, or has another ETag", reason="no_part"
+                f"part {last} was not uploaded, or has another ETag", reason=Reason.NO_PART
             )
     return [stored[wanted.number] for wanted in operation.parts] or list(stored.values())
 

@@ -22,6 +22,7 @@ from holdfast_kvstore.objects.names import (
     encode_literal,
     shortened,
 )
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files.operations import Data, Target
 from holdfast_metanode.state.namespace import catalog, objects, versions
 from holdfast_metanode.state.namespace.editor import Editor, bytes_freed
@@ -130,14 +131,15 @@ def _set_xattrs(inode: ns.Inode, update: ns.AttributeUpdate) -> None:
         raise AlreadyExists(f"the extended attribute {shortened(min(found))} already exists")
     if update.xattrs_must_exist and (missing := (removed | set(update.xattrs)) - xattrs.keys()):
         raise NotFound(
-            f"the extended attribute {shortened(min(missing))} does not exist", reason="no_xattr"
+            f"the extended attribute {shortened(min(missing))} does not exist",
+            reason=Reason.NO_XATTR,
         )
     xattrs = {name: xattrs[name] for name in xattrs.keys() - removed} | dict(update.xattrs)
     total = sum(len(name.encode()) + len(value) for name, value in xattrs.items())
     if total > XATTR_BYTES_MAX or "" in xattrs:
         raise InvalidArgument(
             f"extended attributes must have names, and at most {XATTR_BYTES_MAX} bytes together",
-            reason="xattrs_full",
+            reason=Reason.XATTRS_FULL,
         )
     inode.xattrs.clear()
     inode.xattrs.update(xattrs)

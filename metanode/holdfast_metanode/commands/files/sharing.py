@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import Expired, HoldfastError, PermissionDenied, Unsupported
-from holdfast_kvstore.sites import ADOPT, MOVED, ROUTE, not_now
+from holdfast_kvstore.reasons import ROUTES, Reason
+from holdfast_kvstore.sites import not_now
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.commands.files.leases import ALLOCATED_MAX, check_shapes, lease_slices
@@ -46,7 +47,7 @@ class SharingGate:
             if operation.context.other_volume:
                 self._check_source(operation.context.other_volume)
         except HoldfastError as error:
-            if ROUTE in error.details:
+            if error.reason in ROUTES:
                 self.held_back[number] = error
             raise
 
@@ -55,7 +56,7 @@ class SharingGate:
         if isinstance(error, Expired) and not error.details:
             shared = records.find_shared(self._batch.writer, volume_id)
             if shared is not None and shared.sharing.previous_home:
-                error.details[ROUTE] = ADOPT
+                error.reason = Reason.ADOPT
                 self.held_back[volume_id] = not_now("an earlier write must be sent again")
 
     def allocate_at_former_home(self, operation: ops.Operation, result: ns.OperationResult) -> bool:
@@ -86,7 +87,7 @@ class SharingGate:
         try:
             source = batch.caller.open_volume(batch.writer, number)
         except HoldfastError as error:
-            if error.details.get(ROUTE) != MOVED:
+            if error.reason is not Reason.MOVED:
                 raise
             raise Unsupported(
                 "the source's home is elsewhere: read it, and write it again"

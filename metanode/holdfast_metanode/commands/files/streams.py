@@ -14,6 +14,7 @@ from holdfast_kvstore.errors import (
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import SUMMARY, Summary, holds_records
 from holdfast_metanode.commands.files import operations as ops
@@ -111,7 +112,9 @@ def _open_log(batch: Batch, operation: ops.OnTopic) -> TopicLog:
 def _open_topic(batch: Batch, operation: ops.OnTopic, action: Action) -> pb.TopicRecord:
     topic = topics.open_topic(batch.writer, batch.caller, operation.target.path, action)
     if operation.topic_id not in (0, topic.id):
-        raise NotFound(f"topic {topic.name!r} was deleted and created again", reason="no_topic")
+        raise NotFound(
+            f"topic {topic.name!r} was deleted and created again", reason=Reason.NO_TOPIC
+        )
     return topic
 
 
@@ -169,7 +172,7 @@ class _Appender:
             raise InvalidArgument(
                 f"a record batch has {summary.nbytes} bytes, and topic {topic.name!r} takes at "
                 f"most {topic.max_batch_bytes} (max_batch_bytes)",
-                reason="batch_too_large",
+                reason=Reason.BATCH_TOO_LARGE,
             )
         first_free = self._log.next_offset(summary.partition)
         offset = self._open.segment.end_offset if self._open else first_free

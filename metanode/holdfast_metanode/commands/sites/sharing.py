@@ -10,6 +10,7 @@ from holdfast_kvstore.errors import (
     PermissionDenied,
     QuotaExceeded,
 )
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.sites import FENCE_MS_MAX, FENCE_MS_MIN
 from holdfast_metanode.commands.sites.copies import SHARED_MAX, drop_volume
 from holdfast_metanode.commands.sites.exports import drop_export
@@ -157,7 +158,7 @@ def _check_not_required(
         raise PermissionDenied(
             f"a residency policy requires a replica of volume {request.name!r} at {min(lost)}: "
             f"add another first, or have an operator change the policy or remove {request.site!r}",
-            reason="residency",
+            reason=Reason.RESIDENCY,
         )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice, strictness
 from holdfast_kvstore.errors import AlreadyExists, InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.redundancy import Redundancy
 from holdfast_kvstore.streams import limits
 from holdfast_metanode.commands.operation import declare
@@ -158,7 +159,7 @@ def _apply_settings(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:
             if not least <= (value := getattr(request, name)) <= most:
                 raise InvalidArgument(
                     f"{name} is {value}, and must be from {least} to {most}",
-                    reason=f"invalid_{name}",
+                    reason=Reason(f"invalid_{name}"),
                 )
             setattr(topic, name, value)
     properties = {

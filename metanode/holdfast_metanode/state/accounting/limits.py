@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import QuotaExceeded
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state.accounting.ledger import Account, account_of, census_of
 from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Reader
@@ -47,7 +48,7 @@ class Allowance:
             f"tenant {self._tenant.name!r} has filled its share of the metadata store, "
             f"{self._limit_bytes} bytes: delete files, versions, snapshots, unfinished uploads, "
             "topics, groups or keys, or ask an operator to raise it (`holdfast tenant limits`)",
-            reason="metadata_limit",
+            reason=Reason.METADATA_LIMIT,
         )
 
     def refusal_of_delete(self) -> QuotaExceeded:
@@ -56,7 +57,7 @@ class Allowance:
             f"tenant {self._tenant.name!r} is beyond its share of the metadata store, and this "
             "delete would add rows: delete old versions, snapshots or whole clones first, lower "
             "the volume's changes_kept, or ask an operator (`holdfast tenant limits`)",
-            reason="metadata_limit",
+            reason=Reason.METADATA_LIMIT,
         )
 
     def check_storage(self, growth: Account, needed_bytes: int) -> None:
@@ -69,7 +70,7 @@ class Allowance:
                 f"{used_bytes} are used, and this needs {needed_bytes} more, with redundancy: "
                 "delete files, versions, snapshots or records and wait for garbage collection, or "
                 "ask an operator to raise it (`holdfast tenant limits`)",
-                reason="storage_limit",
+                reason=Reason.STORAGE_LIMIT,
             )
 
     def describe(self) -> accounts_pb2.TenantAccount:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from holdfast_kvstore.errors import Busy, QuotaExceeded
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.audit.logs import (
     GUARANTEED_BYTES,
@@ -78,7 +79,7 @@ class Bounds:
             raise Busy(
                 f"the {head.category} audit log grows faster than it moves to the data nodes: slow "
                 "down, or if this lasts, ask an operator to run `holdfast status`",
-                reason=Busy.THROTTLED,
+                reason=Reason.THROTTLED,
             )
 
     def check_share(self, reader: Reader, head: audit.AuditLogHead, actor: str) -> None:
@@ -92,5 +93,5 @@ class Bounds:
                 f"{account} has used its share of the {head.category} audit log, so calls that the "
                 "log must record are refused until records expire: lower the audit level, or ask "
                 "an operator for more room (`holdfast audit retention`)",
-                reason="audit_log_full",
+                reason=Reason.AUDIT_LOG_FULL,
             )

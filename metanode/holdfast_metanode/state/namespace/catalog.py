@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from holdfast_kvstore.errors import NotFound, QuotaExceeded
 from holdfast_kvstore.objects.names import split_volume_name
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.sites import moved
 from holdfast_metanode.state import tables
 from holdfast_metanode.store.interface import Reader, Writer
@@ -39,10 +40,13 @@ def get_volume(
     if owner is not None and owner.is_away:
         raise moved(owner.name, owner.id, owner.home)
     if volume is not None and volume_id not in (0, volume.id):
-        raise NotFound(f"{name!r} was deleted and created again: open it again", gone="volume")
+        raise NotFound(
+            f"{name!r} was deleted and created again: open it again", reason=Reason.VOLUME_GONE
+        )
     if volume is None:
         raise NotFound(
-            f"{'snapshot' if '@' in name else 'volume'} {name!r} does not exist", reason="no_volume"
+            f"{'snapshot' if '@' in name else 'volume'} {name!r} does not exist",
+            reason=Reason.NO_VOLUME,
         )
     return volume
 

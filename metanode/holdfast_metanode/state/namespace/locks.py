@@ -9,6 +9,7 @@ from __future__ import annotations
 from itertools import islice
 
 from holdfast_kvstore.errors import Expired, QuotaExceeded
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state.namespace.rows import LOCK_SESSION, LOCKS, rows_prefix
 from holdfast_metanode.store.interface import Writer
 from holdfast_proto import namespace_pb2 as ns
@@ -47,7 +48,7 @@ class Locks:
         if value is None:
             raise Expired(
                 "this client's file locks are lost, because it did not renew their lease in time",
-                reason="locks_lost",
+                reason=Reason.LOCKS_LOST,
             )
         return ns.LockSession.FromString(value)
 
@@ -84,7 +85,7 @@ class Locks:
         if len(held) > _LOCKS_MAX or len(inodes) > _FILES_MAX:
             raise QuotaExceeded(
                 f"a file can have {_LOCKS_MAX} locks, and a client can lock {_FILES_MAX} files",
-                reason="too_many_locks",
+                reason=Reason.TOO_MANY_LOCKS,
             )
         self._put_locks(inode, held)
         record.inodes[:] = inodes

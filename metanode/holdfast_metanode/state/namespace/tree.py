@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from holdfast_kvstore.errors import IsADirectory, NotFound
 from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state.namespace.entries import find_entry
 from holdfast_metanode.state.namespace.rows import INODE, Rows
 from holdfast_proto import namespace_pb2 as ns
@@ -138,13 +139,16 @@ class Tree:
             for candidate in (path,) if is_directory_path(path) else (path, path + b"/"):
                 if (node := self.exact(candidate)) is not None and node.number == number:
                     return node
-        raise NotFound(f"{shortened(path.decode())} was moved, replaced or deleted", stale="true")
+        raise NotFound(
+            f"{shortened(path.decode())} was moved, replaced or deleted", reason=Reason.STALE
+        )
 
     def check_parent(self, path: bytes, number: int) -> None:
         """Raises NotFound, "stale", unless `path` lies directly in the directory `number`."""
         if number and self.directory(split(path)[0]) != number:
             raise NotFound(
-                f"the directory of {shortened(path.decode())} was moved or deleted", stale="true"
+                f"the directory of {shortened(path.decode())} was moved or deleted",
+                reason=Reason.STALE,
             )
 
     def find_file(self, path: bytes) -> Node:

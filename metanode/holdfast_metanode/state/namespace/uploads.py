@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from holdfast_kvstore.errors import NotFound
 from holdfast_kvstore.objects.limits import UPLOAD_LIFE_MS
 from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.rows import INODE, UPLOAD, Rows, WritableRows
@@ -37,7 +38,7 @@ class Uploads:
             raise NotFound(
                 f"{shortened(path)} has no multipart upload {shortened(upload_id)}: it may have "
                 "been completed or aborted",
-                reason="no_upload",
+                reason=Reason.NO_UPLOAD,
             )
         return upload
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from holdfast_kvstore.errors import NotFound
 from holdfast_kvstore.objects.names import shortened, version_id
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state.namespace.editor import Editor, new_inode
 from holdfast_metanode.state.namespace.entries import (
     delete_entry,
@@ -92,7 +93,7 @@ def find_version(tree: Tree, key: bytes, version: int | None) -> Node:
         archived = find_archived(tree, key, version)
     else:
         archived = next(archived_versions(tree, key), None) if tree.volume.versioning else None
-    details = {} if version is None else {"reason": "no_version"}
+    details: dict[str, str] = {} if version is None else {"reason": Reason.NO_VERSION}
     if archived is not None and archived.node.inode.delete_marker:
         details["delete_marker"] = version_id(archived.node.inode.version)
     elif archived is not None and version is not None:

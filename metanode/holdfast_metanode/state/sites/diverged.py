@@ -7,6 +7,7 @@ never leaves this site, which lets the volume's home account for it.
 from __future__ import annotations
 
 from holdfast_kvstore.errors import FailedPrecondition, PermissionDenied
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.store.interface import Reader, Writer
@@ -62,7 +63,7 @@ def check_readable(reader: Reader, volume: ns.VolumeRecord) -> None:
         raise PermissionDenied(
             f"a residency policy forbids site {site!r} to read {volume.name!r}: to recover files "
             f"from it, add `--read site={site}` to the policy at site {sharing.home!r}",
-            reason="residency",
+            reason=Reason.RESIDENCY,
         )
 
 

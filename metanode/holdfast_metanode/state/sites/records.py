@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from holdfast_kvstore.errors import FailedPrecondition, NotFound
 from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.store.interface import Reader, Writer
@@ -107,7 +108,9 @@ def get_shared(reader: Reader, volume_id: int) -> tuple[ns.VolumeRecord, pb.Shar
     """Returns both records of a shared volume. Raises NotFound."""
     volume, shared = catalog.volume_of_id(reader, volume_id), find_shared(reader, volume_id)
     if volume is None or shared is None:
-        raise NotFound("the volume was deleted, or is no longer shared here", gone="volume")
+        raise NotFound(
+            "the volume was deleted, or is no longer shared here", reason=Reason.VOLUME_GONE
+        )
     return volume, shared
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from enum import IntEnum
 
 from holdfast_kvstore.errors import PermissionDenied
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import records
@@ -103,7 +104,7 @@ def require(reader: Reader, volume: ns.VolumeRecord, site: str, use: Use) -> Non
         raise PermissionDenied(
             f"site {site!r} may not {use.name.lower()} volume {volume.name!r}: "
             f"{reason(rules, info, use)}",
-            reason="residency",
+            reason=Reason.RESIDENCY,
         )
 
 
@@ -131,7 +132,7 @@ def check_copy(reader: Reader, source: ns.VolumeRecord, target: ns.VolumeRecord)
         raise PermissionDenied(
             f"cannot copy from volume {source.name!r} to {target.name!r}, which has no residency "
             f"policy as strict as {_title(rule)}",
-            reason="residency",
+            reason=Reason.RESIDENCY,
         )
 
 

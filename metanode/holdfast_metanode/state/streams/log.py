@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from itertools import islice, takewhile
 
 from holdfast_kvstore.errors import Busy, FailedPrecondition
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.batches import summarize
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
@@ -236,7 +237,7 @@ def out_of_range(
     return FailedPrecondition(
         f"offset {offset} is out of range: partition {number} of topic {topic.name!r} starts at "
         f"{partition.start_offset} and ends at {partition.end_offset}",
-        reason="offset_out_of_range",
+        reason=Reason.OFFSET_OUT_OF_RANGE,
         start_offset=str(partition.start_offset),
         end_offset=str(partition.end_offset),
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from holdfast_kvstore.errors import InvalidArgument, NotFound, QuotaExceeded
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.limits import (
     GROUPS_MAX,
     METADATA_BYTES_MAX,
@@ -28,7 +29,7 @@ def commit(
     if len(offset.metadata.encode()) > METADATA_BYTES_MAX:
         raise InvalidArgument(
             f"the metadata of an offset can have at most {METADATA_BYTES_MAX} bytes",
-            reason="metadata_too_large",
+            reason=Reason.METADATA_TOO_LARGE,
         )
     if offset.offset >= 1 << 63:
         raise InvalidArgument("an offset must be below 2**63")
@@ -57,7 +58,8 @@ def delete(writer: Writer, topic: pb.TopicRecord, group: str, partitions: Collec
     keys = [key for key, _ in writer.scan(_prefix(topic, group))]
     if not keys:
         raise NotFound(
-            f"group {group!r} has no committed offsets in topic {topic.name!r}", reason="no_group"
+            f"group {group!r} has no committed offsets in topic {topic.name!r}",
+            reason=Reason.NO_GROUP,
         )
     deleted = [key for key in keys if not partitions or int.from_bytes(key[-4:]) in partitions]
     for key in deleted:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import Summary
 from holdfast_metanode.state import tables
@@ -38,7 +39,7 @@ def admit(
     if batch.epoch < state.epoch:
         raise FailedPrecondition(
             f"producer {batch.producer_id} has epoch {state.epoch}, not {batch.epoch}",
-            reason="producer_fenced",
+            reason=Reason.PRODUCER_FENCED,
         )
     recent = list(state.recent) if batch.epoch == state.epoch else []
     last = (batch.sequence + batch.records - 1) % _SEQUENCES
@@ -50,7 +51,7 @@ def admit(
         raise FailedPrecondition(
             f"producer {batch.producer_id} sent sequence {batch.sequence} to partition "
             f"{batch.partition} of topic {topic.name!r}, and the next one is {expected}",
-            reason="out_of_order_sequence",
+            reason=Reason.OUT_OF_ORDER_SEQUENCE,
         )
     if stored is None and topic.producers >= limits.PRODUCERS_MAX:
         raise QuotaExceeded(

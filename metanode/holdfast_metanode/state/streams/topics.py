@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from holdfast_kvstore.errors import NotFound
 from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.limits import check_topic_name
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.access import Caller
@@ -58,7 +59,7 @@ def open_topic(
     caller.require_topic(name, action)
     topic = find_topic(reader, caller.tenant_number, name)
     if topic is None:
-        raise NotFound(f"topic {name!r} does not exist", reason="no_topic")
+        raise NotFound(f"topic {name!r} does not exist", reason=Reason.NO_TOPIC)
     return topic
 
 
@@ -85,7 +86,7 @@ def partition_of(reader: Reader, topic: pb.TopicRecord, partition: int) -> pb.Pa
         raise NotFound(
             f"topic {topic.name!r} has no partition {partition}: it has {topic.partitions}, "
             "counted from 0",
-            reason="no_partition",
+            reason=Reason.NO_PARTITION,
         )
     data = reader.get(rows_key(topic.id, PARTITIONS, partition))
     return pb.PartitionRecord.FromString(data or b"")

@@ -9,7 +9,7 @@ from pydantic import BaseModel, ValidationError, model_validator
 from pyiceberg.typedef import Identifier
 
 from holdfast import Volume
-from holdfast.errors import FailedPrecondition, InvalidArgument, IsADirectory, NotFound
+from holdfast.errors import FailedPrecondition, InvalidArgument, IsADirectory, NotFound, Reason
 
 MARKER = ".namespace.json"
 POINTER_SUFFIX = ".iceberg"
@@ -63,7 +63,7 @@ def read_entry(volume: Volume, path: str, kind: type[_Entry]) -> tuple[_Entry, s
     try:
         file: Any = volume.open(path)
     except (NotFound, IsADirectory) as error:
-        if "gone" in error.details:  # The volume itself was deleted.
+        if error.reason is Reason.VOLUME_GONE:  # The volume itself was deleted.
             raise
         return None
     try:

@@ -8,7 +8,7 @@ from time import monotonic
 from kio.schema.errors import ErrorCode
 
 from holdfast import Cluster
-from holdfast.errors import NotFound
+from holdfast.errors import NotFound, Reason
 from holdfast.gateways.kafka import membership
 from holdfast.gateways.kafka.apis.groups import group_of, open_groups
 from holdfast.gateways.kafka.apis.records import by_topic
@@ -86,7 +86,7 @@ async def delete(call: Call, request: Request) -> Response:
         try:
             cluster.streams.delete_group(request.group_id, topic, [partition])
         except NotFound as error:
-            if error.details.get("reason") != "no_group":
+            if error.reason is not Reason.NO_GROUP:
                 raise
 
     wanted = [

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from holdfast import CopySource, ObjectInfo, PinnedFile, Volume
-from holdfast.errors import ConditionFailed, NotFound
+from holdfast.errors import ConditionFailed, NotFound, Reason
 from holdfast.gateways._server.client import Client
 from holdfast.gateways._server.http import Response
 from holdfast.gateways.s3.call import Call
@@ -67,7 +67,7 @@ async def with_source(call: Call, copy: Callable[[Source], Awaitable[Response]])
         try:
             response = await copy(source)
         except (ConditionFailed, NotFound) as error:
-            if error.details.get("reason") not in ("source", "no_version"):
+            if error.reason not in (Reason.SOURCE_CHANGED, Reason.NO_VERSION):
                 raise
         else:
             response.headers |= version_header(source.file.info, f"{_PREFIX}version-id")

@@ -7,7 +7,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from holdfast import ObjectInfo, PartInfo, UploadInfo
-from holdfast.errors import NotFound, PermissionDenied
+from holdfast.errors import NotFound, PermissionDenied, Reason
 from holdfast.gateways._server.http import Response
 from holdfast.gateways.s3.auth import public_access
 from holdfast.gateways.s3.call import Call
@@ -81,7 +81,7 @@ async def complete_multipart_upload(call: Call) -> Response:
     try:
         info = await _complete(call, named, etag, expected)
     except NotFound as error:
-        if error.details.get("reason") != "no_upload" or not (done := await _completed(call, etag)):
+        if error.reason is not Reason.NO_UPLOAD or not (done := await _completed(call, etag)):
             raise
         info = done
     exchange = call.request.exchange

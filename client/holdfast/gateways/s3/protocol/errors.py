@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast import errors
 from holdfast.gateways._server.http import Response
 from holdfast.gateways.s3.protocol.xml_writer import document, fields
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.text import shortened
 
 _MESSAGE_BYTES_MAX = 2048
@@ -84,7 +85,7 @@ def translate(error: errors.HoldfastError) -> S3Error:
         return _not_found(error)
     if isinstance(error, errors.ConditionFailed) and error.details.get("etag") == "":
         return S3Error("NoSuchKey", error.message)
-    if error.details.get("reason") == "no_part":
+    if error.reason is Reason.NO_PART:
         return S3Error("InvalidPart", error.message)
     for kind, code in _CODES:
         if isinstance(error, kind):
@@ -93,15 +94,15 @@ def translate(error: errors.HoldfastError) -> S3Error:
 
 
 def _not_found(error: errors.NotFound) -> S3Error:
-    reason = error.details.get("reason")
-    if reason == "no_volume" or "gone" in error.details:
+    reason = error.reason
+    if reason in (Reason.NO_VOLUME, Reason.VOLUME_GONE):
         return S3Error("NoSuchBucket", error.message)
-    if reason == "no_upload":
+    if reason is Reason.NO_UPLOAD:
         return S3Error("NoSuchUpload", error.message)
     if (marker := error.details.get("delete_marker")) is None:
-        code = "NoSuchVersion" if reason == "no_version" else "NoSuchKey"
+        code = "NoSuchVersion" if reason is Reason.NO_VERSION else "NoSuchKey"
         return S3Error(code, error.message, {"x-amz-delete-marker": "false"})
     headers = {"x-amz-delete-marker": "true", "x-amz-version-id": marker}
-    if reason == "no_version":
+    if reason is Reason.NO_VERSION:
         return S3Error("MethodNotAllowed", "the version is a delete marker", headers)
     return S3Error("NoSuchKey", error.message, headers)

@@ -1,0 +1,105 @@
+"""Why an error was raised, where callers must know more than its class."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+
+
+class Reason(StrEnum):
+    """An error has at most one. It travels as an entry of the error's `details`."""
+
+    # Reaching the cluster
+    UNREACHED = "unreached"
+    """No metadata node responded."""
+    UNTRUSTED = "untrusted"
+    """The CA did not sign the server's certificate."""
+    THROTTLED = "throttled"
+    """A healthy server is holding the tenant back."""
+    REPAIRING = "repairing"
+    RESTORED = "restored"
+    SECRET = "secret"
+    """The cluster secret was refused."""
+    SUSPENDED = "suspended"
+    WORKER_ENDED = "worker_ended"
+
+    # Limits
+    METADATA_LIMIT = "metadata_limit"
+    STORAGE_LIMIT = "storage_limit"
+    AUDIT_LOG_FULL = "audit_log_full"
+
+    # Volumes and files
+    NO_VOLUME = "no_volume"
+    VOLUME_GONE = "volume_gone"
+    """A volume or snapshot that was open has been deleted."""
+    READ_ONLY = "read_only"
+    STALE = "stale"
+    """The path no longer has the inode or the directory that the caller knew."""
+    TOO_LONG = "too_long"
+    TOO_MANY_LINKS = "too_many_links"
+    NO_XATTR = "no_xattr"
+    XATTRS_FULL = "xattrs_full"
+    LOCKS_LOST = "locks_lost"
+    TOO_MANY_LOCKS = "too_many_locks"
+
+    # Objects
+    NO_VERSION = "no_version"
+    INVALID_VERSION = "version"
+    SOURCE_CHANGED = "source"
+    NO_UPLOAD = "no_upload"
+    NO_PART = "no_part"
+
+    # Sites
+    MOVED = "moved"
+    """Nothing was changed: send the call to the volume's home."""
+    WAIT = "wait"
+    """Nothing was changed: send the call again in a moment."""
+    ADOPT = "adopt"
+    """The data of a write may lie at the previous home: have it copied, and commit again."""
+    NOT_APPLIED = "not_applied"
+    RESIDENCY = "residency"
+
+    # Topics
+    NO_TOPIC = "no_topic"
+    NO_PARTITION = "no_partition"
+    NO_GROUP = "no_group"
+    GROUP_DENIED = "group"
+    INVALID_TOPIC = "invalid_topic"
+    INVALID_GROUP = "invalid_group"
+    INVALID_PARTITIONS = "invalid_partitions"
+    INVALID_RETENTION_MS = "invalid_retention_ms"
+    INVALID_RETENTION_BYTES = "invalid_retention_bytes"
+    INVALID_MAX_BATCH_BYTES = "invalid_max_batch_bytes"
+    INVALID_BATCH = "invalid_batch"
+    CORRUPT_BATCH = "corrupt_batch"
+    BATCH_TOO_LARGE = "batch_too_large"
+    TRANSACTIONAL = "transactional"
+    METADATA_TOO_LARGE = "metadata_too_large"
+    OFFSET_OUT_OF_RANGE = "offset_out_of_range"
+    OUT_OF_ORDER_SEQUENCE = "out_of_order_sequence"
+    PRODUCER_FENCED = "producer_fenced"
+
+    @property
+    def detail(self) -> tuple[str, str]:
+        """Its key and value in `details`."""
+        return _OWN_DETAILS.get(self, ("reason", self.value))
+
+
+_OWN_DETAILS = {
+    Reason.ADOPT: ("route", "adopt"),
+    Reason.MOVED: ("route", "moved"),
+    Reason.READ_ONLY: ("read_only", "true"),
+    Reason.STALE: ("stale", "true"),
+    Reason.VOLUME_GONE: ("gone", "volume"),
+    Reason.WAIT: ("route", "wait"),
+    Reason.WORKER_ENDED: ("worker", "ended"),
+}
+"""Released programs know these reasons by keys of their own."""
+_BY_DETAIL = {reason.detail: reason for reason in Reason}
+ROUTES = frozenset((Reason.ADOPT, Reason.MOVED, Reason.WAIT))
+"""After these, the client sends an operation on a shared volume again."""
+
+
+def reason_of(details: Mapping[str, str]) -> Reason | None:
+    """Returns the reason in an error's details, or None if it has none that this release knows."""
+    return next((_BY_DETAIL[item] for item in details.items() if item in _BY_DETAIL), None)
