@@ -97,8 +97,7 @@ def _add(
         inodes[inode_key(number)] = inode.SerializeToString()
         changes.append((text, number, size, etag))
     if changes:
-        for key, value in inodes.items():
-            rows.put(key, value)
+        rows.put_all(inodes)
         editor.log.append_puts(changes)
         editor.volume.inode_last = number
         editor.count(nbytes, len(changes))
