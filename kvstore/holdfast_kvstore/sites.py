@@ -32,7 +32,6 @@ LINK_TOKEN = TokenKind("site", "a site gateway's token", "holdfast gateway site"
 LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/-]{0,62}")
 """The name or the value of a site's label."""
 _SERVER_NAME = "holdfast-site"
-ROUTE, WAIT = Reason.WAIT.detail
 
 
 def moved(name: str, volume_id: int, home: str) -> HoldfastError:

@@ -18,6 +18,7 @@ import uvloop
 
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Unavailable
 from holdfast_kvstore.metrics_server import MetricsServer
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.reloading import Reloading
 from holdfast_kvstore.request_metrics import RequestMetrics
 from holdfast_kvstore.secret import load_secret
@@ -35,7 +36,7 @@ from holdfast_metanode.cluster.demand_exchange import DemandExchange
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.cluster.leadership import Leadership
-from holdfast_metanode.cluster.repair import REPAIRING, RepairNeededError, note_peers, open_state
+from holdfast_metanode.cluster.repair import RepairNeededError, note_peers, open_state
 from holdfast_metanode.cluster.watch_notifier import WatchNotifier
 from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
@@ -210,7 +211,7 @@ class Metanode:
         self._fatal(RepairNeededError(f"its live state was damaged: {self._store.damage}"))
         raise Unavailable(
             "this member's metadata store is damaged and being repaired: try again",
-            reason=REPAIRING,
+            reason=Reason.REPAIRING,
         )
 
     def _fatal(self, error: BaseException) -> None:

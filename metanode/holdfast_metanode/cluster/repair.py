@@ -34,8 +34,6 @@ from holdfast_proto.meta_pb2_grpc import RaftStub
 if TYPE_CHECKING:
     from holdfast_native import EncryptionKey, RaftRecovered
 
-REPAIRING = "repairing"
-"""The reason of the error that a call gets when it meets damage which will be repaired."""
 _LOG = structlog.get_logger("repair")
 _PEERS = "peers"
 _DIVERGED = "DIVERGED"

@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 
 from holdfast_kvstore.errors import Busy
+from holdfast_kvstore.reasons import Reason
 
 _SLICE_S = 0.002
 """Reads run in a row for this long. Then the loop serves its sockets, and Raft."""
@@ -71,5 +72,5 @@ def overloaded() -> Busy:
     """Returns the error for a call that cannot get its turn in time."""
     return Busy(
         "the metadata node is overloaded, and the tenant has used its share: retry later",
-        reason=Busy.THROTTLED,
+        reason=Reason.THROTTLED,
     )

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 
 from holdfast_kvstore.errors import Busy
 from holdfast_kvstore.qos.shares import DemandTable
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.qos.fair_gate import Entry, FairGate
 from holdfast_metanode.qos.operation_limit import OperationLimit
@@ -139,5 +140,5 @@ class OperationScheduler:
 def _over_limit(limit: int) -> Busy:
     return Busy(
         f"the tenant has reached its limit of {limit} metadata operations per second: retry later",
-        reason=Busy.THROTTLED,
+        reason=Reason.THROTTLED,
     )

@@ -8,6 +8,7 @@ from itertools import islice
 
 from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
 from holdfast_kvstore.objects.access import split_token
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.sites import LINK_TOKEN
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.auth import api_keys
@@ -49,7 +50,7 @@ def authenticate(member: MemberContext, view: StateView) -> tuple[records.Tenant
         raise PermissionDenied(
             f"tenant {tenant.name!r} is {'suspended' if is_suspended else 'being deleted'}: ask "
             "an operator",
-            reason="suspended",
+            reason=Reason.SUSPENDED,
         )
     return tenant, caller
 

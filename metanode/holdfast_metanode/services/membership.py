@@ -10,6 +10,7 @@ from holdfast_kvstore.addresses import TLS_SCHEME
 from holdfast_kvstore.cluster_map import ClusterMap, NodeState
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, WrongCluster
 from holdfast_kvstore.qos.shares import DemandTable
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.secret import CLOCK_HEADER, signed_time_s
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
@@ -239,5 +240,5 @@ def _check_reported(view: StateView) -> None:
         raise FailedPrecondition(
             "the metadata was restored, and the cluster waits for the reports of its data nodes; "
             "a node of an earlier release must be upgraded to send one",
-            reason="restored",
+            reason=Reason.RESTORED,
         )

@@ -11,12 +11,12 @@ from typing import Any
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument, StorageFull
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX, PAGE_MAX
 from holdfast_kvstore.objects.names import check_volume_name
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.cluster.repair import REPAIRING
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.commands.machine import CHANGE_LOG
@@ -113,7 +113,7 @@ class NamespaceService(NamespaceServicer):
             try:
                 reads.run(operation, result)
             except HoldfastError as error:
-                if error.details.get("reason") == REPAIRING:
+                if error.reason is Reason.REPAIRING:
                     raise  # Clients retry only a call that fails as a whole.
                 set_error(result, error)
             nbytes += 1 + result.ByteSize()

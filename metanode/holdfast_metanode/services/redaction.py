@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from holdfast_kvstore.errors import ConditionFailed
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.reasons import Reason, reason_of
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.rights import VolumeRights
@@ -63,7 +64,10 @@ def redact_results(
 def _redact_attributes(operation: ns.WriteOperation, result: ns.OperationResult) -> None:
     if not result.HasField("entry"):
         # S3 tells a missing object from a changed one by whether there is an ETag.
-        if result.error.details.get("etag") and result.error.details.get("reason") != "source":
+        if (
+            result.error.details.get("etag")
+            and reason_of(result.error.details) is not Reason.SOURCE_CHANGED
+        ):
             result.error.details["etag"] = "*"
             result.error.message = f"{shortened(operation.path)} does not meet the condition"
         return

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from holdfast_kvstore.errors import HoldfastError
-from holdfast_kvstore.sites import ROUTE, WAIT
+from holdfast_kvstore.reasons import Reason, reason_of
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.reads import Reads
@@ -37,7 +37,7 @@ def waiting_reads(
         for operation, result in zip(call.read.operations, reply.batch.results, strict=False)
         if operation.volume != call.volume
         and operation.kind in _KINDS
-        and result.error.details.get(ROUTE) == WAIT
+        and reason_of(result.error.details) is Reason.WAIT
     ]
 
 

@@ -7,6 +7,7 @@ from typing import Any
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.sites import moved
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
@@ -188,7 +189,7 @@ class SitesService(SitesServicer):
             caller.require_volume(name)
             volume = catalog.find_volume(view.reader, caller.tenant_number, name)
             if volume is None:
-                raise NotFound(f"volume {name!r} does not exist", reason="no_volume")
+                raise NotFound(f"volume {name!r} does not exist", reason=Reason.NO_VOLUME)
             now_ms = self._member.clock.unix_ms()
             return sharing_status(view.reader, volume, now_ms, self._member.scans)
 
