@@ -50,6 +50,7 @@ class ClusterClock:
 
     def __init__(self, machine: MachineClock, path: Path, pause_ms: int) -> None:
         self.machine = machine
+        self.monotonic_ms = machine.monotonic_ms
         self._path = path
         self._pause_ms = pause_ms
         self._readings: dict[str, _Reading] = {}
@@ -66,10 +67,6 @@ class ClusterClock:
             boot_id, offset_ms, deletes_from_ms = content
             if boot_id == machine.boot_id and checksum == _checksum(content):
                 self._offset_ms, self._deletes_from_ms = int(offset_ms), int(deletes_from_ms)
-
-    def monotonic_ms(self) -> int:
-        """Returns the machine's monotonic time."""
-        return self.machine.monotonic_ms()
 
     def unix_ms(self) -> int:
         """Returns the cluster's time. In doubt it is the later of the times in question, so that

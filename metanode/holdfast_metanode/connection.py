@@ -24,3 +24,5 @@ class Connection:
     """The last token that was valid, and the second in which it was verified."""
     identity: object = None
     """The holder of a tenant's key, as `services.callers` has found and keeps it."""
+    origin: tuple[object, bytes] = (None, b"")
+    """What the commands of its writes say of their sender, and what that was made from."""

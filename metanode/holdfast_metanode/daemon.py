@@ -131,7 +131,7 @@ class Metanode:
             self._machine,
             self._clock,
             deadline_ms,
-            lambda: tenant_share_bytes(self._store, config),
+            lambda: tenant_share_bytes(self._store, self._machine, config),
         )
         self._requests = RequestMetrics()
         self._refusals = Aggregator(self._clock)
@@ -343,12 +343,14 @@ class Metanode:
         if self._server is not None:
             await self._server.stop(min(grace_s / 4, 1.0))
         await self._network.close()
+        await self._channels.close()
         if self._metrics is not None:  # before the store, which it reads
             await asyncio.to_thread(self._metrics.close)
         stopped = await self._driver.stop(grace_s / 2)
         self._executor.shutdown(wait=False, cancel_futures=True)
         if stopped:
             self._log.close()
+        self._machine.release()
         self._store.close()
         if not self._failure.done():
             self._failure.cancel()

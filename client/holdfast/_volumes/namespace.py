@@ -130,7 +130,9 @@ class Namespace:
         return self.read(query) if route_of(outcome) else checked(outcome)
 
     def _send_writes(self, operations: list[ns.WriteOperation]) -> ns.BatchResults:
-        reply = self.change(methods.WRITE_FILES, ns.WriteBatch(operations=operations))
+        reply = self.change(
+            methods.WRITE_FILES, ns.WriteBatch(operations=operations, is_only_open=True)
+        )
         self.leases.grace_s = reply.grace_ms / 1000
         return reply
 

@@ -17,7 +17,7 @@ from holdfast_proto.clock_pb2_grpc import ClocksStub
 _METHOD = "/holdfast.v1.Clocks/ReadClock"
 _CALL_DEADLINE_S = 1.0
 """Also bounds the error of a reading."""
-_INTERVAL_S, _DOUBT_INTERVAL_S = 0.5, 0.1
+_INTERVAL_S, _DOUBT_INTERVAL_S = 1.0, 0.1
 _REPORTED_SKEW_MS = 5_000
 _NAMED_MAX = 5
 _CONFIRM = "run `holdfast clock confirm` on a machine whose clock is right"
@@ -58,7 +58,7 @@ class ClockWatch:
             metadata = self._channels.signed(_METHOD, b"", signed_at_s)
             began_ms = clock.machine.boot_ms()
             try:
-                async with self._channels.open_async(address) as channel:
+                async with self._channels.shared(address) as channel:
                     reading: pb.ClockReading = await ClocksStub(channel).ReadClock(
                         pb.ReadClockRequest(), metadata=metadata, timeout=_CALL_DEADLINE_S
                     )

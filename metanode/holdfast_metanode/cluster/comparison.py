@@ -109,7 +109,7 @@ class Comparison:
             return recovery_pb2.StateReport()
         metadata = self._channels.signed(_METHOD, query.SerializeToString())
         try:
-            async with self._channels.open_async(address) as channel:
+            async with self._channels.shared(address) as channel:
                 report: recovery_pb2.StateReport = await RaftStub(channel).CompareState(
                     query, metadata=metadata, timeout=_CALL_DEADLINE_S
                 )

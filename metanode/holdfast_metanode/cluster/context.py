@@ -32,10 +32,18 @@ _STORE_FULL_SHARE = 0.8
 """Beyond this share of `raft.state_bytes_max`, the rest is kept for deletes and for operators."""
 
 
-def tenant_share_bytes(store: Store, config: MetanodeConfig) -> int:
+def used_bytes(store: Store, machine: StateMachine) -> int:
+    """Returns `store.used_bytes`, which changes only when entries are applied."""
+    if (found := machine.memo.get(used_bytes)) is None:
+        found = machine.memo[used_bytes] = store.used_bytes
+    return int(found)
+
+
+def tenant_share_bytes(store: Store, machine: StateMachine, config: MetanodeConfig) -> int:
     """Returns what a tenant without a limit of its own may now use of the metadata store."""
     bytes_max = config.raft.state_bytes_max
-    return default_share(bytes_max, int(_STORE_FULL_SHARE * bytes_max) - store.used_bytes)
+    free_bytes = int(_STORE_FULL_SHARE * bytes_max) - used_bytes(store, machine)
+    return default_share(bytes_max, free_bytes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,11 +80,12 @@ class MemberContext:
 
     def is_store_full(self) -> bool:
         """Whether tenants must not make the metadata store grow any more."""
-        return self.store.used_bytes > _STORE_FULL_SHARE * self.config.raft.state_bytes_max
+        bytes_max = self.config.raft.state_bytes_max
+        return used_bytes(self.store, self.machine) > _STORE_FULL_SHARE * bytes_max
 
     def share_bytes(self) -> int:
         """See `tenant_share_bytes`."""
-        return tenant_share_bytes(self.store, self.config)
+        return tenant_share_bytes(self.store, self.machine, self.config)
 
     def leader_address(self) -> str | None:
         """`host:port` of the leader, if one is known."""

@@ -49,7 +49,7 @@ class DemandExchange:
             return None
         metadata = self._channels.signed(_METHOD, report.SerializeToString())
         try:
-            async with self._channels.open_async(leader) as channel:
+            async with self._channels.shared(leader) as channel:
                 totals: meta.DemandTotals = await RaftStub(channel).ExchangeDemand(
                     report, metadata=metadata, timeout=_CALL_DEADLINE_S
                 )

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from typing import Any
 
 from holdfast_kvstore.errors import (
     FailedPrecondition,
@@ -24,7 +25,7 @@ from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.audit.logs import AuditLogs
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.sessions import Sessions, charge_of
+from holdfast_metanode.state.sessions import charge_of
 from holdfast_metanode.state.view import MapCache, OpenView, StateView
 from holdfast_metanode.store.applied import APPLIED, read_applied
 from holdfast_metanode.store.interface import Checkpoint, Store, Writer
@@ -71,6 +72,9 @@ class StateMachine:
         self._writing = MapCache()
         self._reading = MapCache()
         self._workspace: Workspace | None = None
+        self._current: tuple[OpenView, StateView] | None = None
+        self.memo: dict[object, Any] = {}
+        """What callers have derived from the `current` view. It is emptied with that."""
         self.cluster_changes = 0
         """Counts installed checkpoints, and entries except those on files and audit records."""
         self.appended_to: set[tuple[int, int]] = set()
@@ -95,6 +99,19 @@ class StateMachine:
         """Typed reads of the last commit. For one thread (the services')."""
         return OpenView(self._store, self._reading)
 
+    def current(self) -> StateView:
+        """As `view`, but shared by all calls, and valid only until the caller's next `await`."""
+        if self._current is None:
+            self._current = (opened := OpenView(self._store, self._reading)), opened.__enter__()
+        return self._current[1]
+
+    def release(self) -> None:
+        """Closes the `current` view. This must precede a write, and the closing of the store."""
+        self.memo.clear()
+        if (current := self._current) is not None:
+            self._current = None
+            current[0].__exit__(None, None, None)
+
     def applied(self) -> records.AppliedRecord:
         """Position in the Raft log of the last commit."""
         with self._store.read() as reader:
@@ -106,6 +123,7 @@ class StateMachine:
         """Applies entries in order in one transaction; one serialised `Result` an entry."""
         if not entries:
             return []
+        self.release()
         try:
             with self._store.write() as writer:
                 position = read_applied(writer)
@@ -136,6 +154,7 @@ class StateMachine:
 
     def install(self, checkpoint: Checkpoint) -> None:
         """Replaces the state by a staged checkpoint."""
+        self.release()
         self._store.install(checkpoint.index)
         self._writing.clear()
         self._reading.clear()
@@ -199,26 +218,25 @@ class StateMachine:
     def _apply_once(self, workspace: Workspace, name: str, command: records.Command) -> bytes:
         """Applies a command, unless its session has its result."""
         writer, ledger, sessions = workspace.writer, workspace.ledger, workspace.sessions
-        if client_id := command.client_id:
-            try:
-                if (recalled := sessions.recall(client_id, command.sequence)) is not None:
-                    return recalled
-            except HoldfastError as error:
-                return failure_of(error).SerializeToString()
+        try:
+            session = sessions.recall(command) if command.client_id else None
+        except HoldfastError as error:
+            return failure_of(error).SerializeToString()
+        if isinstance(session, bytes):
+            return session
         stored_counters = writer.get(tables.COUNTERS)
         counters = records.CountersRecord.FromString(stored_counters or b"")
         now_ms = command.stamped_at_ms
         if name != "rewind_time":
             now_ms = max(now_ms, counters.now_ms)
         change = Change(ledger, self._writing, now_ms, command.share_bytes, workspace.hot)
-        is_charged = ledger.is_active and client_id and command.tenant_number
+        is_charged = ledger.is_active and session is not None and command.tenant_number
         allowance = _allowance_of_caller(change, command) if is_charged else None
         result = self._run(change, ledger, name, command)
         data, created = result.SerializeToString(deterministic=True), 0
-        if allowance is not None:
-            created = _remember_for_tenant(sessions, command, now_ms, allowance, result, data)
-        elif client_id:
-            created = sessions.remember(command, now_ms, data, 0)
+        if session is not None:
+            kept = (data, 0) if allowance is None else _kept(change, allowance, result, data)
+            created = 0 if kept is None else sessions.remember(command, session, now_ms, *kept)
         if writer.get(tables.COUNTERS) != stored_counters:
             counters = change.counters()
         counters.sessions += created - sessions.expire(counters.sessions + created, now_ms)
@@ -259,25 +277,20 @@ def _allowance_of_caller(change: Change, command: records.Command) -> Allowance 
         return None
 
 
-def _remember_for_tenant(
-    sessions: Sessions,
-    command: records.Command,
-    now_ms: int,
-    allowance: Allowance,
-    result: records.Result,
-    data: bytes,
-) -> int:
-    """Results are charged too. An overdrawn tenant can only delete, renew and lower its settings,
-    which is safe to repeat, so its results are not kept."""
+def _kept(
+    change: Change, allowance: Allowance, result: records.Result, data: bytes
+) -> tuple[bytes, int] | None:
+    """Returns what to keep of a tenant's result, and its charge. An overdrawn tenant can only
+    delete, renew and lower its settings, which is safe to repeat, so its results are not kept."""
     if allowance.is_overdrawn():
-        return 0
-    nbytes = charge_of(result)
+        return None
+    nbytes = change.charge_for(result, data)
     if nbytes > _LARGE_RESULT_BYTES and allowance.is_overdrawn(nbytes):
         result = failure_of(
             FailedPrecondition("the command was applied, but its result is not kept")
         )
-        data, nbytes = result.SerializeToString(), charge_of(result)
-    return sessions.remember(command, now_ms, data, nbytes)
+        return result.SerializeToString(), charge_of(result)
+    return data, nbytes
 
 
 def _find_audited_tenant(change: Change, command: records.Command) -> None:

@@ -16,5 +16,5 @@ class Workspace:
         self.writer = writer
         self.maps = maps
         self.ledger = Ledger(writer)
-        self.sessions = Sessions(self.ledger)
         self.hot = HotRecords(StateView(writer, maps))
+        self.sessions = Sessions(self.ledger, self.hot)

@@ -14,11 +14,11 @@ from holdfast_metanode.commands.files import batch
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.operation import declare, failure_of
+from holdfast_metanode.commands.small_put_run import SmallPutRun
 from holdfast_metanode.commands.workspace import Workspace
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.sessions import charge_of
 from holdfast_proto import command_pb2 as records
 
 _MARGIN_BYTES = 256 << 10
@@ -58,10 +58,13 @@ class SharedParts:
         results: list[bytes] = []
         with self._ledger.savepoint():
             try:
-                for part in parts:
-                    if (allowance := self._admit(part)) is None:
+                while (done := len(results)) < len(parts):
+                    if (allowance := self._admit(parts[done])) is None:
                         break
-                    results.append(self._apply_once(part))
+                    run = SmallPutRun(self.change, self._sessions, self._counters)
+                    results += run.apply(parts[done:], self._volumes) or [
+                        self._apply_once(parts[done])
+                    ]
                     if self._is_near_limit(allowance):
                         raise UndoneError(len(results))
                 if results:
@@ -94,12 +97,12 @@ class SharedParts:
 
     def _apply_once(self, part: records.Command) -> bytes:
         change, sessions, counters = self.change, self._sessions, self._counters
-        if client_id := part.client_id:
-            try:
-                if (recalled := sessions.recall(client_id, part.sequence)) is not None:
-                    return recalled
-            except HoldfastError as error:
-                return failure_of(error).SerializeToString()
+        try:
+            session = sessions.recall(part) if part.client_id else None
+        except HoldfastError as error:
+            return failure_of(error).SerializeToString()
+        if isinstance(session, bytes):
+            return session
         change.now_ms = counters.now_ms = now_ms = max(part.stamped_at_ms, counters.now_ms)
         command = part.write_files
         try:
@@ -107,10 +110,10 @@ class SharedParts:
         except HoldfastError as error:
             result = failure_of(error)
         data = result.SerializeToString(deterministic=True)
-        if client_id:
+        if session is not None:
             is_charged = self._ledger.is_active and part.tenant_number
-            if sessions.remember(part, now_ms, data, charge_of(result) if is_charged else 0):
-                counters.sessions += 1
+            charge = change.charge_for(result, data) if is_charged else 0
+            counters.sessions += sessions.remember(part, session, now_ms, data, charge)
         if gone := sessions.expire(counters.sessions, now_ms):
             counters.sessions -= gone
             self._payer = (0, 0)  # They may be another tenant's.

@@ -96,7 +96,7 @@ class AuditWriter:
         if address is None:
             raise NotLeader(None)
         metadata = self._channels.signed(_APPEND, self._batch.SerializeToString())
-        async with self._channels.open_async(address) as channel:
+        async with self._channels.shared(address) as channel:
             try:
                 await MemberAuditStub(channel).AppendRecords(
                     self._batch, metadata=metadata, timeout=_CALL_DEADLINE_S

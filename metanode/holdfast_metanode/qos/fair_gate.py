@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
+from operator import attrgetter
 
+_TAG = attrgetter("tag")
 _CONTENDED_MS = 1000
 """The depth stays small for this long after the calls of two tenants have met."""
 _DEPTH_FACTOR_ALONE = 8
@@ -42,6 +44,11 @@ class FairGate:
         self._last_arrival = (0, -_CONTENDED_MS)
         self._contended_until_ms = 0
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether any call waits."""
+        return bool(self._backlogged)
+
     def backlog(self, tenant: int, now_ms: int) -> tuple[int, int]:
         """Returns how many of a tenant's calls wait, and the first one's wait in milliseconds."""
         flow = self._backlogged.get(tenant)
@@ -63,7 +70,7 @@ class FairGate:
         due = []
         factor = 1 if now_ms < self._contended_until_ms else _DEPTH_FACTOR_ALONE
         while self._backlogged and self._in_service < self._depth * factor:
-            flow = min(self._backlogged.values(), key=lambda it: it.tag)
+            flow = min(self._backlogged.values(), key=_TAG)
             entry = flow.waiting.popleft()
             if not flow.waiting:
                 del self._backlogged[entry.tenant]

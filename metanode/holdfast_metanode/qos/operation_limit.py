@@ -35,6 +35,14 @@ class OperationLimit:
         self._spent += operations
         return position
 
+    def take(self, operations: int, now_ms: int) -> bool:
+        """Takes operations if they need not wait, and leave no debt."""
+        self._refill(now_ms)
+        if is_covered := self._spent + operations <= self._earned:
+            self._spent += operations
+            self._requested += operations
+        return is_covered
+
     def wait_s(self, position: int, now_ms: int) -> float:
         """Returns how long a call still has to wait, at the present share."""
         self._refill(now_ms)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from typing import cast
 
 from holdfast_kvstore.errors import Busy
 from holdfast_kvstore.qos.shares import DemandTable
@@ -38,7 +37,6 @@ class OperationScheduler:
     def __init__(self, clock: Clock, depth: int) -> None:
         self._clock = clock
         self._gate = FairGate(depth)
-        self._turns: dict[Entry, asyncio.Event] = {}
         self._limits: dict[int, OperationLimit] = {}
         self._used_ms: dict[int, int] = {}
         self._throttled_calls: dict[int, int] = {}
@@ -47,6 +45,14 @@ class OperationScheduler:
         """The number of members that share each limit."""
         self.demands = DemandTable(round(4000 * EXCHANGE_INTERVAL_S))
         """The sums over all members, while this one leads."""
+
+    def take_at_once(self, tenant: int, limit: int, operations: int) -> bool:
+        """Takes operations that are paid for already. Otherwise `take_operations` must follow."""
+        bucket = self._limits.get(tenant)
+        if bucket is None or bucket.limit != limit:
+            return False
+        self._used_ms[tenant] = now_ms = self._clock.monotonic_ms()
+        return bucket.take(operations, now_ms)
 
     async def take_operations(
         self, tenant: int, limit: int, operations: int, wait_s_max: float
@@ -87,34 +93,13 @@ class OperationScheduler:
         if (bucket := self._limits.get(tenant)) is not None:
             bucket.refund(operations)
 
-    @asynccontextmanager
-    async def turn(
-        self, tenant: int, weight: int, operations: int, wait_s_max: float
-    ) -> AsyncIterator[None]:
-        """Runs its body within the tenant's fair share of this member. Raises Busy."""
+    def turn(self, tenant: int, weight: int, operations: int, wait_s_max: float) -> _Turn:
+        """Returns a context that runs within the tenant's fair share. Raises Busy."""
         now_ms = self._clock.monotonic_ms()
         calls, waited_ms = self._gate.backlog(tenant, now_ms)
         if calls >= _WAITING_CALLS_MAX or (calls and waited_ms > 500 * wait_s_max):
             raise overloaded()
-        entry = Entry(tenant, weight, _CALL_COST + operations, now_ms)
-        started = self._turns[entry] = asyncio.Event()
-        self._gate.add(entry)
-        try:
-            self._start_due()
-            if not started.is_set():
-                try:
-                    await asyncio.wait_for(started.wait(), wait_s_max)
-                except TimeoutError:
-                    raise overloaded() from None
-            yield
-        finally:
-            del self._turns[entry]
-            self._gate.remove(entry)
-            self._start_due()
-
-    def _start_due(self) -> None:
-        for entry in self._gate.take_due(self._clock.monotonic_ms()):
-            self._turns[entry].set()
+        return _Turn(self._gate, self._clock, tenant, weight, operations, now_ms, wait_s_max)
 
     def take_demands(self) -> list[pb.TenantDemand]:
         """Returns the demand since the last call, of each limited tenant that was seen lately."""
@@ -142,3 +127,47 @@ def _over_limit(limit: int) -> Busy:
         f"the tenant has reached its limit of {limit} metadata operations per second: retry later",
         reason=Reason.THROTTLED,
     )
+
+
+class _Turn(Entry):
+    __slots__ = ("_clock", "_gate", "_has_started", "_started", "_wait_s_max")
+
+    def __init__(
+        self,
+        gate: FairGate,
+        clock: Clock,
+        tenant: int,
+        weight: int,
+        operations: int,
+        now_ms: int,
+        wait_s_max: float,
+    ) -> None:
+        Entry.__init__(self, tenant, weight, _CALL_COST + operations, now_ms)
+        self._gate, self._clock, self._wait_s_max = gate, clock, wait_s_max
+        self._has_started = False
+        self._started: asyncio.Event | None = None
+
+    async def __aenter__(self) -> None:
+        self._gate.add(self)
+        self._start_due(self.arrived_ms)
+        if self._has_started:
+            return
+        self._started = asyncio.Event()
+        try:
+            await asyncio.wait_for(self._started.wait(), self._wait_s_max)
+        except BaseException as error:
+            await self.__aexit__()
+            if isinstance(error, TimeoutError):
+                raise overloaded() from None
+            raise
+
+    async def __aexit__(self, *_: object) -> None:
+        self._gate.remove(self)
+        if self._gate.has_backlog:
+            self._start_due(self._clock.monotonic_ms())
+
+    def _start_due(self, now_ms: int) -> None:
+        for turn in cast("list[_Turn]", self._gate.take_due(now_ms)):
+            turn._has_started = True
+            if turn._started is not None:
+                turn._started.set()

@@ -6,6 +6,8 @@ import asyncio
 import os
 import socket
 import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -48,6 +50,7 @@ OPTIONS = (
     ("grpc.min_reconnect_backoff_ms", 2_000),
 )
 """Of every channel and server of the metadata cluster."""
+_KEPT_MAX = 16
 _CONNECT_S = 5.0
 _PROBE_S = 10
 _SILENCE_MS_MAX = 30_000
@@ -119,6 +122,7 @@ class Channels:
         self._secret = secret
         self._clock = clock
         self._tls = tls
+        self._kept: dict[str, grpc.aio.Channel] = {}
 
     async def open_framed(
         self, address: str
@@ -154,6 +158,23 @@ class Channels:
         return grpc.aio.secure_channel(
             address, self._tls.current().channel_credentials(), options=OPTIONS
         )
+
+    @asynccontextmanager
+    async def shared(self, address: str) -> AsyncIterator[grpc.aio.Channel]:
+        """As `open_async`, but the channel is kept for the next caller unless the call fails."""
+        channel = self._kept.pop(address, None) or self.open_async(address)
+        try:
+            yield channel
+        except BaseException:
+            await channel.close()
+            raise
+        if len(self._kept) >= _KEPT_MAX or self._kept.setdefault(address, channel) is not channel:
+            await channel.close()
+
+    async def close(self) -> None:
+        """Closes the channels that were kept."""
+        while self._kept:
+            await self._kept.popitem()[1].close()
 
     def open(self, address: str) -> grpc.Channel:
         """A channel for threads."""

@@ -31,8 +31,9 @@ _STRANGER_BYTES_MAX = 128 << 20
 _LINGER_S = 2.0
 """A refused caller may go on sending for this long, so that it gets to read the refusal."""
 _CALL_S_MAX = 3600.0
-_LOAD_WINDOW_S = 0.25
-_BUSY_SHARE = 0.8
+_LOAD_WINDOW_S = 1.0
+_BUSY_SHARE = 0.9
+"""Of two windows in a row. Reads cost more at followers, so a short burst must not move them."""
 
 
 class FramedServer:
@@ -47,13 +48,12 @@ class FramedServer:
 
     async def run(self) -> None:
         """Ends what is overdue and measures this thread's load, until it is cancelled."""
-        began_s, used_s = monotonic(), thread_time()
+        began_s, used_s, was_busy = monotonic(), thread_time(), False
         while True:
-            for _ in range(round(1 / _LOAD_WINDOW_S)):
-                await asyncio.sleep(_LOAD_WINDOW_S)
-                is_busy = thread_time() - used_s > _BUSY_SHARE * (monotonic() - began_s)
-                self.reply_kind = Kind.BUSY_REPLY if is_busy else Kind.REPLY
-                began_s, used_s = monotonic(), thread_time()
+            await asyncio.sleep(_LOAD_WINDOW_S)
+            is_busy = thread_time() - used_s > _BUSY_SHARE * (monotonic() - began_s)
+            self.reply_kind = Kind.BUSY_REPLY if is_busy and was_busy else Kind.REPLY
+            began_s, used_s, was_busy = monotonic(), thread_time(), is_busy
             for overdue in [it for it in self.connections if it.close_at_s < began_s]:
                 overdue.abort()
 

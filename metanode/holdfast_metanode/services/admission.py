@@ -13,17 +13,20 @@ from holdfast_kvstore.errors import Busy, HoldfastError, NotLeader
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.services.audit_admission import check_audit_room
+from holdfast_metanode.services.audit_admission import check_audit_room, is_known_unaudited
 from holdfast_metanode.services.callers import authenticate
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2
 
 _Handler = Callable[[Any, Any], Awaitable[Any]]
+_BATCHES = (ns.ReadBatch, ns.WriteBatch)
 _READS = (ns.ReadBatch, streams_pb2.FetchRequest)
 """These may wait for long, so they take their turns at the `ReadGate` alone."""
 _ENTRIES_PER_OPERATION = 32
 """So many entries of a listing count as one more operation."""
+_SMALL_REPLY_BYTES = 512
+"""Too few for that many entries."""
 _UNKNOWN_CALLERS = 0
 """Calls with keys that this member does not know share one flow. Their handlers refuse them."""
 _WAIT_PART = 0.5
@@ -51,7 +54,7 @@ def scheduled(handler: _Handler, member: MemberContext) -> _Handler:
         tenant, qos = _admit(member, request)
         operations = _operations(request)
         counted = operations if qos.max_ops else 0
-        if counted:
+        if counted and not scheduler.take_at_once(tenant, qos.max_ops, counted):
             await scheduler.take_operations(tenant, qos.max_ops, counted, wait_s_max(context))
         try:
             if isinstance(request, _READS):
@@ -65,9 +68,11 @@ def scheduled(handler: _Handler, member: MemberContext) -> _Handler:
             raise
         if counted and isinstance(reply, ns.BatchResults):
             # A batch may end early, and the client sends the rest again.
-            scheduler.refund(tenant, counted - len(reply.results))
-            listed = sum(len(it.entries) + len(it.changes) for it in reply.results)
-            scheduler.charge(tenant, listed // _ENTRIES_PER_OPERATION)
+            if not_run := counted - len(reply.results):
+                scheduler.refund(tenant, not_run)
+            if isinstance(request, ns.ReadBatch) and reply.ByteSize() > _SMALL_REPLY_BYTES:
+                listed = sum(len(it.entries) + len(it.changes) for it in reply.results)
+                scheduler.charge(tenant, listed // _ENTRIES_PER_OPERATION)
         return reply
 
     return run
@@ -75,19 +80,19 @@ def scheduled(handler: _Handler, member: MemberContext) -> _Handler:
 
 def _admit(member: MemberContext, request: Any) -> tuple[int, meta.TenantQos]:
     """Returns the caller's tenant and its limits. Raises if its audit log has no room."""
-    with member.machine.view() as view:
-        try:
-            tenant, _ = authenticate(member, view)
-        except HoldfastError:
-            return _UNKNOWN_CALLERS, meta.TenantQos()
-        check_audit_room(view.reader, tenant.number, request)
+    try:
+        tenant, _ = authenticate(member)
+    except HoldfastError:
+        return _UNKNOWN_CALLERS, meta.TenantQos()
+    if not is_known_unaudited(member, request):
+        check_audit_room(member.machine.current().reader, tenant.number, request)
     return tenant.number, tenant.qos
 
 
 def _operations(request: Any) -> int:
     """Returns what a call counts for. Keeping a connection alive is free, so that a tenant at its
     limit still gets tickets and the cluster map."""
-    if isinstance(request, ns.ReadBatch | ns.WriteBatch):
+    if isinstance(request, _BATCHES):
         return min(len(request.operations), BATCH_OPERATIONS_MAX)
     if isinstance(request, meta.OpenSpaceRequest):
         return int(request.create)

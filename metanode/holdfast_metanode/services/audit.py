@@ -128,7 +128,7 @@ class TenantAuditService(_Queries, stubs.TenantAuditServicer):
         request.DiscardUnknownFields()
         settings = audit.AuditCommand.Settings(tenant_number=tenant.number, request=request)
         command = records.Command(change_audit=audit.AuditCommand(settings=settings))
-        client_id = request.client_id and caller.principal.SerializeToString() + request.client_id
+        client_id = request.client_id and caller.session_prefix + request.client_id
         await self._member.proposer.propose(command, client_id, request.sequence)
         with self._member.machine.view() as view:
             return _settings(view, tenant.number)

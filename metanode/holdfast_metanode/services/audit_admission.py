@@ -7,6 +7,8 @@ from typing import Any
 from holdfast_kvstore.audit import Category
 from holdfast_kvstore.errors import Busy, QuotaExceeded
 from holdfast_metanode.audit.call import CALL
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.services.callers import SITE_CALLER, Identity
 from holdfast_metanode.state.audit.archive import statements_key
 from holdfast_metanode.state.audit.bounds import Bounds
 from holdfast_metanode.state.audit.files import audit_level
@@ -24,8 +26,34 @@ _LOGS_OF_REQUEST: dict[type, tuple[Category, ...]] = {
     streams_pb2.FetchRequest: (Category.READ,),
     audit.AuditStatement: (Category.QUERY,),
 }
+_VOLUMES_KNOWN_MAX = 64
+_APPEND_RECORDS = ns.WriteOperation.APPEND_RECORDS
 _NEVER_REFUSED = ("RevokeAccessKey", "DeleteVolume", "DeleteTopic", "DeleteSpace")
 """They end a flood or free flash, and each needs an earlier call that can be refused."""
+
+
+def is_known_unaudited(member: MemberContext, request: Any) -> bool:
+    """Returns whether a batch concerns only volumes without an audit level. It may miss that.
+
+    The present call must be authenticated. A change of a level ends its connection's `Identity`.
+    """
+    identity, is_write = CALL.get().connection.identity, isinstance(request, ns.WriteBatch)
+    if not isinstance(identity, Identity) or not (is_write or isinstance(request, ns.ReadBatch)):
+        return False
+    if SITE_CALLER.get() is not None:
+        return False
+    known = identity.unaudited
+    for operation in request.operations:
+        if is_write and (operation.source_volume or operation.kind == _APPEND_RECORDS):
+            return False
+        if (volume_id := operation.volume) not in known:
+            reader = member.machine.current().reader
+            if (volume := catalog.volume_of_id(reader, volume_id)) and audit_level(reader, volume):
+                return False
+            if len(known) >= _VOLUMES_KNOWN_MAX:
+                known.clear()
+            known.add(volume_id)
+    return True
 
 
 def check_audit_room(reader: Reader, tenant_number: int, request: Any) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 
 from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
@@ -38,9 +38,13 @@ class Identity:
     key_id: str
     basis: tuple[tuple[str, str], int] | None = None
     """The credential and the `StateMachine.cluster_changes` for which it holds."""
+    unaudited: set[int] = field(default_factory=set)
+    """The ids of some volumes that have no audit level."""
 
 
-def authenticate(member: MemberContext, view: StateView) -> tuple[records.TenantRecord, Caller]:
+def authenticate(
+    member: MemberContext, view: StateView | None = None
+) -> tuple[records.TenantRecord, Caller]:
     """Returns who makes the present call. Raises Unauthenticated, with the same message for a
     wrong name and a wrong key, and PermissionDenied for a tenant that is suspended."""
     tenant, caller = SITE_CALLER.get() or _identify(member, view)
@@ -55,13 +59,15 @@ def authenticate(member: MemberContext, view: StateView) -> tuple[records.Tenant
     return tenant, caller
 
 
-def _identify(member: MemberContext, view: StateView) -> tuple[records.TenantRecord, Caller]:
+def _identify(member: MemberContext, view: StateView | None) -> tuple[records.TenantRecord, Caller]:
     """A connection's key is looked up again after each command that could have revoked it."""
     call = CALL.get()
     connection, basis = call.connection, (call.credential, member.machine.cluster_changes)
     found = connection.identity
     if not isinstance(found, Identity) or found.basis != basis or _may_have_expired(member, found):
-        found = connection.identity = _by_key(member, view, *call.credential)
+        found = connection.identity = _by_key(
+            member, view or member.machine.current(), *call.credential
+        )
         found.basis, connection.is_authenticated = basis, True
         connection.has_tenant_key |= found.actor != SITE_GATEWAY
     call.tenant, call.actor, call.key = found.tenant, found.actor, found.key_id
@@ -125,10 +131,8 @@ async def authenticate_writer(member: MemberContext) -> tuple[records.TenantReco
     """As `authenticate`, for a change. Raises NotLeader."""
     member.require_leader()
     try:
-        with member.machine.view() as view:
-            return authenticate(member, view)
+        return authenticate(member)
     except Unauthenticated:
         # A new leader may not have applied the key's creation yet.
         await member.proposer.read_point()
-        with member.machine.view() as view:
-            return authenticate(member, view)
+        return authenticate(member)

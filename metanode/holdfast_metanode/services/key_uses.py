@@ -87,7 +87,7 @@ async def _store(member: MemberContext, channels: Channels, uses: ns.KeyUses) ->
     if (address := member.leader_address()) is None:
         raise NotLeader(None)
     metadata = channels.signed(_NOTE, uses.SerializeToString())
-    async with channels.open_async(address) as channel:
+    async with channels.shared(address) as channel:
         try:
             await MemberKeysStub(channel).NoteKeyUses(
                 uses, metadata=metadata, timeout=_CALL_DEADLINE_S

@@ -44,6 +44,9 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.audit_pb2 import AuditRecord
 from holdfast_proto.namespace_pb2_grpc import NamespaceServicer
 
+_POINT_READS = (ns.ReadOperation.STAT, ns.ReadOperation.OPEN)
+_KEPT_READS_MAX = 512
+"""So many callers keep their volumes open from one such read to the next, until a write."""
 _WAIT_MS_MAX = 30_000
 _READ_WORK_MAX = 2_000
 _READ_BYTES_MAX = 4 << 20
@@ -66,20 +69,30 @@ class NamespaceService(NamespaceServicer):
     async def Write(self, request: ns.WriteBatch, context: Any) -> ns.BatchResults:
         _check_batch(len(request.operations))
         _, caller = await authenticate_writer(self._member)
-        batch = records.WriteFiles(
-            principal=caller.principal,
-            operations=request.operations,
-            seed=os.urandom(16),
-            grace_ms=self._grace_ms,
-            store_full=self._member.is_store_full(),
-            caller=CALL.get().caller(),
-        )
-        reply = (await self._propose(records.Command(write_files=batch), caller, request)).batch
+        command = records.Command()
+        batch, command.is_only_open = command.write_files, request.is_only_open
+        batch.MergeFromString(self._origin(caller))
+        batch.operations.extend(request.operations)
+        batch.seed = os.urandom(16)
+        if self._member.is_store_full():
+            batch.store_full = True
+        reply = (await self._propose(command, caller, request)).batch
         if caller.key is not None:
-            with self._member.machine.view() as view:
-                redact_results(view.reader, caller, request.operations, reply)
+            redact_results(self._member.machine, caller, request.operations, reply)
         count_denied(self._member, request.operations, reply)
         return reply
+
+    def _origin(self, caller: Caller) -> bytes:
+        """Returns the fields of a `WriteFiles` that say who has sent it."""
+        call = CALL.get()
+        connection = call.connection
+        basis = (caller, connection.headers, call.is_from_gateway)
+        if connection.origin[0] != basis:
+            fields = records.WriteFiles(
+                principal=caller.principal, grace_ms=self._grace_ms, caller=call.caller()
+            )
+            connection.origin = (basis, fields.SerializeToString())
+        return connection.origin[1]
 
     @not_audited
     async def Read(self, request: ns.ReadBatch, context: Any) -> ns.BatchResults:
@@ -104,11 +117,14 @@ class NamespaceService(NamespaceServicer):
     def _run_reads(
         self, request: ns.ReadBatch, view: StateView, caller: Caller
     ) -> tuple[ns.BatchResults, list[AuditRecord]]:
-        reply, nbytes = ns.BatchResults(grace_ms=self._grace_ms, can_wait=True), 0
-        reads = Reads(view.reader, caller, self._member.clock.unix_ms())
-        for operation in request.operations:
-            if nbytes > _READ_BYTES_MAX or (nbytes and reads.work > _READ_WORK_MAX):
-                break
+        memo, operations, nbytes = self._member.machine.memo, request.operations, 0
+        reply = ns.BatchResults()
+        reply.grace_ms, reply.can_wait, left = self._grace_ms, True, len(operations)
+        if (reads := memo.pop(caller, None)) is None or not reads.reuse():
+            reads = Reads(view.reader, caller, self._member.clock.unix_ms())
+        if left == 1 and operations[0].kind in _POINT_READS and len(memo) < _KEPT_READS_MAX:
+            memo[caller] = reads
+        for operation in operations:
             result = reply.results.add()
             try:
                 reads.run(operation, result)
@@ -116,8 +132,13 @@ class NamespaceService(NamespaceServicer):
                 if error.reason is Reason.REPAIRING:
                     raise  # Clients retry only a call that fails as a whole.
                 set_error(result, error)
-            nbytes += 1 + result.ByteSize()
-        return reply, read_records(view.reader, reads.volumes, request.operations, reply)
+            if left := left - 1:
+                nbytes += result.ByteSize()
+                if nbytes > _READ_BYTES_MAX or reads.work > _READ_WORK_MAX:
+                    break
+        if not reads.is_audited:
+            return reply, []
+        return reply, read_records(view.reader, reads.volumes, operations, reply)
 
     # ------------------------------------------------------------------------ volumes
 
@@ -271,8 +292,7 @@ class NamespaceService(NamespaceServicer):
         caller: Caller,
         request: ns.WriteBatch | ns.VolumeRequest | ns.AccessKeyRequest,
     ) -> records.Result:
-        # The caller is part of the session's id, so nobody can recall another caller's results.
-        client_id = request.client_id and caller.principal.SerializeToString() + request.client_id
+        client_id = request.client_id and caller.session_prefix + request.client_id
         if caller.site and client_id:
             client_id = hashlib.sha256(client_id).digest()
         return await self._member.proposer.propose(command, client_id, request.sequence)

@@ -45,8 +45,7 @@ async def read(
             timer.cancel()
     began_s = monotonic()
     try:
-        with member.machine.view() as view:
-            return function(view, authenticate(member, view)[1])
+        return function(member.machine.current(), authenticate(member)[1])
     finally:
         gate.leave(number, weight or WEIGHT_DEFAULT, monotonic() - began_s)
 

@@ -8,10 +8,10 @@ from holdfast_kvstore.errors import ConditionFailed
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason, reason_of
+from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.rights import VolumeRights
-from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
 _Kind = ns.WriteOperation
@@ -42,16 +42,18 @@ def redact_volume(caller: Caller, volume: ns.VolumeRecord) -> ns.VolumeRecord:
 
 
 def redact_results(
-    reader: Reader, caller: Caller, operations: Sequence[_Kind], reply: ns.BatchResults
+    machine: StateMachine, caller: Caller, operations: Sequence[_Kind], reply: ns.BatchResults
 ) -> None:
     """Changes the results of a batch of changes."""
     by_volume: dict[int, VolumeRights] = {}
     for operation, result in zip(operations, reply.results, strict=False):
-        has_entry = result.HasField("entry") and operation.kind not in _OWN_RESULTS
-        if not has_entry and result.error.code != ConditionFailed.code:
+        has_entry = operation.kind not in _OWN_RESULTS and result.HasField("entry")
+        if not (
+            has_entry or (result.HasField("error") and result.error.code == ConditionFailed.code)
+        ):
             continue
         if operation.volume not in by_volume:
-            volume = volume_of_id(reader, operation.volume)
+            volume = volume_of_id(machine.current().reader, operation.volume)
             by_volume[operation.volume] = caller.rights_in(volume.name if volume else "")
         rights, inode = by_volume[operation.volume], result.entry.inode
         path = "" if operation.by_number else result.entry.path or operation.path

@@ -90,8 +90,7 @@ class StreamsService(StreamsServicer):
         )
         command = records.Command()
         getattr(command, operation).CopyFrom(arguments)
-        # The caller is part of the session's id, so nobody can recall another caller's results.
-        client_id = request.client_id and caller.principal.SerializeToString() + request.client_id
+        client_id = request.client_id and caller.session_prefix + request.client_id
         return (await self._member.proposer.propose(command, client_id, request.sequence)).topic
 
     # ------------------------------------------------------------------------ reads

@@ -67,7 +67,7 @@ class TriggersService(TriggersServicer):
                 arguments.due_at_ms = next_tick_ms(schedule, self._member.clock.unix_ms())
         command = records.Command()
         getattr(command, operation).CopyFrom(arguments)
-        client_id = request.client_id and caller.principal.SerializeToString() + request.client_id
+        client_id = request.client_id and caller.session_prefix + request.client_id
         result = await self._member.proposer.propose(command, client_id, request.sequence)
         with self._member.machine.view() as view:
             return self._described(view.reader, result.trigger)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 
 from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
 from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, Action, matches
@@ -121,6 +122,11 @@ class Caller:
             )
         key_id = self.key.id if self.key else ""
         return records.Principal(tenant_number=self.tenant_number, access_key=key_id)
+
+    @cached_property
+    def session_prefix(self) -> bytes:
+        """Precedes its client ids, so that nobody can recall another caller's results."""
+        return self.principal.SerializeToString()
 
     @property
     def reads_everything(self) -> bool:

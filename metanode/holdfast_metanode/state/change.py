@@ -10,6 +10,7 @@ from holdfast_kvstore.map_codec import encode_map
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.hot_records import HotRecords
+from holdfast_metanode.state.sessions import charge_of, charge_of_plain
 from holdfast_metanode.state.view import MapCache, StateView
 from holdfast_metanode.store.interface import Writer
 from holdfast_proto import command_pb2 as records
@@ -34,6 +35,8 @@ class Change(StateView):
         self._share_bytes = share_bytes
         self.now_ms = now_ms
         """The command's stamp, never less than that of a command before it; Unix ms."""
+        self.is_result_plain = False
+        """Whether the result is known to contain no error, which releases word differently."""
         self.is_audited = True
         """An operation that finds nothing to do may clear it, to leave no audit record."""
         self.audit_note = ""
@@ -68,6 +71,11 @@ class Change(StateView):
         """Lets this object serve a further command. The ledger must be settled."""
         self._share_bytes = share_bytes
         self._first_allowances.clear()
+
+    def charge_for(self, result: records.Result, data: bytes) -> int:
+        """Returns what keeping this command's result is charged. `data` is its serialized form."""
+        is_plain = self.is_result_plain and result.HasField("batch")
+        return charge_of_plain(data) if is_plain else charge_of(result)
 
     def put_cluster(self, record: records.ClusterRecord) -> None:
         """Replaces the cluster's record."""

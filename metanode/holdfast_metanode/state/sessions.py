@@ -1,15 +1,17 @@
 """Results of applied commands, kept so that a retry gets the same one and changes nothing.
 
 A client numbers its commands from 1 up. Its last `RESULTS_KEPT` results are kept; that bounds how
-many of its commands may be unanswered at a time. A session that was silent for `LIFE_MS`, by the
+many of its commands may be unanswered at a time. A client that has only one open at a time says so,
+and then a single row is enough. A session that was silent for `LIFE_MS`, by the
 stamps of commands, is forgotten; beyond `SESSIONS_MAX` the one silent longest goes first.
 """
 
 from __future__ import annotations
 
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.accounting.ledger import Ledger
+from holdfast_metanode.state.hot_records import HotRecords
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
@@ -25,10 +27,11 @@ _SEEN_STEP_MS = 60_000
 _EXPIRED_PER_COMMAND_MAX = 4
 _RESULT_ROW_BYTES = 128
 _ERROR_BYTES = 160
+_ONLY = bytes(8)
 
 
 def charge_of(result: records.Result) -> int:
-    """Returns what a kept result is charged.
+    """Returns what a kept result is charged, if it may contain errors.
 
     It must be equal on all members, so errors count a fixed size: releases word them differently.
     """
@@ -37,6 +40,11 @@ def charge_of(result: records.Result) -> int:
     if not result.HasField("batch"):
         return _RESULT_ROW_BYTES + result.ByteSize()
     return _RESULT_ROW_BYTES + sum(map(_operation_bytes, result.batch.results))
+
+
+def charge_of_plain(data: bytes) -> int:
+    """Returns what a serialized result without any error is charged."""
+    return _RESULT_ROW_BYTES + len(data)
 
 
 def _operation_bytes(result: ns.OperationResult) -> int:
@@ -48,77 +56,99 @@ def _operation_bytes(result: ns.OperationResult) -> int:
 class Sessions:
     """The session table. It can serve many commands, as long as nothing else writes to it."""
 
-    def __init__(self, writer: Ledger) -> None:
+    def __init__(self, writer: Ledger, hot: HotRecords) -> None:
         self._writer = writer
+        self._hot = hot
         self._none_due_until_ms = 0
-        self._recalled = records.SessionRecord(), b""
 
-    def recall(self, client_id: bytes, sequence: int) -> bytes | None:
-        """The result of a command that was applied before, or None for a new one.
+    def recall(self, command: records.Command) -> bytes | records.SessionRecord:
+        """Returns the result of a command that was applied before, or else its session.
 
         Raises FailedPrecondition for a sequence so old that its result is forgotten, and
         InvalidArgument for a client id or sequence that cannot be.
         """
+        client_id, sequence, get = command.client_id, command.sequence, self._writer.get
         if len(client_id) > CLIENT_ID_BYTES_MAX or sequence == 0:
             raise InvalidArgument(
                 f"a command needs a client id of 1 to {CLIENT_ID_BYTES_MAX} bytes and a sequence "
                 f"of at least 1, this one has {len(client_id)} bytes and {sequence}"
             )
-        stored = self._writer.get(tables.SESSIONS + client_id)
-        self._recalled = records.SessionRecord.FromString(stored or b""), _results_prefix(client_id)
-        session, prefix = self._recalled
-        found = self._writer.get(prefix + sequence.to_bytes(8))
-        if found is None and sequence <= session.floor:
+        session = records.SessionRecord.FromString(get(tables.SESSIONS + client_id) or b"")
+        floor, found = session.only_sequence, None
+        if not (floor and command.is_only_open):  # It may have been applied below level 9.
+            floor, found = session.floor, get(_results_prefix(client_id) + sequence.to_bytes(8))
+        elif sequence == floor:
+            found = get(_results_prefix(client_id) + _ONLY)
+        if found is None and sequence <= floor:
             raise FailedPrecondition(
                 f"command {sequence} of this client is too old: only the last {RESULTS_KEPT} "
                 "results are kept; it may have been applied"
             )
-        return found
+        return session if found is None else found
 
-    def remember(self, command: records.Command, now_ms: int, result: bytes, charge: int) -> int:
-        """Keeps the result of the command that `recall` has just found new. Returns how many
-        sessions that has created.
+    def remember(
+        self,
+        command: records.Command,
+        session: records.SessionRecord,
+        now_ms: int,
+        result: bytes,
+        charge: int,
+    ) -> int:
+        """Keeps the result of a command that `recall` has found new. Returns how many sessions
+        that has created.
 
         A `charge` other than 0 is added to the account of the command's tenant.
         """
         client_id, writer = command.client_id, self._writer
-        session, prefix = self._recalled
-        seen_at_ms = session.seen_at_ms
-        writer.put(prefix + command.sequence.to_bytes(8), result)
-        if session.results < RESULTS_KEPT:
-            session.results += 1
+        prefix, seen_at_ms = _results_prefix(client_id), session.seen_at_ms
+        if command.is_only_open and self._hot.level >= levels.RECOVERY:
+            writer.put_companion(prefix + _ONLY, result)
+            growth = charge - session.only_result_bytes
+            session.only_sequence, session.only_result_bytes = command.sequence, charge
         else:
-            session.floor = self._forget_oldest(prefix, session.floor)
+            writer.put_companion(prefix + command.sequence.to_bytes(8), result)
+            growth = self._count_result(session, prefix, charge)
         if not seen_at_ms or now_ms - seen_at_ms > _SEEN_STEP_MS:
             if seen_at_ms:
                 writer.delete(_order_key(seen_at_ms, client_id))
             session.seen_at_ms = max(now_ms, 1)
             writer.put(_order_key(session.seen_at_ms, client_id), b"")
-        key, payer, growth = tables.SESSIONS + client_id, session.tenant_number, charge
-        if charge:
-            session.tenant_number = command.tenant_number
-            charges = session.result_bytes
-            charges.append(charge)
-            if len(charges) > RESULTS_KEPT:
-                growth -= charges[0]
-                del charges[0]
-        if payer and payer == session.tenant_number:
+        key, payer = tables.SESSIONS + client_id, session.tenant_number
+        if payer and (not charge or payer == command.tenant_number):
             writer.replace(key, session.SerializeToString(), payer, growth)
         else:
+            if charge:
+                session.tenant_number = command.tenant_number
             writer.put(key, session.SerializeToString())
         return int(not seen_at_ms)
+
+    def _count_result(self, session: records.SessionRecord, prefix: bytes, charge: int) -> int:
+        """Makes room for one more result, and returns by how much the charge has grown."""
+        if session.results < RESULTS_KEPT:
+            session.results += 1
+        else:
+            session.floor = self._forget_oldest(prefix, session.floor)
+        if charge:
+            session.result_bytes.append(charge)
+            if len(session.result_bytes) > RESULTS_KEPT:
+                return charge - session.result_bytes.pop(0)
+        return charge
 
     def _forget_oldest(self, prefix: bytes, floor: int) -> int:
         """Returns the new floor. All results lie above the old one, usually without a gap."""
         if self._writer.delete(prefix + (floor + 1).to_bytes(8)) is not None:
             return floor + 1
-        oldest, _ = next(self._writer.scan(prefix))
+        oldest, _ = next(self._writer.scan(prefix, (1).to_bytes(8)))
         self._writer.delete(oldest)
         return max(floor, int.from_bytes(oldest[-8:]))
 
+    def is_none_due(self, sessions: int, now_ms: int) -> bool:
+        """Returns whether `expire` is known to have nothing to do."""
+        return now_ms < self._none_due_until_ms and sessions <= SESSIONS_MAX
+
     def expire(self, sessions: int, now_ms: int) -> int:
         """Forgets some sessions that are due. `sessions`: how many there are. Returns how many."""
-        if now_ms < self._none_due_until_ms and sessions <= SESSIONS_MAX:
+        if self.is_none_due(sessions, now_ms):
             return 0
         gone = 0
         due: list[tuple[int, bytes]] = []

@@ -13,7 +13,6 @@ import struct
 import sys
 from collections.abc import Iterator
 from itertools import islice
-from operator import add
 from zlib import adler32, crc32
 
 import lmdb
@@ -41,7 +40,8 @@ LMDB_DAMAGE = (
 )
 EXIT_ROW_DAMAGED = 3
 EXIT_FILE_DAMAGED = 4
-_SESSION_RESULTS = ord("C")
+_UNCOUNTED = (APPLIED, b"C")
+"""The applied position and the results of sessions have no fingerprint."""
 _ROWS_PER_STEP = 10_000
 
 
@@ -78,7 +78,7 @@ def fingerprint(key: bytes, value: bytes) -> int:
     protobuf writes a map's entries in any order. Releases word the results of commands differently,
     and members apply entries in different batches, so those rows do not count.
     """
-    if key == APPLIED or key[0] == _SESSION_RESULTS:
+    if key.startswith(_UNCOUNTED):
         return 0
     return (crc32(key) | 1) * ((len(value) + 1) << 16 | adler32(value) & 0xFFFF)
 
@@ -110,21 +110,11 @@ def checksum_of(key: bytes, row: bytes | None) -> int:
 def encode_all(
     data_key: holdfast_native.EncryptionKey | None, keys: list[bytes], values: list[bytes]
 ) -> tuple[list[bytes], int, int]:
-    """Returns the stored rows, the sum of their checksums, and the sum of their fingerprints.
-
-    Every change passes through here, so it repeats `checksums` and `fingerprint` without calls.
-    """
+    """Returns the stored rows, the sum of their checksums, and the sum of their fingerprints."""
     stored = values
     if data_key is not None:
         stored = [encrypted(data_key, *row) for row in zip(keys, values, strict=True)]
-    of_keys = list(map(crc32, keys))
-    of_values = list(map(crc32, stored, of_keys))
-    fingerprint_sum = 0
-    for key, value, of_key in zip(keys, values, of_keys, strict=True):
-        if key[0] != _SESSION_RESULTS and key != APPLIED:
-            fingerprint_sum += (of_key | 1) * ((len(value) + 1) << 16 | adler32(value) & 0xFFFF)
-    rows = list(map(add, stored, map(CHECKSUMS.pack, of_keys, of_values)))
-    return rows, (sum(of_keys) << 32) + sum(of_values), fingerprint_sum
+    return holdfast_native.encode_rows(keys, values, stored, _UNCOUNTED)
 
 
 def totals_row(checksum_sum: int, fingerprint_sum: int) -> bytes:

@@ -22,6 +22,7 @@ mod rdma;
 mod rdma_memory;
 mod rdma_ports;
 mod region;
+mod rows;
 mod segments;
 mod tls;
 
@@ -83,6 +84,8 @@ mod _native {
     use crate::rdma_ports::{RdmaResolver, rdma_devices, rdma_ports};
     #[pymodule_export]
     use crate::region::Region;
+    #[pymodule_export]
+    use crate::rows::{encode_rows, encode_small_files};
     #[pymodule_export]
     use crate::segments::Segments;
     #[pymodule_export]

@@ -107,8 +107,32 @@ class RandomLog(MachineRig):
             self.apply(update_tenant=request)
         elif draw < 0.1 and self.commands[-1].HasField("write_files"):
             self.raw(self.commands[-1])
+        elif draw < 0.14:
+            self._small_puts(tenant)
         else:
             self._write(tenant)
+
+    def _small_puts(self, tenant):
+        """Several clients put one file each, mostly into one volume."""
+        choice, chance = self.random.choice, self.random.random
+        volume = choice(self.volumes[tenant][:1] * 3 + self.volumes[tenant])
+        for _ in range(12):
+            self.now_ms += choice([0, 0, 1, -1])
+            client = b"small%d" % self.random.randrange(20)
+            self.sequences[client] = sequence = self.sequences.get(client, 0) + (chance() < 0.95)
+            put = Kind(kind=Kind.PUT, volume=volume + (chance() < 0.05), if_absent=True)
+            put.path = f"{self._path()}-{self.random.randrange(30)}"
+            put.inline = self.random.randbytes(choice([0, 5, 200]))
+            key = choice(self.keys[tenant]) if chance() < 0.3 else ""
+            owner = tenant if chance() < 0.95 else 3 - tenant
+            principal = records.Principal(tenant_number=owner, access_key=key)
+            files = records.WriteFiles(principal=principal, operations=[put], grace_ms=1000)
+            files.store_full = chance() < 0.03
+            command = records.Command(version=8, client_id=client, sequence=sequence)
+            command.MergeFrom(records.Command(stamped_at_ms=self.now_ms, write_files=files))
+            command.tenant_number, command.share_bytes = owner, 1 << 30
+            command.is_only_open = client != b"small0"
+            self.raw(command)
 
     def _write(self, tenant):
         choice, chance = self.random.choice, self.random.random
@@ -134,6 +158,7 @@ class RandomLog(MachineRig):
             stamped_at_ms=self.now_ms,
             tenant_number=choice([tenant] * 9 + [0]),
             share_bytes=1 << 30,
+            is_only_open=client != b"one" and chance() < 0.8,
             write_files=batch,
         )
         for result in self.raw(command).batch.results:

@@ -118,6 +118,7 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     results, count, audit = reply.results, len(messages), None
     gate = SharingGate(batch) if batch.change.hot.is_site else None
     tries = _SHORT_PATH_TRIES if gate is None else 0
+    batch.change.is_result_plain = gate is None
     while (done := len(results)) < count and (not done or batch.work <= _WORK_MAX):
         if tries and (puts := small_puts(messages, done)) is not None:
             add_small_files(batch, puts, reply, _WORK_MAX)
@@ -135,7 +136,10 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
             if gate is not None:
                 gate.note_failure(message.volume, error)
             set_error(result, error)
+            batch.change.is_result_plain = False
         else:
+            if result.appended:
+                batch.change.is_result_plain = False
             if batch.is_audited and declared.is_audited:
                 audit = audit or BatchAudit(batch, command.caller)
                 copy_paths_back(operation, message)

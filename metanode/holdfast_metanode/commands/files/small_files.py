@@ -11,11 +11,14 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import INLINE_BYTES_MAX, PATH_BYTES_MAX
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.commands.files.operations import SmallPuts
+from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.editor import Editor, new_inode
+from holdfast_metanode.state.namespace.editor import Editor
 from holdfast_metanode.state.namespace.entries import short_entry_key
-from holdfast_metanode.state.namespace.tree import FILE, inode_key
+from holdfast_metanode.state.namespace.rows import INODE
 from holdfast_metanode.state.rights import EVERY_PATH
+from holdfast_metanode.store.interface import Reader
+from holdfast_native import encode_small_files
 from holdfast_proto import namespace_pb2 as ns
 
 _ROWS_BYTES_MAX = 8192
@@ -27,77 +30,100 @@ def add_small_files(batch: Batch, puts: SmallPuts, results: ns.BatchResults, wor
 
     It stops once the batch's work exceeds `work_max`.
     """
-    count_max = puts.count_max
-    if not batch.has_room_for(count_max * _ROWS_BYTES_MAX):
+    if (found := begin_small_files(batch, puts, puts.count_max)) is None:
         return
+    (files, prefixes), now_ms = found, batch.now_ms
+    tree, add = files.editor.tree, files.add
+    lookups_max = tree.lookups + (work_max - batch.work) // files.editor.work_per_lookup
+    for path, content in puts.files:
+        if tree.lookups > lookups_max or not path.startswith(prefixes):
+            break
+        if not add(path, content, now_ms):
+            break
+    results.MergeFromString(b"".join(files.save()))
+
+
+def begin_small_files(
+    batch: Batch, puts: SmallPuts, count_max: int
+) -> tuple[SmallFiles, tuple[str, ...]] | None:
+    """Returns None unless the volume takes that many, and otherwise the caller's prefixes too."""
+    if not batch.has_room_for(count_max * _ROWS_BYTES_MAX):
+        return None
     try:
-        prefixes = _permitted_prefixes(batch, puts.volume)
+        prefixes = permitted_prefixes(batch.caller, batch.writer, puts.volume)
         # A put that the key may not make must not open the volume.
         if not puts.first_path.startswith(prefixes):
-            return
+            return None
         editor = batch.editor(puts.volume)
         catalog.check_quotas(editor.volume, editor.usage, count_max * INLINE_BYTES_MAX, count_max)
     except HoldfastError:
-        return
-    if not (editor.volume.versioning or batch.is_audited):
-        lookups_max = editor.tree.lookups + (work_max - batch.work) // editor.work_per_lookup
-        _add(editor, puts, prefixes, results, lookups_max)
+        return None
+    return None if editor.volume.versioning or batch.is_audited else (SmallFiles(editor), prefixes)
 
 
-def _permitted_prefixes(batch: Batch, volume_id: int) -> tuple[str, ...]:
+def permitted_prefixes(caller: Caller, reader: Reader, volume_id: int) -> tuple[str, ...]:
     """A key with rules has further checks to pass where it may only create."""
-    key = batch.caller.key
-    if key is None:
+    if caller.key is None:
         return EVERY_PATH
-    rights = batch.caller.rights_in_id(batch.writer, volume_id)
-    return rights.prefixes(Action.WRITE if key.scope.rules else Action.CREATE)
+    rights = caller.rights_in_id(reader, volume_id)
+    return rights.prefixes(Action.WRITE if caller.key.scope.rules else Action.CREATE)
 
 
-def _add(
-    editor: Editor,
-    puts: SmallPuts,
-    prefixes: tuple[str, ...],
-    results: ns.BatchResults,
-    lookups_max: int,
-) -> None:
-    tree, rows, add_result = editor.tree, editor.rows, results.results.add
-    inode = new_inode(FILE, editor.now_ms)
-    inode.stored_at_ms = editor.now_ms
-    number, nbytes = editor.volume.inode_last, 0
-    inodes: dict[bytes, bytes] = {}
-    changes: list[tuple[str, int, int, str]] = []
-    directory, directory_path, parent = None, None, None
-    for (text, content), etag in zip(puts.files, editor.log.next_etags(), strict=False):
-        path, size, lookups = text.encode(), len(content), tree.lookups
+class SmallFiles:
+    """Gathers new files of one volume. Nothing else may use its editor before `save`."""
+
+    def __init__(self, editor: Editor) -> None:
+        self.editor = editor
+        self._files: list[tuple[str, bytes, int]] = []
+        self._entries: dict[bytes, bytes] = {}
+        self._inode_last = editor.volume.inode_last
+        self._directories: dict[int, list[int]] = {}
+        """By inode number: how many entries it gets, and the time of the last."""
+        self._directory: tuple[bytes | None, int | None] = (None, None)
+
+    def add(self, text: str, content: bytes, now_ms: int) -> bool:
+        """Returns False, and does nothing, if the put needs the general path."""
+        path, tree = text.encode(), self.editor.tree
         cut = path.rfind(b"/") + 1
-        if lookups > lookups_max or size > INLINE_BYTES_MAX or not text.startswith(prefixes):
-            break
-        if not cut < len(path) <= PATH_BYTES_MAX or 0 in path:
-            break
+        if len(content) > INLINE_BYTES_MAX or not cut < len(path) <= PATH_BYTES_MAX or 0 in path:
+            return False
+        directory_path, parent = self._directory
         if path[:cut] != directory_path:
-            directory, directory_path = None, path[:cut]
-            parent = tree.directory(directory_path)
+            lookups = tree.lookups
+            if (parent := tree.directory(path[:cut])) is None:
+                tree.lookups = lookups  # `put` will repeat the search, and count it.
+            self._directory = (path[:cut], parent)
         if parent is None:
-            tree.lookups = lookups  # `put` will repeat the search, and count it.
-            break
+            return False
         key = short_entry_key(parent, path[cut:])
-        if key is None or rows.get(key) is not None:
-            break
-        if directory is None:
-            directory = editor.changed_directory(parent)
-        directory.size += 1
+        if key is None or key in self._entries or tree.rows.get(key) is not None:
+            return False
+        if (growth := self._directories.get(parent)) is None:
+            self.editor.changed_directory(parent)
+            growth = self._directories[parent] = [0, 0]
+        growth[0] += 1
+        growth[1] = now_ms
         tree.lookups += 1
-        number, nbytes = number + 1, nbytes + size
-        rows.put(key, number.to_bytes(8))
-        inode.size, inode.etag, inode.inline = size, etag, b""
-        entry = add_result().entry
-        entry.path, entry.number = text, number
-        entry.inode.CopyFrom(inode)
-        inode.inline = content
-        inodes[inode_key(number)] = inode.SerializeToString()
-        changes.append((text, number, size, etag))
-    if changes:
-        rows.put_all(inodes)
-        editor.log.append_puts(changes)
-        editor.volume.inode_last = number
-        editor.count(nbytes, len(changes))
+        self._inode_last += 1
+        self._entries[key] = self._inode_last.to_bytes(8)
+        self._files.append((text, content, now_ms))
+        return True
+
+    def save(self) -> list[bytes]:
+        """Writes the rows, and returns a serialized `BatchResults` for each file."""
+        if not (files := self._files):
+            return []
+        editor, volume = self.editor, self.editor.volume
+        inodes, changes, results = encode_small_files(
+            volume.id, files, (INODE, volume.inode_last), (editor.log.prefix, volume.position)
+        )
+        editor.rows.put_all(self._entries)
+        editor.rows.put_all(inodes)
+        editor.writer.put_all(changes)
+        for number, (count, now_ms) in self._directories.items():
+            directory = editor.tree.unsaved[number]
+            directory.size += count
+            directory.mtime_ns = directory.ctime_ns = now_ms * 1_000_000
+        volume.inode_last, volume.position = self._inode_last, volume.position + len(files)
+        editor.count(sum([len(content) for _, content, _ in files]), len(files))
+        return results

@@ -90,6 +90,8 @@ class Ledger:
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
         self.get, self.scan, self.scan_backwards = writer.get, writer.scan, writer.scan_backwards
+        self.put_companion = writer.put
+        """As `put`, for a table whose rows are charged with those of another."""
         census = census_of(writer)
         self.is_active = census is not None
         """Whether the cluster keeps accounts."""
@@ -139,12 +141,11 @@ class Ledger:
 
     def put_all(self, values: dict[bytes, bytes]) -> dict[bytes, bytes]:
         """See `Writer.put_all`."""
-        if len(values) < 2 or not (self._is_complete and _is_one_layer(values)):
+        if not (values and self._is_complete and _is_one_layer(values)):
             found = {key: self.put(key, value) for key, value in values.items()}
             return {key: value for key, value in found.items() if value is not None}
         previous = self._writer.put_all(values)
-        nbytes = sum(map(_layer_row_bytes, values, values.values()))
-        nbytes -= sum(map(_layer_row_bytes, previous, previous.values()))
+        nbytes = owners.plain_rows_bytes(values) - owners.plain_rows_bytes(previous)
         _add(self._unsettled.id_bytes, tables.u64_of(next(iter(values))), nbytes)
         self._unsettled.limited_bytes += nbytes
         return previous

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import lru_cache
+from operator import add
 from typing import NamedTuple
 
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
@@ -46,7 +47,8 @@ def _id_at(offset: int, *, keeps_id: bool = True) -> Rule:
 
 
 def _session_bytes(value: bytes) -> int:
-    return 2 * _COMPANION_BYTES + sum(records.SessionRecord.FromString(value).result_bytes)
+    session = records.SessionRecord.FromString(value)
+    return 2 * _COMPANION_BYTES + sum(session.result_bytes) + session.only_result_bytes
 
 
 _ACCESS_KEY = Rule(lambda _, value: records.AccessKeyRecord.FromString(value).tenant_number)
@@ -155,6 +157,16 @@ def row_bytes(rule: Rule, key: bytes, value: bytes) -> int:
     if nbytes > _PAGE_BYTES // 2:
         nbytes += -nbytes % _PAGE_BYTES
     return nbytes + rule.extra_bytes(value) if rule.extra_bytes else nbytes
+
+
+def plain_rows_bytes(rows: dict[bytes, bytes]) -> int:
+    """Returns the sum of `row_bytes` for rows whose rule has no extra bytes."""
+    sizes = list(map(add, map(len, rows), map(len, rows.values())))
+    nbytes, large = sum(sizes) + _ROW_OVERHEAD_BYTES * len(sizes), _PAGE_BYTES // 2
+    if max(sizes, default=0) + _ROW_OVERHEAD_BYTES > large:
+        whole = (size + _ROW_OVERHEAD_BYTES for size in sizes)
+        nbytes += sum(-size % _PAGE_BYTES for size in whole if size > large)
+    return nbytes
 
 
 def slice_bytes(value: bytes) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import count as count_from
 
 from holdfast_kvstore.errors import Expired, InvalidArgument
 from holdfast_kvstore.triggers import BACKLOG_MAX
@@ -20,7 +19,7 @@ class ChangeLog:
         self._writer = writer
         self._volume = volume
         self.now_ms = now_ms
-        self._prefix = rows_prefix(volume.private_rows) + CHANGE
+        self.prefix = rows_prefix(volume.private_rows) + CHANGE
         self.origin = 0
         """Is recorded with the next changes."""
         self.hops = 0
@@ -40,21 +39,7 @@ class ChangeLog:
             record.path, record.inode = node.path.decode(), node.number
             if kind != "delete":
                 record.etag, record.size = node.inode.etag, size_of(node.inode)
-        self._writer.put(self._prefix + position.to_bytes(8, "big"), record.SerializeToString())
-
-    def next_etags(self) -> Iterator[str]:
-        """Yields what `next_etag` returns now, and after each further change."""
-        return map(f"{self._volume.id:x}-%x".__mod__, count_from(self._volume.position + 1))
-
-    def append_puts(self, files: list[tuple[str, int, int, str]]) -> None:
-        """Records puts without origin or hops, from their paths, inode numbers, sizes and ETags."""
-        record, rows = ns.ChangeRecord(), {}
-        record.kind, record.time_ms = "put", self.now_ms
-        for position, file in enumerate(files, self._volume.position + 1):
-            record.path, record.inode, record.size, record.etag = file
-            rows[self._prefix + position.to_bytes(8)] = record.SerializeToString()
-        self._volume.position += len(files)
-        self._writer.put_all(rows)
+        self._writer.put(self.prefix + position.to_bytes(8, "big"), record.SerializeToString())
 
     def trim(self, rows_max: int) -> None:
         """Drops up to `rows_max` changes beyond the retention limit."""
@@ -64,7 +49,7 @@ class ChangeLog:
         last = dropped_position(volume)
         for _ in range(min(rows_max, count_changes(volume, volume.position_dropped, last))):
             volume.position_dropped = next_position(volume, volume.position_dropped)
-            self._writer.delete(self._prefix + volume.position_dropped.to_bytes(8, "big"))
+            self._writer.delete(self.prefix + volume.position_dropped.to_bytes(8, "big"))
 
 
 def skip_positions(volume: ns.VolumeRecord, count: int, state_of_ms: int) -> None:

@@ -11,6 +11,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PAGE_MAX, PARTS_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.change_log import (
     changes_after,
@@ -30,6 +31,8 @@ from holdfast_metanode.state.sites.gate import check_served
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import namespace_pb2 as ns
 
+_REUSED_DIRECTORIES_MAX, _REUSED_VOLUMES_MAX, _USES_MAX = 64, 4, 256
+"""They bound the memory of what is kept for further calls."""
 _UPLOADS_PAGE_MAX = 64
 _PAGE_BYTES_MAX = 2 << 20
 
@@ -43,6 +46,17 @@ class Reads:
         self._caller = caller
         self._trees: dict[int, Tree] = {}
         self._volume_rights: dict[int, VolumeRights] = {}
+        self.is_audited = False
+        """Whether it has opened a volume whose reads are audited."""
+        self._is_reusable, self._uses = True, 0
+
+    def reuse(self) -> bool:
+        """Begins another call of the same caller in the same transaction, if that is possible."""
+        for tree in self._trees.values():
+            tree.lookups = 0
+            self._is_reusable &= len(tree.known_directories) < _REUSED_DIRECTORIES_MAX
+        self._uses += 1
+        return self._is_reusable and self._uses < _USES_MAX
 
     @property
     def work(self) -> int:
@@ -75,6 +89,9 @@ class Reads:
             rows = Rows(self._reader, stack_of(self._reader, volume.layer))
             self._trees[volume.id] = Tree(rows, volume)
             self._volume_rights[volume.id] = self._caller.rights_in(volume.name)
+            self.is_audited |= audit_level(self._reader, volume) == "all"
+            # Whether a shared volume is served depends on the time.
+            self._is_reusable &= not volume.home and len(self._trees) < _REUSED_VOLUMES_MAX
         return self._trees[volume.id]
 
     def _rights(self, operation: ns.ReadOperation) -> VolumeRights:

@@ -1,0 +1,44 @@
+//! Encodes the rows of the metadata store that every write produces.
+//!
+//! docs/reference/formats.md, "Metadata", draws them. The metadata node has the general forms in
+//! Python, and its tests compare the two.
+
+mod small_file;
+
+pub use small_file::{EncodedFile, SmallFile};
+
+const ADLER_MODULUS: u64 = 65_521;
+
+/// The checksums that follow a stored value: the CRC-32 of the key, and that of key and value.
+#[must_use]
+pub fn checksums(key: &[u8], stored: &[u8]) -> u64 {
+    let of_key = crc32fast::hash(key);
+    let mut hasher = crc32fast::Hasher::new_with_initial(of_key);
+    hasher.update(stored);
+    u64::from(of_key) << 32 | u64::from(hasher.finalize())
+}
+
+/// A row's part of the store's fingerprint, from its [`checksums`] and its plain value.
+#[must_use]
+pub fn fingerprint(checksums: u64, value: &[u8]) -> u64 {
+    let byte_sum = 1 + value.iter().map(|byte| u64::from(*byte)).sum::<u64>();
+    let of_value = ((value.len() as u64 + 1) << 16) | (byte_sum % ADLER_MODULUS);
+    (checksums >> 32 | 1).wrapping_mul(of_value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_second_checksum_continues_the_first() {
+        assert_eq!(checksums(b"1234", b"56789"), 0x9be3_e0a3_cbf4_3926);
+    }
+
+    #[test]
+    fn a_fingerprint_ignores_the_order_of_bytes_but_not_their_number() {
+        let row = checksums(b"key", b"");
+        assert_eq!(fingerprint(row, b"ab"), fingerprint(row, b"ba"));
+        assert_ne!(fingerprint(row, b"ab"), fingerprint(row, b"ab\0"));
+    }
+}
