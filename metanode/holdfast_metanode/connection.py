@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 
@@ -26,3 +26,5 @@ class Connection:
     """The holder of a tenant's key, as `services.callers` has found and keeps it."""
     origin: tuple[object, bytes] = (None, b"")
     """What the commands of its writes say of their sender, and what that was made from."""
+    on_request: Callable[[bytes], None] | None = None
+    """A handler of a stream may set it, to take further framed requests without its task."""

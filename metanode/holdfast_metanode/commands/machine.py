@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from holdfast_kvstore.errors import (
     FailedPrecondition,
@@ -47,8 +46,7 @@ _LARGE_RESULT_BYTES = 256 << 10
 _FINGERPRINTS_KEPT = 16_384
 
 
-@dataclass(frozen=True, slots=True)
-class Applied:
+class Applied(NamedTuple):
     """One committed entry, for `StateMachine.apply`."""
 
     index: int

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
 import structlog
@@ -176,7 +176,7 @@ class RaftHost:
         age_ms = self._clock.monotonic_ms() - role_status.at_ms
         if age_ms < self._election_ms or self._is_only_voter():
             return role_status
-        return replace(role_status, role="follower", leader=None)
+        return role_status._replace(role="follower", leader=None)
 
     def _is_only_voter(self) -> bool:
         configuration = self.status.configuration
@@ -218,7 +218,6 @@ class RaftHost:
         now_ms = self._clock.monotonic_ms()
         if self._outbox.due_ms is not None and now_ms >= self._outbox.due_ms:
             self._outbox.flush()
-        self._snapshots.consider(self._applied, now_ms)
         self._publish()
 
     def wait_ms(self) -> int:
@@ -233,7 +232,7 @@ class RaftHost:
     def end(self) -> None:
         """No turn follows: this member does not lead, and whoever waits hears that the outcome is
         unknown."""
-        self._role_status = replace(self._role_status, role="follower", leader=None)
+        self._role_status = self._role_status._replace(role="follower", leader=None)
         self._lease.forfeit(self._core.term)
         self._outcomes.extend(self._entries.end())
         self._outcomes.extend(self._reads.end())
@@ -347,6 +346,7 @@ class RaftHost:
         self._outcomes.extend(self._entries.expire(now_ms))
         self._outcomes.extend(self._reads.expire(now_ms))
         self._snapshots.tick(now_ms)
+        self._snapshots.consider(self._applied, now_ms)
         self.status = self._core.status()
         self._outbox.choose_majority(self.status)
         if self._core.is_leader and self._are_members_current and self._config.lease_reads:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.raft.requests import Done
@@ -61,8 +61,7 @@ class Jobs(Protocol):
         """`work` catches its errors and tells its outcome by itself."""
 
 
-@dataclass(frozen=True, slots=True)
-class RoleStatus:
+class RoleStatus(NamedTuple):
     """Where a member stands, published after every turn."""
 
     role: str = "follower"
@@ -79,7 +78,7 @@ class RoleStatus:
         return self.role == "leader"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class TurnReport:
     """What one turn of the host has to tell its callers."""
 

@@ -14,7 +14,7 @@ Done = Callable[[bytes | HoldfastError], None]
 MemberStep = tuple[Literal["add_voter", "add_learner", "remove"], int]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Proposal:
     """Append a command, tell when it is applied here."""
 
@@ -26,7 +26,7 @@ class Proposal:
     """Whether it is a `write_files`, which may share a command with others."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Read:
     """Tell when everything that was acknowledged before this is applied here."""
 
@@ -51,7 +51,7 @@ class LeaderTransfer:
     done: Done
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Received:
     """Messages of other members, serialised."""
 

@@ -45,6 +45,23 @@ class FramedServer:
         self.connections: set[FramedConnection] = set()
         self.stranger_bytes = 0
         self.reply_kind = Kind.REPLY
+        self.unary_calls = 0
+        self._replies: list[tuple[asyncio.Transport, bytes]] = []
+
+    def reply(self, transport: asyncio.Transport, data: bytes) -> None:
+        """Sends the replies of one turn of the loop together. A caller on the same machine takes
+        the processor and its caches when it wakes, which makes the other calls much slower."""
+        if self.unary_calls and not self._replies:
+            asyncio.get_running_loop().call_soon(self._send_replies)
+        self._replies.append((transport, data))
+        if not self.unary_calls:
+            self._send_replies()
+
+    def _send_replies(self) -> None:
+        replies, self._replies = self._replies, []
+        for transport, data in replies:
+            if not transport.is_closing():
+                transport.write(data)
 
     async def run(self) -> None:
         """Ends what is overdue and measures this thread's load, until it is cancelled."""
@@ -61,6 +78,7 @@ class FramedServer:
         """Lets unary calls end within `grace_s`, and closes every connection."""
         if calls := [it.task for it in self.connections if it.task and not it.is_streaming]:
             await asyncio.wait(calls, timeout=grace_s)
+        self._send_replies()
         tasks = [it.task for it in self.connections if it.task]
         for connection in list(self.connections):
             connection.abort()
@@ -99,8 +117,7 @@ class FramedConnection(asyncio.Protocol):
     def abort(self) -> None:
         """Closes the connection, and cancels its call."""
         self._transport.abort()
-        if self.task is not None:
-            self.task.cancel()
+        self._cancel_call()
 
     # ------------------------------------------------------------------------ asyncio.Protocol
 
@@ -113,8 +130,7 @@ class FramedConnection(asyncio.Protocol):
         """See `asyncio.Protocol`."""
         self._server.connections.discard(self)
         self._discard_input()
-        if self.task is not None:
-            self.task.cancel()
+        self._cancel_call()
         if not self.lost.done():
             self.lost.set_result(None)
 
@@ -139,14 +155,15 @@ class FramedConnection(asyncio.Protocol):
             if self._stranger_bytes or not self._context.is_authenticated:
                 self._count_stranger_bytes()
         except HoldfastError as error:
-            if self.task is not None:
-                self.task.cancel()
+            self._cancel_call()
             self._refuse(error)
 
     # ------------------------------------------------------------------------ frames
 
     def _take(self, kind: Kind, body: bytes) -> None:
-        if kind is Kind.RAFT and self._requests is not None:
+        if kind is Kind.RAFT and self._context.on_request is not None:
+            self._context.on_request(body)
+        elif kind is Kind.RAFT and self._requests is not None:
             self._requests.append(body)
             if self._arrived is not None and not self._arrived.done():
                 self._arrived.set_result(None)
@@ -189,7 +206,18 @@ class FramedConnection(asyncio.Protocol):
         self.is_streaming = route.sends_stream or route.receives_stream
         if route.receives_stream:
             self._requests, self._until_s = deque(), math.inf  # TCP notices a lost member.
+        self._server.unary_calls += not self.is_streaming
         self.task = self._loop.create_task(self._run(route, body))
+
+    def _end_call(self) -> None:
+        if self.task is not None:
+            self.task = None
+            self._server.unary_calls -= not self.is_streaming
+
+    def _cancel_call(self) -> None:
+        if self.task is not None:
+            self.task.cancel()
+            self._end_call()  # A task that has not begun runs no code.
 
     async def _run(self, route: Route, body: bytes) -> None:
         dispatcher, context = self._server.dispatcher, self._context
@@ -207,10 +235,10 @@ class FramedConnection(asyncio.Protocol):
                 return
             data = frames.error_frame(error)
         finally:
-            self.task = None
+            self._end_call()
         if context.has_tenant_key:
             self._parser.body_bytes_max = _TENANT_FRAME_BYTES_MAX
-        self._write(data)
+        self._server.reply(self._transport, data)
         self._until_s = monotonic() + frames.IDLE_S_MAX
 
     async def _stream(self, route: Route, body: bytes) -> bytes:

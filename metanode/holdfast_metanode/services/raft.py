@@ -8,7 +8,16 @@ import zlib
 from collections.abc import AsyncIterator
 from typing import Any
 
-from holdfast_kvstore.errors import Busy, FailedPrecondition, Unavailable, WrongCluster, WrongNode
+from google.protobuf.message import DecodeError
+
+from holdfast_kvstore.errors import (
+    Busy,
+    FailedPrecondition,
+    InvalidArgument,
+    Unavailable,
+    WrongCluster,
+    WrongNode,
+)
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.comparison import report_state
 from holdfast_metanode.cluster.context import MemberContext
@@ -30,20 +39,30 @@ class RaftService(RaftServicer):
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
+        self._own_id = b""
 
     @not_audited
     async def Exchange(
         self, request_iterator: AsyncIterator[meta.RaftBatch], context: Any
     ) -> meta.RaftDone:
-        own = self._cluster_id()
+        # A connection stays with one process, so one batch with both ids settles them.
         async for batch in request_iterator:
-            own = own or self._cluster_id()
+            own = self._own_id = self._own_id or self._cluster_id()
             # Before the cluster is bootstrapped its members have no id yet.
             if own and batch.cluster_id and batch.cluster_id != own:
                 raise WrongCluster(batch.cluster_id.hex(), own.hex())
             self._check_recipient(batch)
-            self._member.host.submit(Received(list(batch.messages)))
+            self._member.host.submit(Received(batch.messages))
+            if own and batch.cluster_id and batch.messages:
+                context.on_request = self._receive
         return meta.RaftDone()
+
+    def _receive(self, body: bytes) -> None:
+        try:
+            batch = meta.RaftBatch.FromString(body)
+        except DecodeError as error:
+            raise InvalidArgument(f"cannot parse the batch of raft messages: {error}") from None
+        self._member.host.submit(Received(batch.messages))
 
     def _check_recipient(self, batch: meta.RaftBatch) -> None:
         """Ends a stream that is meant for a member that listened here before: then its sender looks
