@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any
 
 from holdfast_kvstore.errors import (
     FailedPrecondition,
@@ -46,7 +47,8 @@ _LARGE_RESULT_BYTES = 256 << 10
 _FINGERPRINTS_KEPT = 16_384
 
 
-class Applied(NamedTuple):
+@dataclass(slots=True)
+class Applied:
     """One committed entry, for `StateMachine.apply`."""
 
     index: int

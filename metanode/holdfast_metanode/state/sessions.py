@@ -143,7 +143,12 @@ class Sessions:
         return max(floor, int.from_bytes(oldest[-8:]))
 
     def is_none_due(self, sessions: int, now_ms: int) -> bool:
-        """Returns whether `expire` is known to have nothing to do."""
+        """Returns whether `expire` has nothing to do. What is cached only saves the search."""
+        if now_ms >= self._none_due_until_ms:
+            if (first := next(self._writer.scan(tables.SESSION_ORDER), None)) is None:
+                return sessions <= SESSIONS_MAX
+            oldest_ms = min(now_ms, tables.u64_of(first[0]))
+            self._none_due_until_ms = oldest_ms + LIFE_MS + _SEEN_STEP_MS + 1
         return now_ms < self._none_due_until_ms and sessions <= SESSIONS_MAX
 
     def expire(self, sessions: int, now_ms: int) -> int:
@@ -158,7 +163,6 @@ class Sessions:
             if len(due) >= _EXPIRED_PER_COMMAND_MAX or (
                 not full and now_ms - seen_at_ms <= LIFE_MS + _SEEN_STEP_MS
             ):
-                self._none_due_until_ms = min(seen_at_ms, now_ms) + LIFE_MS
                 break
             due.append((seen_at_ms, key[9:]))
         for seen_at_ms, client_id in due:

@@ -12,6 +12,7 @@ from holdfast_metanode.commands.machine import CHANGE_LOG, Applied, StateMachine
 from holdfast_metanode.commands.registry import level_of
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.accounting import owners
+from holdfast_metanode.state.namespace import editor
 from holdfast_metanode.store import LmdbStore, MemoryStore
 from holdfast_metanode.store.applied import APPLIED
 from holdfast_proto import command_pb2 as records
@@ -75,7 +76,8 @@ def check_replay(log, store, commands, **options):
         assert writer.fingerprint == log.machine.fingerprints[-1][1]
 
 
-def test_groups_give_the_results_and_rows_of_single_entries(log, tmp_path):
+@pytest.mark.parametrize("reopens", [False, True])
+def test_groups_give_the_results_and_rows_of_single_entries(log, tmp_path, reopens):
     commands, draw = [], random.Random(1)
     for is_write, run in groupby(log.commands, lambda it: it.HasField("write_files")):
         left = list(run)
@@ -85,7 +87,7 @@ def test_groups_give_the_results_and_rows_of_single_entries(log, tmp_path):
             del left[:count]
         commands += left
     with closing(LmdbStore(tmp_path, 1 << 28)) as store:
-        check_replay(log, store, commands)
+        check_replay(log, store, commands, reopens=reopens)
         store.verify()
         with store.read() as reader:
             check_accounts(reader)
@@ -108,6 +110,23 @@ def part(log, kind, path, client=b"c"):
     operation = Kind(kind=kind, volume=log.volumes[1][0], path=path)
     files = records.WriteFiles(principal=records.Principal(tenant_number=1), operations=[operation])
     return records.Command(client_id=client, sequence=1, tenant_number=1, write_files=files)
+
+
+def test_a_restart_does_not_change_how_far_a_group_trims_a_long_change_log(monkeypatch):
+    monkeypatch.setattr(editor, "_TRIMMED_CHANGES_MAX", 8)
+    log = RandomLog(0, levels.RECOVERY)
+    log._manage(1, "update", name="plain", changes_kept=1000)
+    for number in range(100):
+        log.raw(part(log, Kind.PUT, f"old-{number}", b"old-%d" % number))
+    log._manage(1, "update", name="plain", changes_kept=1)
+    log.raw(part(log, Kind.PUT, "warm", b"warm"))
+    log.raw(group_of([part(log, Kind.PUT, f"new-{n}", b"new-%d" % n) for n in range(4)]))
+    store = MemoryStore()
+    machine = StateMachine(store)
+    machine.start_at(1, 1, b"")
+    for index, command in enumerate(log.commands, 2):
+        StateMachine(store).apply([Applied(index, 1, command.SerializeToString())])
+    assert rows_of(store) == rows_of(log.store)
 
 
 def test_a_bug_in_one_part_undoes_only_that_part(monkeypatch):

@@ -161,7 +161,7 @@ def row_bytes(rule: Rule, key: bytes, value: bytes) -> int:
 
 def plain_rows_bytes(rows: dict[bytes, bytes]) -> int:
     """Returns the sum of `row_bytes` for rows whose rule has no extra bytes."""
-    sizes = list(map(add, map(len, rows), map(len, rows.values())))
+    sizes: list[int] = list(map(add, map(len, rows), map(len, rows.values())))
     nbytes, large = sum(sizes) + _ROW_OVERHEAD_BYTES * len(sizes), _PAGE_BYTES // 2
     if max(sizes, default=0) + _ROW_OVERHEAD_BYTES > large:
         whole = (size + _ROW_OVERHEAD_BYTES for size in sizes)

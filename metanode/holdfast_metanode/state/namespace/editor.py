@@ -73,13 +73,12 @@ class Editor:
         self.tree = Tree(self.rows, volume)
         self.log = ChangeLog(writer, volume, now_ms)
         self.work_per_lookup = 1 + self.rows.depth // 8
-        self._commands = 1
+        self._first_position = volume.position
 
     def begin_command(self, now_ms: int) -> None:
         """Goes on with the next command, whose work is counted as with a new editor."""
         self.now_ms = self.log.now_ms = now_ms
         self.tree.lookups, self.tree.known_directories = 0, {b"": ROOT}
-        self._commands += 1
 
     @cached_property
     def confines_links(self) -> bool:
@@ -112,7 +111,10 @@ class Editor:
             else:
                 self.rows.put(inode_key(number), inode.SerializeToString(deterministic=True))
         self.tree.unsaved.clear()
-        self.log.trim(_TRIMMED_CHANGES_MAX * self._commands)
+        # A group may add more changes than one command can.
+        added = self.volume.position - self._first_position
+        is_many = added > _TRIMMED_CHANGES_MAX // 2 and has_level(self.writer, levels.RECOVERY)
+        self.log.trim(_TRIMMED_CHANGES_MAX + added * is_many)
         catalog.put_volume(self.writer, self.volume)
 
     # ------------------------------------------------------------------------ inodes
