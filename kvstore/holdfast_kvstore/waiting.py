@@ -8,8 +8,11 @@ the loop's other tasks. Such code must not hold a lock during a wait, or keep st
 from __future__ import annotations
 
 import asyncio
+import math
 import select
 import threading
+import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -20,6 +23,31 @@ from typing import TypeVar
 
 Result = TypeVar("Result")
 Loop = asyncio.AbstractEventLoop
+_TICK_S = 0.1
+
+
+class _Stalls:
+    """Measures for how long a loop has been blocked while it had calls."""
+
+    def __init__(self) -> None:
+        self.calls = 0
+        self._past_s = 0.0
+        self._due_s: float | None = None
+
+    @property
+    def total_s(self) -> float:
+        return self._past_s + max(0.0, time.monotonic() - (self._due_s or math.inf))
+
+    def begin_call(self) -> None:
+        self.calls += 1
+        if self._due_s is None:
+            self._tick()
+
+    def _tick(self) -> None:
+        self._past_s, self._due_s = self.total_s, None
+        if self.calls:
+            self._due_s = time.monotonic() + 2 * _TICK_S
+            asyncio.get_running_loop().call_later(_TICK_S, self._tick)
 
 
 @dataclass(slots=True)
@@ -27,6 +55,8 @@ class _Task:
     loop: Loop
     suspend: Callable[[Signal], object]
     """Returns when the signal is set."""
+    stalls: _Stalls
+    stalled_before_s: float
     is_interruptible: bool = False
     held: dict[Slots, ExitStack] = field(default_factory=dict)
 
@@ -36,6 +66,14 @@ class _Running(threading.local):
 
 
 _running = _Running()
+_stalls: weakref.WeakKeyDictionary[Loop, _Stalls] = weakref.WeakKeyDictionary()
+
+
+def monotonic() -> float:
+    """The clock for the deadlines of one call. It stands still while the call's loop is blocked."""
+    if (task := _running.task) is None:
+        return time.monotonic()
+    return time.monotonic() - (task.stalls.total_s - task.stalled_before_s)
 
 
 def current_loop() -> Loop | None:
@@ -50,7 +88,9 @@ async def on_loop(call: Callable[[], Result]) -> Result:
     """
     from greenlet import getcurrent, greenlet  # Blocking callers never load it.
 
-    task, runner = _Task(asyncio.get_running_loop(), getcurrent().switch), greenlet(call)
+    stalls = _stalls.get(loop := asyncio.get_running_loop()) or _stalls.setdefault(loop, _Stalls())
+    stalls.begin_call()
+    task, runner = _Task(loop, getcurrent().switch, stalls, stalls.total_s), greenlet(call)
     runner.gr_context = copy_context()
     cancelled: asyncio.CancelledError | None = None
     try:
@@ -71,6 +111,7 @@ async def on_loop(call: Callable[[], Result]) -> Result:
                 except asyncio.CancelledError as error:
                     cancelled = error
     finally:
+        stalls.calls -= 1
         for held in task.held.values():
             held.close()
         if cancelled is not None:

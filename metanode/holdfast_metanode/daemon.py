@@ -339,7 +339,7 @@ class Metanode:
         await self._hand_over()
         self._notifier.close()
         grace_s = self._config.member.stop_deadline_ms / 1000
-        self._appends.close()
+        self._appends.refuse("is shutting down")
         if self._server is not None:
             await self._server.stop(min(grace_s / 4, 1.0))
         await self._network.close()

@@ -13,7 +13,7 @@ import pytest
 
 import holdfast
 from holdfast_kvstore.addresses import split_address
-from holdfast_kvstore.errors import InvalidArgument, Unauthenticated, Unsupported
+from holdfast_kvstore.errors import InvalidArgument, Unauthenticated, Unavailable, Unsupported
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.frames import Kind
 from holdfast_kvstore.secret import NONCE_BYTES, Secret, load_secret, sign
@@ -240,6 +240,19 @@ def test_a_wait_without_a_change_ends_empty(local, volume):
     with Caller(addresses(local)[0], as_tenant(local)) as caller:
         result = caller.read(request)
     assert (list(result.changes), result.position) == ([], request.operations[0].position)
+
+
+def test_a_read_does_not_wait_on_at_a_member_that_has_lost_its_leader(local, volume):
+    request, address = next_change(local, 30_000), leader_address(local)
+    others = [it for it, at in zip(local.members, addresses(local), strict=True) if at != address]
+    with Caller(address, as_tenant(local)) as caller, ExitStack() as stack:
+        caller.send("Namespace/Read", request)
+        for member in others:
+            member.pause()
+            stack.callback(member.resume)
+        with pytest.raises(Unavailable, match="leader"):
+            caller.result()
+    volume.put("file", b"healed")
 
 
 def test_a_leader_that_was_paused_does_not_read_its_old_state(local, volume):

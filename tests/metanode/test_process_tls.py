@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import datetime as dt
 import ipaddress
+from contextlib import closing
 from pathlib import Path
 
 import grpc
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
+from holdfast._meta.credentials import ClusterCredential
+from holdfast_kvstore.metadata.calls import Method, TlsPems
+from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import AdminStub
 from tests.metanode.member_processes import Members, wait_until
 from tests.metanode.metadata_client import signed
+from tests.rounds import full_only
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -77,3 +82,59 @@ def test_three_members_over_tls(tmp_path: Path) -> None:
             metadata = signed(members.secret, "/holdfast.v1.Admin/Status", request)
             with pytest.raises(grpc.RpcError):
                 AdminStub(plain).Status(request, metadata=metadata, timeout=2)
+
+
+def issue(name, key, issuer, issuer_key, extension):
+    def named(text):
+        return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+
+    now, hour = dt.datetime.now(dt.UTC), dt.timedelta(hours=1)
+    builder = x509.CertificateBuilder(
+        named(issuer), named(name), key.public_key(), 1, now - hour, now + hour
+    )
+    certificate = builder.add_extension(extension, critical=False).sign(issuer_key, hashes.SHA256())
+    return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+class NotingCredential(ClusterCredential):
+    """Notes whether calls are signed for a connection, or one by one as in gRPC."""
+
+    def headers(self, method, body):
+        self.is_framed = method.endswith("Frames/Connect")
+        return super().headers(method, body)
+
+
+@pytest.mark.parametrize(
+    ("name", "key_bits", "is_framed"),
+    [
+        (x509.IPAddress(ipaddress.ip_address("127.0.0.1")), 2048, True),
+        (x509.DNSName("127.0.0.1"), 2048, False),
+        full_only(x509.IPAddress(ipaddress.ip_address("127.0.0.1")), 1024, False),
+    ],
+)
+def test_what_grpc_accepts_still_works_under_an_intermediate_ca(
+    tmp_path, name, key_bits, is_framed
+):
+    root_key, ca_key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
+    key = rsa.generate_private_key(65537, key_bits)
+    authority = issue("ca", ca_key, "root", root_key, x509.BasicConstraints(True, None))
+    plain = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    files = {
+        "ca_file": authority,
+        "certificate": issue("member", key, "ca", ca_key, x509.SubjectAlternativeName([name])),
+        "key": key.private_bytes(serialization.Encoding.PEM, *plain),
+    }
+    for setting, content in files.items():
+        (tmp_path / setting).write_bytes(content)
+    with Members(
+        tmp_path, 3, tls="\n".join(f'{it} = "{tmp_path / it}"' for it in files)
+    ) as members:
+        credential, addresses = (
+            NotingCredential(members.secret),
+            [it.address for it in members.members],
+        )
+        with closing(MetadataClient(addresses, credential, TlsPems(authority))) as client:
+            status = Method("/holdfast.v1.Admin/Status", meta.StatusReply)
+            wait_until("a leader", lambda: client.call(status, meta.StatusRequest(), 5).cluster_id)
+            client.call(status, meta.StatusRequest(), 30)
+        assert credential.is_framed or not is_framed

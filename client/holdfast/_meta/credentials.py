@@ -18,6 +18,7 @@ from holdfast_kvstore.audit import (
 from holdfast_kvstore.bearer import AUTHORIZATION
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.metadata.calls import Headers
+from holdfast_kvstore.metadata.frames import SIGNED_NAME
 from holdfast_kvstore.objects.access import ANY_TENANT
 from holdfast_kvstore.secret import (
     NONCE_BYTES,
@@ -127,7 +128,8 @@ class ClusterCredential:
     def headers(self, method: str, body: bytes) -> Headers:
         """A fresh signature; it opens this one request, once."""
         nonce = os.urandom(NONCE_BYTES)
-        text = sign(self._secret, method, body_digest(body), int(self._now_s()), nonce)
+        digest = b"" if method == SIGNED_NAME else body_digest(body)
+        text = sign(self._secret, method, digest, int(self._now_s()), nonce)
         return ((SIGNATURE_HEADER, text), *_client_address())
 
 

@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from threading import RLock
-from time import monotonic
 from typing import Generic, TypeVar
 
 from holdfast.errors import DeadlineExceeded, HoldfastError, Internal, OutcomeUnknown
@@ -14,7 +13,7 @@ from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX
 from holdfast_kvstore.reasons import ROUTES, Reason
 from holdfast_kvstore.sites import not_now
-from holdfast_kvstore.waiting import Loop, Signal, current_loop
+from holdfast_kvstore.waiting import Loop, Signal, current_loop, monotonic
 from holdfast_proto import namespace_pb2 as ns
 
 Operation = TypeVar("Operation", ns.WriteOperation, ns.ReadOperation)

@@ -17,6 +17,8 @@ from holdfast_kvstore.tls_files import each_certificate
 Reply = TypeVar("Reply", bound=Message)
 Reply_co = TypeVar("Reply_co", bound=Message, covariant=True)
 Headers = tuple[tuple[str, str], ...]
+_ONLY_SSL_REFUSES = (64, 66, 67, 68)
+"""OpenSSL's codes for an IP address that does not match, and for weak keys and digests."""
 CLOSED_MEANWHILE = "the cluster object was closed during this call"
 
 
@@ -77,6 +79,7 @@ class TlsPems:
         """Returns a context that verifies the server's certificate and host name."""
         # Python's default context refuses certificates that gRPC accepts.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # An intermediate CA is trusted too.
         for certificate in each_certificate(self.trusted):
             with suppress(ssl.SSLError):  # System bundles contain malformed ones.
                 context.load_verify_locations(cadata=certificate.decode("ascii", "ignore"))
@@ -86,3 +89,13 @@ class TlsPems:
                 file.write(self.private_key + b"\n" + self.certificate)
                 context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
         return context
+
+
+def may_grpc_accept(error: BaseException) -> bool:
+    """Returns whether a handshake has failed on a certificate that gRPC must judge for itself.
+
+    It accepts some that `ssl` does not, such as one with an IP address written as a DNS name.
+    """
+    return (
+        isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _ONLY_SSL_REFUSES
+    )

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from threading import Event
-from time import monotonic
 from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError, Message
@@ -38,7 +37,7 @@ from holdfast_kvstore.metadata.pool import Pool
 from holdfast_kvstore.randomness import RANDOM
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.tls_files import is_unknown_issuer
-from holdfast_kvstore.waiting import Signal, current_loop, in_thread
+from holdfast_kvstore.waiting import Signal, current_loop, in_thread, monotonic
 
 ATTEMPT_S = 2.0
 """The time limit of a call's first attempts at a member."""
@@ -48,6 +47,8 @@ _PAUSE_S_MIN, _PAUSE_S_MAX = 0.02, 0.5
 _CLIENT_ID_BYTES = 16
 _GRPC_S = 30.0
 """For how long a member that lacks the framed protocol is not asked for it again."""
+_GRPC_WAIT_MS_MAX = 1_000
+"""A fork must wait for every gRPC call to end."""
 _SIGNS_OF_TLS = (NEEDS_TLS, "Socket closed")
 """The second is what gRPC says, among others, of a server that uses TLS when asked without."""
 _Result = TypeVar("_Result")
@@ -204,11 +205,10 @@ class MetadataClient:
         self._pool.close()
         self._channels.close()
 
-    def _attempt(
-        self, address: str, method: Method[Reply], request: Message, end_s: float
-    ) -> Reply:
-        body, reply = request.SerializeToString(), None
+    def _attempt(self, address: str, method: Method[Reply], request: Any, end_s: float) -> Reply:
+        reply = None
         if not self._uses_grpc(address):
+            body = request.SerializeToString()
             try:
                 reply, is_busy = self._pool.call(address, method.path, body, end_s)
             except OnlyGrpcError:
@@ -217,7 +217,9 @@ class MetadataClient:
                 if is_busy and method.is_read:
                     self.members.spread_reads(monotonic())
         if reply is None:
-            timeout_s = end_s - monotonic()
+            if method.is_read:
+                request.wait_ms = min(request.wait_ms, _GRPC_WAIT_MS_MAX)
+            body, timeout_s = request.SerializeToString(), end_s - monotonic()
             reply = _blocking(partial(self._channels.call, address, method.path, body, timeout_s))
         try:
             return method.reply.FromString(reply)

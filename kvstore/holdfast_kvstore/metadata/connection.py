@@ -9,7 +9,6 @@ import ssl
 from contextlib import suppress
 from functools import partial
 from threading import RLock
-from time import monotonic
 from typing import Any
 
 from holdfast_kvstore.addresses import split_address
@@ -21,11 +20,11 @@ from holdfast_kvstore.errors import (
     Unsupported,
 )
 from holdfast_kvstore.metadata import frames
-from holdfast_kvstore.metadata.calls import Credential, Headers
+from holdfast_kvstore.metadata.calls import Credential, Headers, may_grpc_accept
 from holdfast_kvstore.metadata.frames import Kind
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.secret import SIGNATURE_HEADER
-from holdfast_kvstore.waiting import in_thread, wait_for_descriptor
+from holdfast_kvstore.waiting import in_thread, monotonic, wait_for_descriptor
 
 NEEDS_TLS = "it accepts only TLS"
 _MAY_END_CONNECTION = {
@@ -76,6 +75,8 @@ class Connection:
             if tls is not None:
                 self._shake_hands(tls, host, end_s)
         except (OSError, UnicodeError) as error:
+            if may_grpc_accept(error):
+                raise OnlyGrpcError from None
             raise self._lost(error) from None
 
     def send_call(self, credential: Credential, method: str, request: bytes, end_s: float) -> None:
@@ -183,7 +184,8 @@ class Connection:
             while (left := frames.PREFACE_BYTES - len(theirs)) and (
                 data := self._receive(left, end_s)
             ):
-                theirs += data
+                if not frames.may_be_preface(theirs := theirs + data):
+                    break
         if theirs == ours:
             return
         if theirs == frames.TLS_PREFACE:

@@ -16,9 +16,10 @@ import msgpack
 from holdfast_kvstore.errors import HoldfastError, InvalidArgument, from_wire, to_wire
 from holdfast_kvstore.text import shortened
 
-PLAIN_PREFACE = b"HFM1p"
-TLS_PREFACE = b"HFM1t"
-PREFACE_BYTES = 5
+PLAIN_PREFACE = b"HOLDFAST FRAMES/1 RAW\r\n\r\n"
+TLS_PREFACE = b"HOLDFAST FRAMES/1 TLS\r\n\r\n"
+PREFACE_BYTES = 25
+"""More than HTTP/2's, so that a proxy refuses it at once and does not wait for more."""
 SIGNED_NAME = "/holdfast.v1.Frames/Connect"
 """What the signature of a connection names in place of a method. Its digest is empty."""
 FRAME_BYTES_MAX = 64 << 20
@@ -91,6 +92,11 @@ class FrameParser:
         body = bytes(buffer[_HEAD.size : end])
         del buffer[:end]
         return kind, body
+
+
+def may_be_preface(first: bytes) -> bool:
+    """Returns whether a preface begins with these bytes."""
+    return PLAIN_PREFACE.startswith(first) or TLS_PREFACE.startswith(first)
 
 
 def frame(kind: Kind, body: bytes) -> bytes:

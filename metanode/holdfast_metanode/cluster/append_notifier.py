@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterable, Set
 
 from holdfast_kvstore.errors import Busy, Unavailable
@@ -10,45 +11,52 @@ from holdfast_kvstore.errors import Busy, Unavailable
 Partition = tuple[int, int]
 """The id of a topic, and the number of one of its partitions; or a volume's id and CHANGE_LOG."""
 _WAITING_MAX = 20_000
+"""Of one tenant."""
 
 
 class AppendNotifier:
-    """Used on the services' event loop."""
+    """Used on the event loop."""
 
     def __init__(self) -> None:
         self._events: dict[Partition, set[asyncio.Event]] = {}
-        self._waiting = 0
-        self._is_closed = False
+        self._waiting: Counter[int] = Counter()
+        self._why_not = ""
 
-    def notify(self, partitions: Iterable[Partition]) -> None:
-        """Records were appended to these partitions, and this member's state has them."""
-        for partition in partitions:
+    def notify(self, partitions: Iterable[Partition] | None) -> None:
+        """This member's state has new records in these partitions, or with None perhaps in all."""
+        for partition in self._events if partitions is None else partitions:
             for event in self._events.get(partition, ()):
                 event.set()
 
-    def close(self) -> None:
-        """Ends every wait, because the member stops."""
-        self._is_closed = True
-        self.notify(self._events)
+    def refuse(self, why: str) -> None:
+        """Makes every wait fail, so that its caller asks another member. "" allows waits again."""
+        if why and not self._why_not:
+            self.notify(None)
+        self._why_not = why
 
-    async def appended(self, partitions: Set[Partition], timeout_s: float) -> bool:
+    async def appended(self, tenant: int, partitions: Set[Partition], timeout_s: float) -> bool:
         """Waits for an append to one of the partitions. Returns False if none came in time."""
-        if self._is_closed:
-            raise Unavailable("this metadata member is shutting down: ask another one")
-        if self._waiting >= _WAITING_MAX:
-            raise Busy(f"{_WAITING_MAX} reads are already waiting at this metadata node")
+        self._check()
+        if self._waiting[tenant] >= _WAITING_MAX:
+            raise Busy(f"{_WAITING_MAX} reads of this tenant are waiting at this metadata node")
         event = asyncio.Event()
-        self._waiting += 1
+        self._waiting[tenant] += 1
         for partition in partitions:
             self._events.setdefault(partition, set()).add(event)
         try:
             async with asyncio.timeout(timeout_s):
-                return await event.wait()
+                await event.wait()
         except TimeoutError:
             return False
         finally:
-            self._waiting -= 1
+            self._waiting[tenant] -= 1
             for partition in partitions:
                 self._events[partition].remove(event)
                 if not self._events[partition]:
                     del self._events[partition]
+        self._check()
+        return True
+
+    def _check(self) -> None:
+        if self._why_not:
+            raise Unavailable(f"this metadata member {self._why_not}: ask another one")

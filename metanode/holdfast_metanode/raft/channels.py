@@ -15,15 +15,16 @@ from typing import Any
 import grpc
 import grpc.aio
 import msgpack
+import structlog
 
 from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.errors import ConfigInvalid, Corrupt, HoldfastError, Unavailable, from_wire
 from holdfast_kvstore.metadata import frames
+from holdfast_kvstore.metadata.calls import TlsPems, may_grpc_accept
 from holdfast_kvstore.reloading import Reloading
 from holdfast_kvstore.secret import NONCE_BYTES, Secret, body_digest, sign
 from holdfast_kvstore.tls_files import (
     is_signed_by,
-    only_certificates,
     read_certificates,
     read_private_key,
     server_context,
@@ -31,6 +32,7 @@ from holdfast_kvstore.tls_files import (
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.config import TlsSection
 
+_LOG = structlog.get_logger("tls")
 MESSAGE_BYTES_MAX = 64 << 20
 """Bytes of one gRPC message between members."""
 _SIGNATURE = "holdfast-signature"
@@ -98,17 +100,18 @@ class TlsFiles:
         return self.key, self.certificate
 
     @cached_property
-    def server_context(self) -> ssl.SSLContext:
-        """For the listening side of framed connections."""
-        return server_context((), self.key, self.certificate)
+    def server_context(self) -> ssl.SSLContext | None:
+        """For the listening side of framed connections. None if only gRPC accepts these files."""
+        try:
+            return server_context((), self.key, self.certificate)
+        except ConfigInvalid as error:
+            _LOG.warning("serving only gRPC, which is much slower", reason=error.message)
+            return None
 
     @cached_property
     def client_context(self) -> ssl.SSLContext:
         """For the calling side of framed connections."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # As gRPC does.
-        context.load_verify_locations(cadata=only_certificates(self.authority).decode())
-        return context
+        return TlsPems(self.authority).context()
 
     def channel_credentials(self) -> grpc.ChannelCredentials:
         """For the calling side."""
@@ -145,8 +148,11 @@ class Channels:
                     return None
                 if self._tls is not None:
                     await writer.start_tls(self._tls.current().client_context, server_hostname=host)
-            except BaseException:
+            except BaseException as error:
                 writer.transport.abort()
+                if may_grpc_accept(error):
+                    _LOG.warning("calling a member by gRPC, which is slower", reason=str(error))
+                    return None
                 raise
         writer.write(frames.headers_frame(dict(self.signed(frames.SIGNED_NAME, None))))
         return reader, writer

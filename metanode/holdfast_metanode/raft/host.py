@@ -407,8 +407,8 @@ class RaftHost:
         self._machine.install(checkpoint)
         self._snapshots.installed(checkpoint)
         self._applied, self._unapplied = snapshot.index, []
-        self._moved = True
         self._note_level()
+        self._tell(TurnReport([], True, None))
         self._outcomes.extend(self._entries.skip_to(snapshot.index))
 
     def _note_sent(self, messages: Sequence[RaftMessage]) -> None:

@@ -85,8 +85,8 @@ class TurnReport:
     outcomes: list[tuple[Done, bytes | HoldfastError]]
     cluster_changed: bool
     """Whether anything but files may have changed in the state machine."""
-    appended_to: set[tuple[int, int]]
-    """The topic id and number of each partition that has got records."""
+    appended_to: set[tuple[int, int]] | None
+    """The partitions and change logs that have grown. None after a checkpoint was installed."""
 
     def tell(self) -> None:
         """Tells each caller."""

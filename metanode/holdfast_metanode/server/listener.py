@@ -13,7 +13,12 @@ from contextlib import suppress
 import structlog
 
 from holdfast_kvstore.addresses import split_address
-from holdfast_kvstore.metadata.frames import PLAIN_PREFACE, PREFACE_BYTES, TLS_PREFACE
+from holdfast_kvstore.metadata.frames import (
+    PLAIN_PREFACE,
+    PREFACE_BYTES,
+    TLS_PREFACE,
+    may_be_preface,
+)
 from holdfast_metanode.raft.channels import tune
 from holdfast_metanode.server.framed import AUTHENTICATION_S, FramedConnection, FramedServer
 from holdfast_metanode.server.relay import Relay
@@ -69,7 +74,7 @@ class Listener:
         sockets: list[socket.socket],
         framed: FramedServer,
         relay: Relay,
-        tls: Callable[[], ssl.SSLContext] | None,
+        tls: Callable[[], ssl.SSLContext | None] | None,
     ) -> None:
         self._sockets = sockets
         self._framed = framed
@@ -142,27 +147,32 @@ class Listener:
                 if first:
                     await self._relay.run(accepted, first, peer)
                 return
-            own = PLAIN_PREFACE if self._tls is None else TLS_PREFACE
+            context = None if self._tls is None else self._tls()
+            if self._tls is not None and context is None:
+                return  # The caller falls back to gRPC.
+            own = PLAIN_PREFACE if context is None else TLS_PREFACE
             accepted.sendall(own)
             if first == own:
-                await self._serve_frames(accepted, peer)
+                await self._serve_frames(accepted, peer, context)
 
     async def _first_bytes(self, accepted: socket.socket) -> bytes:
         """Reads nothing behind the preface, so that no plain text can pass for part of TLS."""
         first = b""
-        while len(first) < PREFACE_BYTES and PLAIN_PREFACE.startswith(first):
+        while len(first) < PREFACE_BYTES and may_be_preface(first):
             if not (more := await self._loop.sock_recv(accepted, PREFACE_BYTES - len(first))):
                 return b""
             first += more
         return first
 
-    async def _serve_frames(self, accepted: socket.socket, peer: str) -> None:
+    async def _serve_frames(
+        self, accepted: socket.socket, peer: str, tls: ssl.SSLContext | None
+    ) -> None:
         connection = FramedConnection(self._framed, peer)
         transport, _ = await self._loop.connect_accepted_socket(
             lambda: connection,
             accepted,
-            ssl=self._tls() if self._tls else None,
-            ssl_handshake_timeout=AUTHENTICATION_S if self._tls else None,
+            ssl=tls,
+            ssl_handshake_timeout=AUTHENTICATION_S if tls else None,
         )
         try:
             await connection.lost

@@ -16,6 +16,8 @@ from holdfast_metanode.services.dispatcher import Dispatcher
 from holdfast_metanode.services.key_uses import KeyUses
 from holdfast_metanode.services.registry import routes_of
 
+_LOOK_S = 0.5
+
 
 class Server:
     """Binds the member's port. Raises FailedPrecondition if the address cannot be had."""
@@ -53,13 +55,25 @@ class Server:
 
     async def run(self) -> None:
         """Enforces deadlines and reports the member's health, until it is cancelled."""
-        await asyncio.gather(self._framed.run(), self._grpc.report_health(self._is_serving))
+        await asyncio.gather(
+            self._framed.run(), self._grpc.report_health(self._is_serving), self._end_vain_waits()
+        )
 
     async def stop(self, grace_s: float) -> None:
         """Lets calls end within `grace_s`, and closes every connection."""
         self._listener.stop_accepting()
         await asyncio.gather(self._framed.stop(grace_s), self._grpc.stop(grace_s))
         await self._listener.close()
+
+    async def _end_vain_waits(self) -> None:
+        """A member that no longer hears from a leader would never learn of a change."""
+        host = self._member.host
+        while True:
+            known = host.status.configuration
+            is_member = host.status.member_id in (*known.voters, *known.learners) or known.joint
+            is_led = is_member and host.role_status.leader is not None
+            self._member.appends.refuse("" if is_led else "does not hear from a leader")
+            await asyncio.sleep(_LOOK_S)
 
     def _is_serving(self) -> bool:
         """Serving means that the cluster is bootstrapped and a leader is known here."""

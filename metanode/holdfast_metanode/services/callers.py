@@ -136,3 +136,8 @@ async def authenticate_writer(member: MemberContext) -> tuple[records.TenantReco
         # A new leader may not have applied the key's creation yet.
         await member.proposer.read_point()
         return authenticate(member)
+
+
+def tenant_number() -> int:
+    """Returns the tenant of the present call, or 0 if it is not authenticated."""
+    return 0 if (tenant := CALL.get().tenant) is None else tenant.number

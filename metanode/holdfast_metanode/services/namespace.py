@@ -20,7 +20,7 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.commands.machine import CHANGE_LOG
-from holdfast_metanode.services.callers import authenticate, authenticate_writer
+from holdfast_metanode.services.callers import authenticate, authenticate_writer, tenant_number
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.derived_keys import derived_id, derived_info
 from holdfast_metanode.services.file_audit import count_denied, read_records
@@ -104,7 +104,9 @@ class NamespaceService(NamespaceServicer):
             log = {(request.operations[0].volume, CHANGE_LOG)}
             # No other task runs between a read and the start of the wait, so no change is missed.
             while _has_no_news(request, reply) and (now_ms := member.clock.monotonic_ms()) < end_ms:
-                if not await member.appends.appended(log, (end_ms - now_ms) / 1000):
+                if not await member.appends.appended(
+                    tenant_number(), log, (end_ms - now_ms) / 1000
+                ):
                     break
                 reply, audited_reads = await read(member, run, has_read_point=True)
         if audited_reads:

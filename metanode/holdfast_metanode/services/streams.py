@@ -17,7 +17,7 @@ from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.audit.text import cleaned
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.context import STORE_FULL
-from holdfast_metanode.services.callers import authenticate, authenticate_writer
+from holdfast_metanode.services.callers import authenticate, authenticate_writer, tenant_number
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.node_versions import require_ticket_rights
 from holdfast_metanode.services.placement_wait import wait_placed
@@ -136,7 +136,7 @@ class StreamsService(StreamsServicer):
         fetch = await read(self._member, partial(self._pass, request))
         if fetch.is_empty and (left_ms := end_ms - clock.monotonic_ms()) > 0:
             partitions = {(fetch.topics[item.topic].id, item.partition) for item in request.items}
-            if await self._member.appends.appended(partitions, left_ms / 1000):
+            if await self._member.appends.appended(tenant_number(), partitions, left_ms / 1000):
                 fetch = await read(self._member, partial(self._pass, request), has_read_point=True)
         await self._record(request, fetch)
         fetch.reply.grace_ms = self._grace_ms

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
-from time import monotonic
 
 from holdfast._gpu.gpu import ArrayRegion
 from holdfast._kv.pending import Pending
@@ -18,7 +18,7 @@ from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.sites.home import Home
 from holdfast.errors import Busy, Corrupt, HoldfastError, QuotaExceeded, StorageFull, Unavailable
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
-from holdfast_kvstore.waiting import sleep
+from holdfast_kvstore.waiting import interruptible, monotonic, sleep
 from holdfast_proto import sites_pb2
 
 _CALL_BYTES = 16 << 20
@@ -87,7 +87,8 @@ class Transfer:
         spaces = self._spaces if self._lease.home is None else self._lease.home.location.spaces
         space, chunk_bytes = self._namespace.space(spaces[size_class]), CHUNK_BYTES[size_class]
         if len(keys) * chunk_bytes >= _LARGE_BYTES:
-            self._namespace.large_transfers.take_until_end()
+            with nullcontext() if self._calls else interruptible():
+                self._namespace.large_transfers.take_until_end()
         step = min(_CALL_CHUNKS_MAX, _CALL_BYTES // chunk_bytes)
         for first in range(0, len(keys), step):
             if len(self._calls) >= _CALLS_IN_FLIGHT:
