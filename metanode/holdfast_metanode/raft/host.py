@@ -146,6 +146,7 @@ class RaftHost:
         self._ticked_at_ms = clock.monotonic_ms()
         self._outcomes: list[tuple[Done, bytes | HoldfastError]] = []
         self._moved = False
+        self._considered = (0, 0)
         self._unapplied: list[RaftEntry] = []
         self._apply_at_ms = 0
         self._role_status = RoleStatus(applied=self._applied)
@@ -218,6 +219,9 @@ class RaftHost:
         now_ms = self._clock.monotonic_ms()
         if self._outbox.due_ms is not None and now_ms >= self._outbox.due_ms:
             self._outbox.flush()
+        if (self._applied, self._ticked_at_ms) != self._considered:
+            self._considered = self._applied, self._ticked_at_ms
+            self._snapshots.consider(self._applied, now_ms)
         self._publish()
 
     def wait_ms(self) -> int:
@@ -346,7 +350,6 @@ class RaftHost:
         self._outcomes.extend(self._entries.expire(now_ms))
         self._outcomes.extend(self._reads.expire(now_ms))
         self._snapshots.tick(now_ms)
-        self._snapshots.consider(self._applied, now_ms)
         self.status = self._core.status()
         self._outbox.choose_majority(self.status)
         if self._core.is_leader and self._are_members_current and self._config.lease_reads:
