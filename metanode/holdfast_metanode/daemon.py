@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import sys
@@ -73,6 +74,7 @@ from holdfast_native import NativeError, RaftConfig, RaftLogInUseError
 
 _LOG = structlog.get_logger("daemon")
 _SWITCH_INTERVAL_S = 0.0005
+_GC_ALLOCATIONS = 20_000
 _BACKGROUND_JOBS_MAX = 2
 _HAND_OVER_S = 1.0
 _AUDIT_DRAIN_S = 0.5
@@ -422,6 +424,9 @@ def run(config: MetanodeConfig) -> int:
     logs.configure(config.log_level, config.member.id)
     identity.make_files_private()
     raise_descriptor_limit()
+    # Calls leave few cycles, and a full collection over the modules would delay all of them.
+    gc.freeze()
+    gc.set_threshold(_GC_ALLOCATIONS)
     # The thread that syncs the log must not wait long for the interpreter.
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     try:

@@ -14,6 +14,14 @@ _WAITING_MAX = 20_000
 """Of one tenant."""
 
 
+class _Wait(asyncio.Event):
+    has_expired = False
+
+    def expire(self) -> None:
+        self.has_expired = not self.is_set()
+        self.set()
+
+
 class AppendNotifier:
     """Used on the event loop."""
 
@@ -39,23 +47,22 @@ class AppendNotifier:
         self._check()
         if self._waiting[tenant] >= _WAITING_MAX:
             raise Busy(f"{_WAITING_MAX} reads of this tenant are waiting at this metadata node")
-        event = asyncio.Event()
+        event = _Wait()
         self._waiting[tenant] += 1
         for partition in partitions:
             self._events.setdefault(partition, set()).add(event)
+        timer = asyncio.get_running_loop().call_later(timeout_s, event.expire)
         try:
-            async with asyncio.timeout(timeout_s):
-                await event.wait()
-        except TimeoutError:
-            return False
+            await event.wait()
         finally:
+            timer.cancel()
             self._waiting[tenant] -= 1
             for partition in partitions:
                 self._events[partition].remove(event)
                 if not self._events[partition]:
                     del self._events[partition]
         self._check()
-        return True
+        return not event.has_expired
 
     def _check(self) -> None:
         if self._why_not:

@@ -43,8 +43,11 @@ class ReadGate:
 
     def leave(self, tenant: int, weight: int, spent_s: float) -> None:
         """Ends a read that had its turn."""
-        self._tags[tenant] = self._tags.get(tenant, self._virtual_time) + spent_s / weight
         self._spent_s += spent_s
+        if not self._tags and self._spent_s < _SLICE_S:  # Nobody has had to wait.
+            self._is_taken = False
+            return
+        self._tags[tenant] = self._tags.get(tenant, self._virtual_time) + spent_s / weight
         if self._spent_s < _SLICE_S:
             self._pass_on()
             return

@@ -27,7 +27,7 @@ from holdfast_metanode.commands.machine import Applied, StateMachine
 from holdfast_metanode.raft.inbox import Inbox
 from holdfast_metanode.raft.interfaces import Jobs, Log, Network, RoleStatus, TurnReport
 from holdfast_metanode.raft.lease import Lease
-from holdfast_metanode.raft.outbox import Outbox
+from holdfast_metanode.raft.outbox import LARGE_COMMIT_BYTES, Outbox
 from holdfast_metanode.raft.requests import (
     CheckpointRead,
     CheckpointTaken,
@@ -383,6 +383,8 @@ class RaftHost:
         self._unapplied += committed
         if any(entry.kind == "configuration" for entry in committed):
             self._apply_at_ms = 0
+        elif self._apply_at_ms and sum([len(it.data) for it in committed]) >= LARGE_COMMIT_BYTES:
+            self._apply_at_ms = now_ms
         if effects.must_sync or effects.snapshot is not None:
             self._syncs.run(partial(self._log.persist, effects))
             # Committed entries were synced before, and the core takes no input until `advance`.

@@ -52,7 +52,7 @@ class Lease:
 
     def renewal(self, term: int, now_ms: int) -> bytes | None:
         """Returns the context of a read index to ask for, if a renewal is due."""
-        is_recent = self._asked_ms is not None and now_ms - self._asked_ms < self._duration_ms // 3
+        is_recent = self._asked_ms is not None and now_ms - self._asked_ms < self._duration_ms // 2
         if is_recent or not self._duration_ms or term == self._forfeited_term:
             return None
         self._asked_ms = now_ms

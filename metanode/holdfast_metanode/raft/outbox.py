@@ -14,6 +14,8 @@ from holdfast_metanode.raft.interfaces import Network
 from holdfast_native import RaftEffects, RaftMessage, RaftStatus
 
 DELAY_MS = 20
+LARGE_COMMIT_BYTES = 32 << 10
+"""Followers apply this much at once, beside the leader, so that it delays no later append."""
 _EMPTY_APPEND_BYTES_MAX = 64
 """The core does not expose a message's entries, so its size has to tell."""
 _SMALL_APPEND_BYTES_MAX = 4096
@@ -42,7 +44,8 @@ class Outbox:
 
     def send_or_hold(self, effects: RaftEffects, now_ms: int) -> None:
         """Takes the messages that may leave before the log is synced."""
-        is_commit = not effects.entry_count and bool(effects.committed)
+        committed_bytes = sum([1 + len(entry.data) for entry in effects.committed])
+        is_commit = not effects.entry_count and 0 < committed_bytes < LARGE_COMMIT_BYTES
         messages = effects.messages
         urgent = {message.to for message in messages if not self._may_wait(message, is_commit)}
         self._held += messages

@@ -20,6 +20,7 @@ from holdfast_kvstore.errors import (
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.frames import FrameError, Kind
 from holdfast_metanode.connection import Connection
+from holdfast_metanode.server.eager import start_eagerly
 from holdfast_metanode.services.dispatcher import REQUEST_BYTES_MAX, Dispatcher, Route
 
 AUTHENTICATION_S = 20.0
@@ -31,6 +32,7 @@ _STRANGER_BYTES_MAX = 128 << 20
 _LINGER_S = 2.0
 """A refused caller may go on sending for this long, so that it gets to read the refusal."""
 _CALL_S_MAX = 3600.0
+_EAGER = ("/holdfast.v1.Namespace/Read", "/holdfast.v1.Membership/Heartbeat")
 _LOAD_WINDOW_S = 1.0
 _BUSY_SHARE = 0.9
 """Of two windows in a row. Reads cost more at followers, so a short burst must not move them."""
@@ -45,17 +47,15 @@ class FramedServer:
         self.connections: set[FramedConnection] = set()
         self.stranger_bytes = 0
         self.reply_kind = Kind.REPLY
-        self.unary_calls = 0
+        self._loop = asyncio.get_running_loop()
         self._replies: list[tuple[asyncio.Transport, bytes]] = []
 
     def reply(self, transport: asyncio.Transport, data: bytes) -> None:
         """Sends the replies of one turn of the loop together. A caller on the same machine takes
         the processor and its caches when it wakes, which makes the other calls much slower."""
-        if self.unary_calls and not self._replies:
-            asyncio.get_running_loop().call_soon(self._send_replies)
+        if not self._replies:
+            self._loop.call_soon(self._send_replies)
         self._replies.append((transport, data))
-        if not self.unary_calls:
-            self._send_replies()
 
     def _send_replies(self) -> None:
         replies, self._replies = self._replies, []
@@ -117,7 +117,7 @@ class FramedConnection(asyncio.Protocol):
     def abort(self) -> None:
         """Closes the connection, and cancels its call."""
         self._transport.abort()
-        self._cancel_call()
+        self._cancel()
 
     # ------------------------------------------------------------------------ asyncio.Protocol
 
@@ -130,7 +130,7 @@ class FramedConnection(asyncio.Protocol):
         """See `asyncio.Protocol`."""
         self._server.connections.discard(self)
         self._discard_input()
-        self._cancel_call()
+        self._cancel()
         if not self.lost.done():
             self.lost.set_result(None)
 
@@ -150,20 +150,20 @@ class FramedConnection(asyncio.Protocol):
             return
         try:
             self._parser.feed(data)
-            while (taken := self._parser.take()) is not None:
+            while self._parser.buffered_bytes and (taken := self._parser.take()) is not None:
                 self._take(*taken)
             if self._stranger_bytes or not self._context.is_authenticated:
                 self._count_stranger_bytes()
         except HoldfastError as error:
-            self._cancel_call()
+            self._cancel()
             self._refuse(error)
 
     # ------------------------------------------------------------------------ frames
 
     def _take(self, kind: Kind, body: bytes) -> None:
-        if kind is Kind.RAFT and self._context.on_request is not None:
+        if self._context.on_request is not None and kind is Kind.RAFT:
             self._context.on_request(body)
-        elif kind is Kind.RAFT and self._requests is not None:
+        elif self._requests is not None and kind is Kind.RAFT:
             self._requests.append(body)
             if self._arrived is not None and not self._arrived.done():
                 self._arrived.set_result(None)
@@ -183,6 +183,10 @@ class FramedConnection(asyncio.Protocol):
         self._stranger_bytes = held
         if held and self._server.stranger_bytes > _STRANGER_BYTES_MAX:
             raise Unavailable("too many new connections are sending large requests: try again")
+
+    def _cancel(self) -> None:
+        if self.task is not None:
+            self.task.cancel()
 
     def _discard_input(self) -> None:
         self._is_refused, self._parser = True, frames.FrameParser()
@@ -206,18 +210,8 @@ class FramedConnection(asyncio.Protocol):
         self.is_streaming = route.sends_stream or route.receives_stream
         if route.receives_stream:
             self._requests, self._until_s = deque(), math.inf  # TCP notices a lost member.
-        self._server.unary_calls += not self.is_streaming
-        self.task = self._loop.create_task(self._run(route, body))
-
-    def _end_call(self) -> None:
-        if self.task is not None:
-            self.task = None
-            self._server.unary_calls -= not self.is_streaming
-
-    def _cancel_call(self) -> None:
-        if self.task is not None:
-            self.task.cancel()
-            self._end_call()  # A task that has not begun runs no code.
+        call = self._run(route, body)
+        self.task = start_eagerly(call) if method in _EAGER else self._loop.create_task(call)
 
     async def _run(self, route: Route, body: bytes) -> None:
         dispatcher, context = self._server.dispatcher, self._context
@@ -235,7 +229,7 @@ class FramedConnection(asyncio.Protocol):
                 return
             data = frames.error_frame(error)
         finally:
-            self._end_call()
+            self.task = None
         if context.has_tenant_key:
             self._parser.body_bytes_max = _TENANT_FRAME_BYTES_MAX
         self._server.reply(self._transport, data)

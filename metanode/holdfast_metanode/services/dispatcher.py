@@ -74,6 +74,8 @@ class Route:
     """Its full name, such as `/holdfast.v1.Namespace/Read`."""
     service: str
     name: str
+    operation: str
+    """As metrics name it."""
     handler: Callable[..., Any]
     rule: AuditRule | None
     request_type: type[Message]
@@ -90,6 +92,7 @@ class Route:
             f"/{service.full_name}/{method.name}",
             service.name,
             method.name,
+            f"{service.name}/{method.name}",
             handler,
             rule_of(handler),
             GetMessageClass(method.input_type),
@@ -142,8 +145,7 @@ class Dispatcher:
             raise refusal from None
         finally:
             self._key_uses.note(call, route.path, body)
-            operation = f"{route.service}/{route.name}"
-            self._metrics.observe(operation, code, time.monotonic() - started_s)
+            self._metrics.observe(route.operation, code, time.monotonic() - started_s)
 
     async def stream(
         self, route: Route, body: bytes, connection: Connection
@@ -178,8 +180,8 @@ class Dispatcher:
         headers = call.connection.headers
         if (token := headers.get(GATEWAY_HEADER)) is not None:
             call.is_from_gateway = self._is_gateway(token, call.connection)
-        may_be_large = route.service == "SiteLink" or route.name == "ReportKnowledge"
-        if body is not None and len(body) > REQUEST_BYTES_MAX and not may_be_large:
+        is_large = body is not None and len(body) > REQUEST_BYTES_MAX
+        if body and is_large and route.service != "SiteLink" and route.name != "ReportKnowledge":
             raise InvalidArgument(
                 f"the request to {route.path} has {len(body)} bytes, the limit is "
                 f"{REQUEST_BYTES_MAX}"

@@ -3,7 +3,7 @@
 import itertools
 import json
 import random
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -32,6 +32,7 @@ class Features:
 
     def __init__(self, running, cluster):
         self._cluster = cluster
+        self.held = ExitStack()
         self._volume = cluster.volume("work", create=True)
         self._versions = cluster.volume("versions", create=True)
         self._versions.objects.configure(versioning="enabled")
@@ -87,8 +88,7 @@ class Features:
     def locks_by_a_reader(self, n):
         posix = self.reader.volume("work").posix
         file = FileRef("file", posix.stat(FileRef("file")).inode)
-        with posix.lock_session() as session:
-            session.lock(file, FileLock("shared", n, 0, 1))
+        self.held.enter_context(posix.lock_session()).lock(file, FileLock("shared", n, 0, 1))
 
     def audited_writes(self, n):
         self._audited.batch.put([(LONG, b"")] * 20)
@@ -133,7 +133,7 @@ def test_tenants_that_use_every_feature_to_the_limit_leave_their_neighbor_workin
     neighbor, greedy = new_tenant(), [new_tenant() for _ in range(3)]
     for cluster in greedy:
         features = Features(small_store, cluster)
-        with features.reader:
+        with features.reader, features.held:
             fill(features, FEATURES)
         use_everything(neighbor)
         account = cluster.describe_tenant().account
@@ -157,7 +157,7 @@ def test_each_feature_is_charged_to_its_tenant(small_store, new_tenant, feature)
     features = Features(small_store, cluster)
     used = cluster.describe_tenant().account.metadata_bytes
     small_store.admin.set_tenant_limits(cluster.tenant, metadata_bytes=used + 3000)
-    with features.reader:
+    with features.reader, features.held:
         fill(features, [feature])
     cluster.volume("work").delete("file")
 
@@ -232,7 +232,7 @@ def test_a_suspended_tenant_is_refused_until_it_is_resumed(small_store, new_tena
 def test_a_tenant_is_deleted_with_all_its_data(small_store, new_tenant, tmp_path):
     cluster, neighbor, admin = new_tenant(), new_tenant(), small_store.admin
     run, features = runner(small_store, tmp_path / "context"), Features(small_store, cluster)
-    with features.reader:
+    with features.reader, features.held:
         for name in FEATURES:
             getattr(features, name)(0)
     use_everything(cluster)

@@ -33,6 +33,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 _REUSED_DIRECTORIES_MAX, _REUSED_VOLUMES_MAX, _USES_MAX = 64, 4, 256
 """They bound the memory of what is kept for further calls."""
+_STAT_ACTIONS = (Action.LIST, Action.READ)
 _UPLOADS_PAGE_MAX = 64
 _PAGE_BYTES_MAX = 2 << 20
 
@@ -227,7 +228,7 @@ _HANDLERS: dict[int, Callable[[Reads, Tree, ns.ReadOperation, ns.OperationResult
 def _action_for_stat(rights: VolumeRights, path: str) -> Action:
     """Either action permits a stat, of the path or else of the directory of that name."""
     for candidate in (path, path + "/"):
-        for action in (Action.LIST, Action.READ):
+        for action in _STAT_ACTIONS:
             if rights.allows(action, candidate):
                 return action
     return Action.LIST if rights.prefixes(Action.LIST) else Action.READ
