@@ -144,6 +144,7 @@ from holdfast.errors import (
     WrongNode,
 )
 from holdfast.local_cluster import DaemonProcess, LocalCluster, LocalLayout, local
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.segments import Plane
 from holdfast_kvstore.streams.records import Record, decode_batches, encode_batch
 
@@ -240,6 +241,7 @@ __all__ = [
     "PutResult",
     "QuotaExceeded",
     "ReadableFile",
+    "Reason",
     "Record",
     "Region",
     "Segments",

@@ -3,7 +3,7 @@
 Exceptions report invalid use and failed metadata calls. A key that is not stored, or that a failed
 data node cannot serve, is never an exception: the call's result has a status for each key.
 
-Where the class does not say enough, an error's `reason` is a `Reason`.
+Where the class does not say enough, an error's `reason` is a `holdfast.Reason`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,6 @@ from holdfast_kvstore.errors import (
     WrongCluster,
     WrongNode,
 )
-from holdfast_kvstore.reasons import Reason
 
 __all__ = [
     "AlreadyExists",
@@ -64,7 +63,6 @@ __all__ = [
     "OutcomeUnknown",
     "PermissionDenied",
     "QuotaExceeded",
-    "Reason",
     "SpaceMismatch",
     "StaleEpoch",
     "StorageFull",

@@ -10,7 +10,7 @@ from holdfast_kvstore import waiting
 def test_time_in_which_the_loop_is_blocked_does_not_count_towards_a_deadline():
     def wait():
         began_s, really_began_s = waiting.monotonic(), time.monotonic()
-        waiting.sleep(0.01)
+        waiting.Signal().wait(0.01)
         return (time.monotonic() - really_began_s) - (waiting.monotonic() - began_s)
 
     async def run():

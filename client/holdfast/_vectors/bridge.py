@@ -24,7 +24,8 @@ from holdfast._meta.audit.origin import on_behalf_of
 from holdfast._vectors.manifests import VERSIONS, version_of
 from holdfast._vectors.mount import Channel, Conflict
 from holdfast._volumes.values import Entry
-from holdfast.errors import AlreadyExists, HoldfastError, NotFound, Reason
+from holdfast.errors import AlreadyExists, HoldfastError, NotFound
+from holdfast_kvstore.reasons import Reason
 
 _CREDENTIAL = re.compile(r"Credential=(\w+)/")
 _FILE = re.compile(

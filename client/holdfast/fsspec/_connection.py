@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from holdfast import Cluster, NotFound, Volume
-from holdfast.errors import Reason
 from holdfast.fsspec._errors import os_errors
+from holdfast_kvstore.reasons import Reason
 
 _Result = TypeVar("_Result")
 _VOLUMES_MAX = 1024

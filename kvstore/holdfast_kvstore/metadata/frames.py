@@ -13,7 +13,7 @@ from enum import IntEnum
 
 import msgpack
 
-from holdfast_kvstore.errors import HoldfastError, InvalidArgument, from_wire, to_wire
+from holdfast_kvstore.errors import HoldfastError, from_wire, to_wire
 from holdfast_kvstore.text import shortened
 
 PLAIN_PREFACE = b"HOLDFAST FRAMES/1 RAW\r\n\r\n"
@@ -57,7 +57,7 @@ class Kind(IntEnum):
 _KINDS = {kind.value: kind for kind in Kind}
 
 
-class FrameError(InvalidArgument):
+class FrameError(Exception):
     """The peer has broken the protocol, so the connection must be closed."""
 
 

@@ -13,6 +13,7 @@ from typing import cast
 from holdfast_kvstore.errors import (
     DeadlineExceeded,
     HoldfastError,
+    InvalidArgument,
     Unauthenticated,
     Unavailable,
     Unsupported,
@@ -154,9 +155,9 @@ class FramedConnection(asyncio.Protocol):
                 self._take(*taken)
             if self._stranger_bytes or not self._context.is_authenticated:
                 self._count_stranger_bytes()
-        except HoldfastError as error:
+        except (FrameError, HoldfastError) as error:
             self._cancel()
-            self._refuse(error)
+            self._refuse(error if isinstance(error, HoldfastError) else InvalidArgument(str(error)))
 
     # ------------------------------------------------------------------------ frames
 

@@ -19,9 +19,10 @@ from holdfast.cli.validation.measurement import NodeMeter
 from holdfast.cli.validation.mount import exercise_mount
 from holdfast.cli.validation.outliers import find_outliers
 from holdfast.cli.validation.scratch import ScratchTenant, new_tenant_name, remove_tenant
-from holdfast.errors import DeadlineExceeded, HoldfastError, Reason, Unavailable
+from holdfast.errors import DeadlineExceeded, HoldfastError, Unavailable
 from holdfast.local_cluster.stop_signals import StopSignals
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_kvstore.reasons import Reason
 from holdfast_proto import meta_pb2 as pb
 
 _SEE_NODES = "see the findings for the data nodes, and run `holdfast doctor`"

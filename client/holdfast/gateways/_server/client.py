@@ -8,7 +8,8 @@ from threading import Lock
 from typing import Generic, TypeVar
 
 from holdfast import Cluster, Space, VectorIndex, Volume
-from holdfast.errors import HoldfastError, InvalidArgument, NotFound, Reason
+from holdfast.errors import HoldfastError, InvalidArgument, NotFound
+from holdfast_kvstore.reasons import Reason
 
 REOPEN_AFTER_S = 30.0
 """Opening a handle checks the key. Calls on blocks do not, so this bounds how long they outlive

@@ -6,7 +6,7 @@ import errno
 import os
 
 from holdfast import errors
-from holdfast.errors import Reason
+from holdfast_kvstore.reasons import Reason
 
 ROOT = 1
 """The kernel's number for the root of a mount."""

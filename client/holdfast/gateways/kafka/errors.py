@@ -7,7 +7,8 @@ from typing import Any
 from kio.schema.errors import ErrorCode
 
 from holdfast import errors
-from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import HoldfastError
+from holdfast_kvstore.reasons import Reason
 
 _BY_REASON: dict[Reason | None, ErrorCode] = {
     Reason.NO_GROUP: ErrorCode.group_id_not_found,

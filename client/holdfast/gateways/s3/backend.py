@@ -10,8 +10,9 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar, TypeVarTuple
 
 from holdfast import Volume
-from holdfast.errors import HoldfastError, NotFound, Reason
+from holdfast.errors import HoldfastError, NotFound
 from holdfast.gateways._server.client_cache import ClientCache
+from holdfast_kvstore.reasons import Reason
 
 Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")

@@ -9,7 +9,8 @@ from pydantic import BaseModel, ValidationError, model_validator
 from pyiceberg.typedef import Identifier
 
 from holdfast import Volume
-from holdfast.errors import FailedPrecondition, InvalidArgument, IsADirectory, NotFound, Reason
+from holdfast.errors import FailedPrecondition, InvalidArgument, IsADirectory, NotFound
+from holdfast_kvstore.reasons import Reason
 
 MARKER = ".namespace.json"
 POINTER_SUFFIX = ".iceberg"

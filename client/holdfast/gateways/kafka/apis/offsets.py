@@ -8,7 +8,7 @@ from time import monotonic
 from kio.schema.errors import ErrorCode
 
 from holdfast import Cluster
-from holdfast.errors import NotFound, Reason
+from holdfast.errors import NotFound
 from holdfast.gateways.kafka import membership
 from holdfast.gateways.kafka.apis.groups import group_of, open_groups
 from holdfast.gateways.kafka.apis.records import by_topic
@@ -16,6 +16,7 @@ from holdfast.gateways.kafka.codec import Request, Response
 from holdfast.gateways.kafka.errors import FAILURES, KafkaError
 from holdfast.gateways.kafka.group import COMPLETING
 from holdfast.gateways.kafka.session import Call
+from holdfast_kvstore.reasons import Reason
 
 _NONE = {"committed_offset": -1, "metadata": ""}
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from holdfast import CopySource, ObjectInfo, PinnedFile, Volume
-from holdfast.errors import ConditionFailed, NotFound, Reason
+from holdfast.errors import ConditionFailed, NotFound
 from holdfast.gateways._server.client import Client
 from holdfast.gateways._server.http import Response
 from holdfast.gateways.s3.call import Call
@@ -15,6 +15,7 @@ from holdfast.gateways.s3.objects.attributes import version_header
 from holdfast.gateways.s3.payload.checksums import Hash
 from holdfast.gateways.s3.protocol.errors import S3Error
 from holdfast.gateways.s3.protocol.request import check_key, decoded
+from holdfast_kvstore.reasons import Reason
 
 _PREFIX = "x-amz-copy-source-"
 HEADERS = (

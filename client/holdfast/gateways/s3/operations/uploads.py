@@ -7,7 +7,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from holdfast import ObjectInfo, PartInfo, UploadInfo
-from holdfast.errors import NotFound, PermissionDenied, Reason
+from holdfast.errors import NotFound, PermissionDenied
 from holdfast.gateways._server.http import Response
 from holdfast.gateways.s3.auth import public_access
 from holdfast.gateways.s3.call import Call
@@ -20,6 +20,7 @@ from holdfast.gateways.s3.protocol.request import whole_number
 from holdfast.gateways.s3.protocol.xml_reader import Node, malformed
 from holdfast.gateways.s3.protocol.xml_writer import document, fields
 from holdfast.gateways.s3.routing import operation
+from holdfast_kvstore.reasons import Reason
 
 _PART_BYTES_MIN = 5 << 20
 _ALGORITHM, _TYPE, _SIZE = "x-amz-checksum-algorithm", "x-amz-checksum-type", "x-amz-mp-object-size"
