@@ -121,4 +121,4 @@ def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path):
             for prefix in (cluster.as_release, ()):
                 command = (*prefix, sys.executable, "-m", *check, *cluster.members)
                 subprocess.run(command, cwd=ROOT, check=True, timeout=DEADLINE_S)
-        assert not cluster.admin.status().problems
+        assert {it.check for it in cluster.admin.status().problems} <= {"backup"}  # None is set up.
