@@ -91,7 +91,7 @@ def many_data_nodes(count: int) -> dict[str, float]:
         stack.callback(admin.close)
         admin.list_nodes()
         figures = uvloop.run(_run_nodes(address, secret, count, admin, member.pid))
-        return figures | {"marked_down": log.read_text().count("data node state changed")}
+        return figures | {"marked_down": log.read_text().count('"state": "down"')}
 
 
 async def _run_nodes(
@@ -99,14 +99,16 @@ async def _run_nodes(
 ) -> dict[str, float]:
     began_s = time.monotonic()
     async with asyncio.timeout(_TIMEOUT_S), asyncio.TaskGroup() as group:
-        tasks = []
+        tasks, ids = [], []
         for number in range(count):
             life = _node(address, secret, number)
-            node_id = await anext(life)
+            ids.append(await anext(life))
             tasks += [group.create_task(_drain(life))]
-            tasks += [group.create_task(_watch(address, secret, node_id))]
         await asyncio.to_thread(wait_for, "the placement", lambda: _is_placed(admin), _TIMEOUT_S)
         placed_s = time.monotonic() - began_s
+        for node_id in ids:  # Earlier, each join would be sent to all nodes that came before.
+            tasks += [group.create_task(_watch(address, secret, node_id))]
+            await asyncio.sleep(0.01)
         cores = await _cores_used(pid)
         for task in tasks:
             task.cancel()
