@@ -25,7 +25,7 @@ class WatchNotifier:
         """Of the newest cluster map."""
 
     def refresh(self) -> None:
-        """The state moved; on the services' event loop."""
+        """Wakes the watches after a change of state. Call it on the node's event loop."""
         with self._machine.view() as view:
             version, epoch = view.counters().view_version, view.epoch()
         if (version, epoch) != (self.version, self.epoch):

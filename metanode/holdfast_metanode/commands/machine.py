@@ -96,7 +96,7 @@ class StateMachine:
     # ------------------------------------------------------------------------ reads
 
     def view(self) -> AbstractContextManager[StateView]:
-        """Typed reads of the last commit. For one thread (the services')."""
+        """Typed reads of the last commit. Only the node's event loop may call this."""
         return OpenView(self._store, self._reading)
 
     def current(self) -> StateView:

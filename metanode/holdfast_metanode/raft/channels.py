@@ -22,7 +22,7 @@ from holdfast_kvstore.errors import ConfigInvalid, Corrupt, HoldfastError, Unava
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.calls import TlsPems, may_grpc_accept
 from holdfast_kvstore.reloading import Reloading
-from holdfast_kvstore.secret import NONCE_BYTES, Secret, body_digest, sign
+from holdfast_kvstore.secret import NONCE_BYTES, SIGNATURE_HEADER, Secret, body_digest, sign
 from holdfast_kvstore.tls_files import (
     is_signed_by,
     read_certificates,
@@ -35,7 +35,6 @@ from holdfast_metanode.config import TlsSection
 _LOG = structlog.get_logger("tls")
 MESSAGE_BYTES_MAX = 64 << 20
 """Bytes of one gRPC message between members."""
-_SIGNATURE = "holdfast-signature"
 OPTIONS = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
@@ -202,7 +201,7 @@ class Channels:
             self._clock.unix_ms() // 1000 if at_s is None else at_s,
             os.urandom(NONCE_BYTES),
         )
-        return ((_SIGNATURE, credential),)
+        return ((SIGNATURE_HEADER, credential),)
 
 
 async def _read_preface(reader: asyncio.StreamReader) -> bytes:

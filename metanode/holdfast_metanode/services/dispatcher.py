@@ -31,7 +31,13 @@ from holdfast_kvstore.errors import (
 from holdfast_kvstore.metadata.frames import SIGNED_NAME
 from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.request_metrics import OK, RequestMetrics
-from holdfast_kvstore.secret import ReplayCache, body_digest, signed_time_s, verify
+from holdfast_kvstore.secret import (
+    SIGNATURE_HEADER,
+    ReplayCache,
+    body_digest,
+    signed_time_s,
+    verify,
+)
 from holdfast_kvstore.sites import LINK_TOKEN
 from holdfast_kvstore.spaces import check_name_length
 from holdfast_metanode.audit import events as audit
@@ -58,7 +64,6 @@ _CATEGORY_OF_SERVICE = {
     "Gateway": Category.AUTHENTICATION,  # Strangers can make a gateway call it.
     "SiteLink": Category.AUTHENTICATION,
 }
-SIGNATURE = "holdfast-signature"
 TENANT = "holdfast-tenant"
 KEY = "holdfast-key"
 
@@ -200,11 +205,11 @@ class Dispatcher:
     def _check_token(self, route: Route, call: AuditCall) -> str | None:
         """Returns the holder of the call's token, or None if it needs a signature instead."""
         headers, member = call.connection.headers, self._member
-        if SIGNATURE in headers or (kind := _TOKEN_OF_SERVICE.get(route.service)) is None:
+        if SIGNATURE_HEADER in headers or (kind := _TOKEN_OF_SERVICE.get(route.service)) is None:
             return None
         if (bearer := bearer_token(headers.get(AUTHORIZATION))) is None:
             raise Unauthenticated(
-                f"the call has no credential in the metadata {SIGNATURE} or `authorization: "
+                f"the call has no credential in the metadata {SIGNATURE_HEADER} or `authorization: "
                 f"Bearer TOKEN`: `{kind.command}` prints a token"
             )
         holder = kind.verify(member.secret, bearer, member.clock.unix_ms() // 1000)
@@ -212,8 +217,8 @@ class Dispatcher:
 
     def _check_signature(self, route: Route, call: AuditCall, body: bytes | None) -> str:
         connection, member = call.connection, self._member
-        if not (signature := connection.headers.get(SIGNATURE)):
-            raise Unauthenticated(f"call has no credential in the metadata {SIGNATURE}")
+        if not (signature := connection.headers.get(SIGNATURE_HEADER)):
+            raise Unauthenticated(f"call has no credential in the metadata {SIGNATURE_HEADER}")
         if signature != connection.signature:
             name = SIGNED_NAME if connection.is_framed else route.path
             digest = b"" if connection.is_framed or body is None else body_digest(body)

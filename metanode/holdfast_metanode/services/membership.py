@@ -11,12 +11,11 @@ from holdfast_kvstore.cluster_map import ClusterMap, NodeState
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, WrongCluster
 from holdfast_kvstore.qos.shares import DemandTable
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.secret import CLOCK_HEADER, signed_time_s
+from holdfast_kvstore.secret import CLOCK_HEADER, SIGNATURE_HEADER, signed_time_s
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.updates import NodeUpdates
 from holdfast_metanode.services.admin import whole_weight
-from holdfast_metanode.services.dispatcher import SIGNATURE
 from holdfast_metanode.services.refusals import count_reported
 from holdfast_metanode.state import levels, recovery
 from holdfast_metanode.state.flash_marks import describe_flash
@@ -97,7 +96,7 @@ class MembershipService(MembershipServicer):
         elif context.is_framed:
             return  # Its signature is as old as its connection.
         else:
-            unix_ms = signed_time_s(metadata[SIGNATURE]) * 1000 + 500
+            unix_ms = signed_time_s(metadata[SIGNATURE_HEADER]) * 1000 + 500
         self._member.clock.hear(f"data node {node.id}", boot_id or node.boot_id, unix_ms)
 
     def _check_tls(self, address: str) -> None:

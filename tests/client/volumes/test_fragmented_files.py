@@ -159,7 +159,7 @@ def test_a_scan_names_the_files_whose_pages_lead_to_a_lost_chunk(in_process, dat
     data.snapshot("before")
     data.copy("image", "copy")
     lost, result = {layout_of(in_process, "image")[49].slice_id: 1}, ScanResult(1, ScanSummary())
-    data.write("image", 50 * MIB, b"anew")
+    data.write("image", 50 * MIB, b"next")
     LostFiles(Pages(in_process.rig.machine, lambda: None), lost, result).run()
     named = {(file.volume, file.path) for file in result.lost}
     assert named == {("data", "copy"), ("data@before", "image")}
