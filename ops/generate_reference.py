@@ -21,10 +21,10 @@ from typing import get_args
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
-from holdfast.gateways._server import metrics as gateway_metrics
 from holdfast_datanode import metrics as datanode_metrics
 from holdfast_datanode.config import DataNodeConfig
-from holdfast_kvstore.metrics import Metric
+from holdfast_gateways.runtime import metrics as gateway_metrics
+from holdfast_kvstore.runtime.metrics import Metric
 from holdfast_metanode import metrics as metanode_metrics
 from holdfast_metanode.config import MetanodeConfig
 

@@ -19,7 +19,7 @@ from bench.replay.player import Player
 from bench.replay.progress import Progress
 from bench.replay.trace import Trace, TraceError
 from bench.replay.warm_restart import warm_restart
-from holdfast_kvstore.redundancy import Redundancy
+from holdfast_kvstore.cluster.redundancy import Redundancy
 
 PIPE_COLUMNS = 88
 """Width of what is not written to a terminal."""

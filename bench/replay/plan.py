@@ -8,7 +8,7 @@ import tempfile
 from dataclasses import dataclass
 
 from bench.replay.trace import Trace
-from holdfast_kvstore.redundancy import Redundancy
+from holdfast_kvstore.cluster.redundancy import Redundancy
 
 BLOCK_KIB_MAX = 256
 DATA_NODES_MIN = 4

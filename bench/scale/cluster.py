@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from unittest.mock import Mock
 
 from holdfast_datanode.cluster.view import View
-from holdfast_kvstore.cluster_map import ClusterMap, Node
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, Node
 from holdfast_kvstore.errors import from_wire
 from holdfast_kvstore.policies import LIMITS
 from holdfast_metanode.cluster.updates import MapUpdates, NodeUpdates

@@ -24,9 +24,8 @@ from holdfast._meta.admin import AdminClient
 from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.metadata import frames
-from holdfast_kvstore.secret import (
+from holdfast_kvstore.security.secret import (
     CLOCK_HEADER,
     NONCE_BYTES,
     SIGNATURE_HEADER,
@@ -34,6 +33,7 @@ from holdfast_kvstore.secret import (
     load_secret,
     sign,
 )
+from holdfast_kvstore.settings.addresses import split_address
 from holdfast_metanode.server.listener import raise_descriptor_limit
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns

@@ -5,7 +5,7 @@ from __future__ import annotations
 import holdfast
 from bench.cpu import cpu_seconds
 from holdfast_datanode.cluster.membership_client import MembershipClient
-from holdfast_kvstore.secret import load_secret
+from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto import meta_pb2 as meta
 
 _HEARTBEATS = 1_000

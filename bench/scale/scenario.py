@@ -11,9 +11,9 @@ import numpy as np
 
 from bench.scale.cluster import REDUNDANCY, SimulatedCluster, node_fields, timed
 from holdfast_datanode.config import WorkersConfig
-from holdfast_kvstore.cluster_map import ClusterMap, absent
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, absent
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.placement import imbalance, shares
-from holdfast_kvstore.redundancy import Redundancy
 from holdfast_metanode.state.topology.moving import groups_to_move
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta

@@ -45,9 +45,9 @@ from holdfast.errors import (
     InvalidArgument,
 )
 from holdfast_kvstore.checks import check_deadline, check_integer, check_lookup_name, check_text
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.objects.names import split_volume_name
-from holdfast_kvstore.redundancy import Redundancy
 from holdfast_proto import activity_pb2, gateway_pb2
 from holdfast_proto import meta_pb2 as pb
 

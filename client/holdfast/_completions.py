@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from threading import RLock, Thread
 
 from holdfast._native_errors import translated
-from holdfast_kvstore.waiting import Signal, current_loop
+from holdfast_kvstore.runtime.waiting import Signal, current_loop
 from holdfast_native import Client, NativeError, Operation
 
 _LOG = logging.getLogger("holdfast")

@@ -15,12 +15,12 @@ from holdfast.errors import (
     ConfigInvalid,
     InvalidArgument,
 )
-from holdfast_kvstore.addresses import split_addresses
 from holdfast_kvstore.checks import check_integer, check_text
-from holdfast_kvstore.config_aliases import both_names_given
 from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.objects.access import ANY_TENANT, split_token
-from holdfast_kvstore.secret import load_api_key
+from holdfast_kvstore.security.secret import load_api_key
+from holdfast_kvstore.settings.addresses import split_addresses
+from holdfast_kvstore.settings.config_aliases import both_names_given
 from holdfast_native import rdma_devices
 
 _TRANSPORTS = ("auto", "tcp", "shm", "rdma")

@@ -32,13 +32,13 @@ from holdfast.errors import (
     Unavailable,
     VersionSkew,
 )
-from holdfast_kvstore.cluster_map import HOLE
+from holdfast_kvstore.cluster.cluster_map import HOLE
+from holdfast_kvstore.cluster.map_codec import decode_map
+from holdfast_kvstore.cluster.native_map import install_map, install_node_ca
+from holdfast_kvstore.cluster.spaces import DURABLE
 from holdfast_kvstore.errors import from_wire, to_wire
-from holdfast_kvstore.map_codec import decode_map
 from holdfast_kvstore.metadata.client import MetadataClient
-from holdfast_kvstore.native_map import install_map, install_node_ca
-from holdfast_kvstore.spaces import DURABLE
-from holdfast_kvstore.tickets import is_restricted
+from holdfast_kvstore.security.tickets import is_restricted
 from holdfast_proto import meta_pb2 as pb
 
 Transport = Literal["auto", "tcp", "shm", "rdma"]

@@ -25,14 +25,14 @@ from holdfast.errors import (
     InvalidArgument,
     Unavailable,
 )
-from holdfast_kvstore import flight
-from holdfast_kvstore.addresses import is_loopback, split_address
-from holdfast_kvstore.bearer import AUTHORIZATION
 from holdfast_kvstore.checks import check_deadline, check_integer, check_text
 from holdfast_kvstore.errors import from_wire
-from holdfast_kvstore.flight import NAMESPACE_HEADER, NO_SCHEMA_HEADER, VOLUME_HEADER, url_of
 from holdfast_kvstore.metadata.calls import Headers
-from holdfast_kvstore.randomness import RANDOM
+from holdfast_kvstore.runtime.randomness import RANDOM
+from holdfast_kvstore.security.bearer import AUTHORIZATION
+from holdfast_kvstore.settings.addresses import is_loopback, split_address
+from holdfast_kvstore.sql import flight
+from holdfast_kvstore.sql.flight import NAMESPACE_HEADER, NO_SCHEMA_HEADER, VOLUME_HEADER, url_of
 from holdfast_proto import flight_pb2 as pb
 
 if TYPE_CHECKING:

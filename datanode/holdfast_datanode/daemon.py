@@ -49,12 +49,12 @@ from holdfast_datanode.workers import (
 )
 from holdfast_datanode.workers.flash_mark import FlashMarkWorker
 from holdfast_datanode.workers.rebuild import rebuild_budget
-from holdfast_kvstore.addresses import TLS_SCHEME, split_address
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
-from holdfast_kvstore.master_keys import load_master_keys
-from holdfast_kvstore.metrics_server import MetricsServer, is_private
-from holdfast_kvstore.secret import load_secret
-from holdfast_kvstore.tls_files import is_unknown_issuer, read_certificates
+from holdfast_kvstore.runtime.metrics_server import MetricsServer, is_private
+from holdfast_kvstore.security.master_keys import load_master_keys
+from holdfast_kvstore.security.secret import load_secret
+from holdfast_kvstore.security.tls_files import is_unknown_issuer, read_certificates
+from holdfast_kvstore.settings.addresses import TLS_SCHEME, split_address
 from holdfast_native import Node
 
 _log = structlog.get_logger(__name__)

@@ -12,7 +12,7 @@ from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
 from holdfast_datanode.workers import WorkerState, WorkerStatus
-from holdfast_kvstore.metrics import Histogram, Metric, families
+from holdfast_kvstore.runtime.metrics import Histogram, Metric, families
 
 PREFIX = "holdfast_datanode_"
 _REQUESTS = (

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 import holdfast_native
 from holdfast_datanode.config import DataNodeConfig
 from holdfast_kvstore.errors import ConfigInvalid
-from holdfast_kvstore.reloading import Reloading
-from holdfast_kvstore.tls_files import (
+from holdfast_kvstore.security.reloading import Reloading
+from holdfast_kvstore.security.tls_files import (
     expiry_s,
     is_signed_by,
     read_certificates,

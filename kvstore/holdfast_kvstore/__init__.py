@@ -5,8 +5,11 @@ Only the readers of secrets, configuration and PEM files do input or output. The
 names; values and errors are here.
 """
 
-from holdfast_kvstore import errors, keys, placement, secret, tickets
-from holdfast_kvstore.cluster_map import HOLE, Capacity, ClusterMap, Node, NodeState
+from holdfast_kvstore import errors, keys, placement
+from holdfast_kvstore.cluster.cluster_map import HOLE, Capacity, ClusterMap, Node, NodeState
+from holdfast_kvstore.cluster.map_codec import decode_map, encode_map
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.spaces import SpaceSpec, check_name
 from holdfast_kvstore.errors import (
     AlreadyExists,
     Busy,
@@ -39,13 +42,12 @@ from holdfast_kvstore.errors import (
     WrongCluster,
     WrongNode,
 )
-from holdfast_kvstore.map_codec import decode_map, encode_map
 from holdfast_kvstore.policies import LIMITS, TIMES, Limits, Times
-from holdfast_kvstore.redundancy import Redundancy
-from holdfast_kvstore.secret import ReplayCache, Secret, load_secret
+from holdfast_kvstore.runtime import moved_modules as _moved_modules  # noqa: F401
+from holdfast_kvstore.security import secret, tickets
+from holdfast_kvstore.security.secret import ReplayCache, Secret, load_secret
+from holdfast_kvstore.security.tickets import Ticket, TicketKind
 from holdfast_kvstore.segments import HasBytes, Plane, Segments, contiguous
-from holdfast_kvstore.spaces import SpaceSpec, check_name
-from holdfast_kvstore.tickets import Ticket, TicketKind
 
 __all__ = [
     "HOLE",

@@ -5,9 +5,9 @@ from __future__ import annotations
 import operator
 from typing import SupportsIndex
 
+from holdfast_kvstore.cluster.spaces import check_name_length
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.policies import LIMITS
-from holdfast_kvstore.spaces import check_name_length
 
 
 def check_deadline(what: str, seconds: float) -> None:

@@ -10,7 +10,7 @@ from cronsim import CronSim, CronSimError
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
 from holdfast_kvstore.objects.names import check_volume_name, encode_literal, shortened
-from holdfast_kvstore.units import parse_duration
+from holdfast_kvstore.settings.units import parse_duration
 from holdfast_proto.triggers_pb2 import TriggerSpec
 
 KINDS = ("put", "write", "attributes", "mkdir", "delete", "rollback", "overflow")

@@ -11,14 +11,14 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, AliasChoices, Field, ValidationError, model_validator
 
-from holdfast_kvstore.addresses import is_loopback, split_address
-from holdfast_kvstore.config_faults import config_faults
-from holdfast_kvstore.config_file import read_toml, resolve_moved_path, resolve_path
-from holdfast_kvstore.config_section import ConfigSection, LogLevel
 from holdfast_kvstore.errors import ConfigInvalid
-from holdfast_kvstore.master_keys import EncryptionSection, resolve_key_paths
 from holdfast_kvstore.policies import LIMITS, TIMES
-from holdfast_kvstore.secret import reference_beside
+from holdfast_kvstore.security.master_keys import EncryptionSection, resolve_key_paths
+from holdfast_kvstore.security.secret import reference_beside
+from holdfast_kvstore.settings.addresses import is_loopback, split_address
+from holdfast_kvstore.settings.config_faults import config_faults
+from holdfast_kvstore.settings.config_file import read_toml, resolve_moved_path, resolve_path
+from holdfast_kvstore.settings.config_section import ConfigSection, LogLevel
 from holdfast_metanode.identity import IDENTITY_FILE
 
 MEMBER_ID_MAX = 2**63 - 1

@@ -18,13 +18,13 @@ import structlog
 import uvloop
 
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Unavailable
-from holdfast_kvstore.metrics_server import MetricsServer
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.reloading import Reloading
-from holdfast_kvstore.request_metrics import RequestMetrics
-from holdfast_kvstore.secret import load_secret
+from holdfast_kvstore.runtime.metrics_server import MetricsServer
+from holdfast_kvstore.runtime.request_metrics import RequestMetrics
+from holdfast_kvstore.security.reloading import Reloading
+from holdfast_kvstore.security.secret import load_secret
+from holdfast_kvstore.security.tls_files import only_certificates, read_certificates
 from holdfast_kvstore.text import printable
-from holdfast_kvstore.tls_files import only_certificates, read_certificates
 from holdfast_metanode import identity, logs
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
@@ -68,8 +68,8 @@ from holdfast_metanode.raft.snapshots import SnapshotLimits
 from holdfast_metanode.raft.start import recover
 from holdfast_metanode.server.listener import raise_descriptor_limit
 from holdfast_metanode.server.server import Server
-from holdfast_metanode.services.activity import record_history
-from holdfast_metanode.services.key_uses import KeyUses
+from holdfast_metanode.services.calls.key_uses import KeyUses
+from holdfast_metanode.services.operators.activity import record_history
 from holdfast_native import NativeError, RaftConfig, RaftLogInUseError
 
 _LOG = structlog.get_logger("daemon")

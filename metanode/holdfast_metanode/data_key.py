@@ -7,7 +7,7 @@ from pathlib import Path
 
 import holdfast_native
 from holdfast_kvstore.errors import ConfigInvalid
-from holdfast_kvstore.master_keys import KEY_BYTES, load_master_keys
+from holdfast_kvstore.security.master_keys import KEY_BYTES, load_master_keys
 from holdfast_metanode import identity
 from holdfast_metanode.config import MetanodeConfig
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import structlog
 
 from holdfast_kvstore.errors import ConfigInvalid
-from holdfast_kvstore.secret import UPGRADE_GUIDE, Secret
+from holdfast_kvstore.security.secret import UPGRADE_GUIDE, Secret
 
 _LOG = structlog.get_logger("identity")
 IDENTITY_FILE = "member.json"

@@ -7,7 +7,7 @@ import sys
 
 import structlog
 
-from holdfast_kvstore.refusal_lines import RefusalLineLimit
+from holdfast_kvstore.runtime.refusal_lines import RefusalLineLimit
 
 _LEVELS = {
     "debug": logging.DEBUG,

@@ -10,16 +10,16 @@ from itertools import islice
 from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
-from holdfast_kvstore.cluster_map import NodeState
-from holdfast_kvstore.metrics import Metric, families
-from holdfast_kvstore.metrics_server import is_private
-from holdfast_kvstore.reloading import Reloading
-from holdfast_kvstore.request_metrics import RequestMetrics
-from holdfast_kvstore.tls_files import expiry_s
+from holdfast_kvstore.cluster.cluster_map import NodeState
+from holdfast_kvstore.runtime.metrics import Metric, families
+from holdfast_kvstore.runtime.metrics_server import is_private
+from holdfast_kvstore.runtime.request_metrics import RequestMetrics
+from holdfast_kvstore.security.reloading import Reloading
+from holdfast_kvstore.security.tls_files import expiry_s
 from holdfast_metanode import usage_metrics
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.raft.channels import TlsFiles
-from holdfast_metanode.services.node_info import member_statuses
+from holdfast_metanode.services.operators.node_info import member_statuses
 from holdfast_metanode.services.survivals import Survivals
 from holdfast_metanode.state.namespace.slices import due_slices
 from holdfast_metanode.state.topology.moving import groups_to_move

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
-from holdfast_kvstore.metrics import Metric
-from holdfast_kvstore.spaces import SpaceSpec
+from holdfast_kvstore.cluster.spaces import SpaceSpec
+from holdfast_kvstore.runtime.metrics import Metric
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.streams import topics

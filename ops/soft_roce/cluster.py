@@ -23,7 +23,7 @@ from holdfast import DaemonProcess
 from holdfast._meta.admin import AdminClient
 from holdfast._session import Transport
 from holdfast.local_cluster.layout import free_ports
-from holdfast_kvstore.secret import load_secret
+from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
 from ops.soft_roce.certificate import write_certificate
 from ops.soft_roce.waiting import wait_for

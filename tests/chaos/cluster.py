@@ -17,8 +17,8 @@ from holdfast.local_cluster.certificates import Authority
 from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_kvstore.bearer import GATEWAY_TOKEN
-from holdfast_kvstore.secret import load_secret
+from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
+from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
 from tests.chaos.network import Network
 from tests.patience import PATIENT

@@ -13,9 +13,9 @@ import pytest
 
 import holdfast
 from holdfast._context import Context
-from holdfast.cli import main
-from holdfast.cli.context_file import store_context
-from holdfast.cli.exit_codes import ExitCode
+from holdfast_cli import main
+from holdfast_cli.context_file import store_context
+from holdfast_cli.exit_codes import ExitCode
 
 Run = Callable[..., "Done"]
 

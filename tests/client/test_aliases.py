@@ -4,10 +4,10 @@ import pytest
 from typer.testing import CliRunner
 
 import holdfast
-from holdfast.cli.app import app
 from holdfast.engines.vllm.settings import VllmSettings
+from holdfast_cli.app import app
 from holdfast_datanode.config import load_config as load_data_node
-from holdfast_kvstore.redundancy import Redundancy
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_metanode.config import load_config as load_metadata_node
 
 DATA_NODE = 'data_directory = "d"\nmembers = ["127.0.0.1:1"]\nsecret = "env:S"\narena_mib = 16\n'

@@ -17,7 +17,7 @@ from holdfast._memory.region import Region
 from holdfast._meta.admin import AdminClient
 from holdfast._meta.space_binding import SpaceBinding
 from holdfast.engines._core.settings import EngineSettings
-from holdfast_kvstore.secret import Secret
+from holdfast_kvstore.security.secret import Secret
 from holdfast_proto import meta_pb2 as pb
 from tests.client.conftest import BLOCK_BYTES
 

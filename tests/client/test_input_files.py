@@ -15,7 +15,7 @@ import pytest
 
 import holdfast
 from holdfast._context import Context
-from holdfast.cli.exit_codes import ExitCode
+from holdfast_cli.exit_codes import ExitCode
 from holdfast_datanode import load_config as load_data_node
 from holdfast_metanode.config import load_config as load_metadata_node
 from holdfast_metanode.raft.channels import TlsFiles

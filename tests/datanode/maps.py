@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import ClusterMap, Node, NodeState
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, Node, NodeState
 
 CLUSTER_ID = bytes(range(16))
 

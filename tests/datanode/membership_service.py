@@ -14,7 +14,13 @@ import grpc
 import msgpack
 
 from holdfast_kvstore.errors import HoldfastError, NotFound, to_wire
-from holdfast_kvstore.secret import SIGNATURE_HEADER, ReplayCache, Secret, body_digest, verify
+from holdfast_kvstore.security.secret import (
+    SIGNATURE_HEADER,
+    ReplayCache,
+    Secret,
+    body_digest,
+    verify,
+)
 from holdfast_proto import meta_pb2, meta_pb2_grpc
 
 CLUSTER_ID = bytes(range(16))

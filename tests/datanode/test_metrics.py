@@ -5,7 +5,7 @@ from pathlib import Path
 
 from holdfast_datanode.metrics import METRICS, DataNodeCollector
 from holdfast_datanode.workers import WorkerState, WorkerStatus
-from holdfast_kvstore.metrics_server import MetricsServer
+from holdfast_kvstore.runtime.metrics_server import MetricsServer
 from holdfast_native import Node
 
 STATS = {

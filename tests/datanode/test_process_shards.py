@@ -20,7 +20,7 @@ from holdfast._kv.space import Space
 from holdfast._meta.space_binding import SpaceBinding
 from holdfast._session import Session, Target
 from holdfast.local_cluster.local_cluster import LocalCluster
-from holdfast_kvstore.map_codec import decode_map
+from holdfast_kvstore.cluster.map_codec import decode_map
 from holdfast_proto import meta_pb2 as pb
 from tests.datanode.process_rig import Blocks, ProcessRig, layout
 from tests.datanode.waiting import wait_for

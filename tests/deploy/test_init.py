@@ -10,11 +10,11 @@ import pytest
 from cryptography import x509
 
 from holdfast import Context
-from holdfast.cli.deploy import credentials
-from holdfast.cli.exit_codes import ExitCode
-from holdfast_kvstore.bearer import GATEWAY_TOKEN
-from holdfast_kvstore.secret import Secret
-from holdfast_kvstore.tls_files import is_signed_by
+from holdfast_cli.deploy import credentials
+from holdfast_cli.exit_codes import ExitCode
+from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
+from holdfast_kvstore.security.secret import Secret
+from holdfast_kvstore.security.tls_files import is_signed_by
 from tests.client.command_runner import run_with
 
 METANODES = '[metanode]\nhosts = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]\n'

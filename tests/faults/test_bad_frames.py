@@ -185,7 +185,7 @@ def test_a_ticket_that_the_leader_did_not_sign_is_refused(target: Target, damage
 
 def test_an_operator_needs_the_clusters_secret(target: Target) -> None:
     from holdfast._meta.admin import AdminClient
-    from holdfast_kvstore.secret import Secret
+    from holdfast_kvstore.security.secret import Secret
 
     with (
         AdminClient([target.member_address], Secret(b"another secret than theirs")) as stranger,

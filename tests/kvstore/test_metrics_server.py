@@ -11,9 +11,9 @@ import pytest
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.errors import FailedPrecondition
-from holdfast_kvstore.metrics_server import MetricsServer
+from holdfast_kvstore.runtime.metrics_server import MetricsServer
+from holdfast_kvstore.settings.addresses import split_address
 
 
 class OneFigure(Collector):

@@ -16,7 +16,7 @@ from holdfast_kvstore import (
     Unauthenticated,
     load_secret,
 )
-from holdfast_kvstore.secret import body_digest, naming_origin, sign, verify
+from holdfast_kvstore.security.secret import body_digest, naming_origin, sign, verify
 
 SECRET = Secret(b"0123456789abcdef")
 METHOD = "/holdfast.Node/Join"

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from holdfast_kvstore import ClusterMap, Node, NodeState, Redundancy, placement
-from holdfast_kvstore.survival import survival_of
+from holdfast_kvstore.cluster.survival import survival_of
 from tests.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
 
 

@@ -9,7 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from holdfast_kvstore import InvalidArgument, Ticket, TicketKind, Unauthenticated, VersionSkew
-from holdfast_kvstore.tickets import TICKET_BYTES, Rights, key_id, mint, public_key_bytes, verify
+from holdfast_kvstore.security.tickets import (
+    TICKET_BYTES,
+    Rights,
+    key_id,
+    mint,
+    public_key_bytes,
+    verify,
+)
 from tests.kvstore.golden_file import golden
 
 CLUSTER = bytes(range(16))

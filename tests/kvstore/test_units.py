@@ -4,7 +4,7 @@ from fractions import Fraction
 
 import pytest
 
-from holdfast_kvstore.units import parse_duration, parse_size, parse_whole_duration
+from holdfast_kvstore.settings.units import parse_duration, parse_size, parse_whole_duration
 
 
 @pytest.mark.parametrize(

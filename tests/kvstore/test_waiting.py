@@ -4,7 +4,7 @@ import asyncio
 import threading
 import time
 
-from holdfast_kvstore import waiting
+from holdfast_kvstore.runtime import waiting
 
 
 def test_time_in_which_the_loop_is_blocked_does_not_count_towards_a_deadline():

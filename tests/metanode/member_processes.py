@@ -17,7 +17,7 @@ from typing import Any
 from holdfast.local_cluster.daemon_process import DaemonProcess
 from holdfast.local_cluster.layout import free_ports
 from holdfast_kvstore.errors import HoldfastError
-from holdfast_kvstore.secret import Secret, load_secret
+from holdfast_kvstore.security.secret import Secret, load_secret
 from holdfast_proto import meta_pb2 as meta
 from tests.metanode.metadata_client import MetadataClient
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, NodeState
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, NodeState
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.controller.redirects import Pressure
 from holdfast_metanode.state import levels

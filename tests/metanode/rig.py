@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from holdfast_kvstore.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.errors import HoldfastError, from_wire
 from holdfast_metanode.auth.api_keys import hash_key
 from holdfast_metanode.commands.machine import Applied, StateMachine

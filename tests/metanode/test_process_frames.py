@@ -12,11 +12,11 @@ from contextlib import ExitStack, suppress
 import pytest
 
 import holdfast
-from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.errors import InvalidArgument, Unauthenticated, Unavailable, Unsupported
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.frames import Kind
-from holdfast_kvstore.secret import NONCE_BYTES, Secret, load_secret, sign
+from holdfast_kvstore.security.secret import NONCE_BYTES, Secret, load_secret, sign
+from holdfast_kvstore.settings.addresses import split_address
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 from tests.metanode.member_processes import wait_until

@@ -9,7 +9,14 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 import holdfast_native as native
-from holdfast_kvstore.tickets import Rights, Ticket, TicketKind, key_id, mint, public_key_bytes
+from holdfast_kvstore.security.tickets import (
+    Rights,
+    Ticket,
+    TicketKind,
+    key_id,
+    mint,
+    public_key_bytes,
+)
 
 CLUSTER = bytes(range(16))
 TENANT = 3

@@ -15,7 +15,7 @@ import numpy as np
 import pytest
 
 import holdfast_native as native
-from holdfast_kvstore.tickets import Rights
+from holdfast_kvstore.security.tickets import Rights
 from tests.native.client_bed import (
     BLOCK_BYTES,
     CLUSTER,

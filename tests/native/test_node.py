@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import holdfast_native as native
-from holdfast_kvstore.tickets import Ticket, TicketKind, mint
+from holdfast_kvstore.security.tickets import Ticket, TicketKind, mint
 from tests.native.client_bed import (
     BLOCK_BYTES,
     CLUSTER,

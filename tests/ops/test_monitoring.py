@@ -19,12 +19,12 @@ import grpc
 import pytest
 
 import holdfast
-from holdfast.cli.exit_codes import ExitCode
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways._server.metrics import MetricsEndpoint
-from holdfast.gateways.grpc.daemon import GrpcGateway
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.exit_codes import ExitCode
+from holdfast_gateways.grpc.daemon import GrpcGateway
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_gateways.runtime.metrics import MetricsEndpoint
 from ops import programs
 from tests.client.command_runner import runner
 from tests.client.gateways.storage_client import NO_PROXY, Storage

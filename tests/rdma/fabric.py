@@ -14,8 +14,8 @@ import pytest
 import holdfast
 from holdfast._rdma.queue_pair import Endpoint
 from holdfast._rdma.searches import Searches
-from holdfast.cli.checks import Level, check_rdma
-from holdfast.cli.exit_codes import ExitCode
+from holdfast_cli.checks import Level, check_rdma
+from holdfast_cli.exit_codes import ExitCode
 from holdfast_native import rdma_ports
 from ops.soft_roce.cluster import PATIENT, ClusterAccess, serving_cluster
 from ops.soft_roce.device import TRAFFIC_CLASS, RdmaDevice

@@ -16,8 +16,8 @@ from typer.main import get_command
 
 import holdfast
 from holdfast._context import Context
-from holdfast.cli.app import app
-from holdfast.cli.exit_codes import ExitCode
+from holdfast_cli.app import app
+from holdfast_cli.exit_codes import ExitCode
 from holdfast_datanode import DataNodeConfig
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_proto import command_pb2, meta_pb2

@@ -29,6 +29,6 @@ def test_imports_point_one_way() -> None:
 def test_every_private_module_is_forbidden_to_engines_and_the_cli() -> None:
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
     contracts = settings["tool"]["importlinter"]["contracts"]
-    (contract,) = (each for each in contracts if "holdfast.cli" in each.get("source_modules", ()))
+    (contract,) = (each for each in contracts if "holdfast_cli" in each.get("source_modules", ()))
     private = {f"holdfast.{path.stem}" for path in (ROOT / "client/holdfast").glob("_[a-z]*")}
     assert private <= set(contract["forbidden_modules"])

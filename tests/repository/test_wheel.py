@@ -95,7 +95,7 @@ def test_the_wheel_holds_the_generated_contracts_and_the_command(wheel_names: se
 
 def test_the_wheel_holds_what_init_copies(wheel_names: set[str]) -> None:
     units = [f"systemd/{unit.name}" for unit in (ROOT / "ops" / "systemd").iterdir()]
-    assert wheel_names >= {f"holdfast/cli/deploy/{name}" for name in (*units, "install.sh")}
+    assert wheel_names >= {f"holdfast_cli/deploy/{name}" for name in (*units, "install.sh")}
 
 
 def test_the_wheel_holds_no_test_and_no_build_file(wheel_names: set[str]) -> None:

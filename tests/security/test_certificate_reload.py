@@ -11,14 +11,14 @@ import pytest
 
 import holdfast
 from holdfast._meta.admin import AdminClient
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways._server.key_lookup import token_from_secret
-from holdfast.gateways.grpc.daemon import GrpcGateway
-from holdfast.gateways.s3.config import S3Config
-from holdfast.gateways.s3.daemon import S3Gateway
 from holdfast.local_cluster.certificates import Authority
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_kvstore.secret import load_secret
+from holdfast_gateways.grpc.daemon import GrpcGateway
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_gateways.runtime.key_lookup import token_from_secret
+from holdfast_gateways.s3.config import S3Config
+from holdfast_gateways.s3.daemon import S3Gateway
+from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto.meta_pb2 import NODE_STATE_UP, AuthenticateRequest
 from holdfast_proto.meta_pb2_grpc import TenancyStub
 from tests.patience import PATIENT

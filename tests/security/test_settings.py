@@ -10,7 +10,7 @@ from holdfast.local_cluster.certificates import Authority
 from holdfast_datanode.config import load_config
 from holdfast_datanode.tls import NodeTls
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition
-from holdfast_kvstore.master_keys import EncryptionSection, load_master_keys
+from holdfast_kvstore.security.master_keys import EncryptionSection, load_master_keys
 
 NODE = """data_directory = "state"
 members = ["10.0.0.1:7300"]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import HoldfastError, NotFound, from_wire
-from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.raft.requests import Proposal, Read
 from holdfast_proto import command_pb2 as records
 from tests.simulation.history import History, Kind, Operation

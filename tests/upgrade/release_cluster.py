@@ -18,7 +18,7 @@ from holdfast._meta.admin import AdminClient
 from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_kvstore.secret import load_secret
+from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -45,7 +45,7 @@ class Holdfast(MountableStore):
             cluster.volume(BUCKET, create=True)
 
     def start_mount(self, directory: Path) -> subprocess.Popen[bytes]:
-        command = (sys.executable, "-m", "holdfast.cli", "mount", f"holdfast://{BUCKET}", directory)
+        command = (sys.executable, "-m", "holdfast_cli", "mount", f"holdfast://{BUCKET}", directory)
         environment = {
             "HOLDFAST_ADDRESS": self._local.address,
             "HOLDFAST_TENANT": self._local.tenant,

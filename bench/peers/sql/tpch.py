@@ -20,10 +20,10 @@ from datafusion.object_store import AmazonS3
 
 import holdfast
 from bench.figure import Bound, Figure
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways._server.key_lookup import token_from_secret
-from holdfast.gateways.s3.config import S3Config
-from holdfast.gateways.s3.daemon import S3Gateway
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_gateways.runtime.key_lookup import token_from_secret
+from holdfast_gateways.s3.config import S3Config
+from holdfast_gateways.s3.daemon import S3Gateway
 
 TABLES = ("customer", "lineitem", "nation", "orders", "part", "partsupp", "region", "supplier")
 QUERIES = Path(__file__).with_name("tpch.sql").read_text().split(";")[:-1]

@@ -10,7 +10,7 @@ import os
 import weakref
 
 from holdfast.errors import InvalidArgument, Unavailable
-from holdfast_kvstore.memory_room import room_for_memory
+from holdfast_kvstore.runtime.memory_room import room_for_memory
 
 _MADV_POPULATE_WRITE = 23  # Linux 5.14; not named by the standard library
 _POPULATE_BYTES = 64 << 20

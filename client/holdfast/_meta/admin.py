@@ -17,14 +17,14 @@ from holdfast._meta.scan_report import ScanReport, scan
 from holdfast._meta.site_admin import SiteAdmin
 from holdfast._meta.tls import Tls, pems_of
 from holdfast.errors import FailedPrecondition, InvalidArgument, Unauthenticated
-from holdfast_kvstore.addresses import split_addresses
 from holdfast_kvstore.checks import check_integer, check_lookup_name, check_text
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.metadata.members import check_address
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.qos import check_qos
-from holdfast_kvstore.secret import Secret, load_secret, naming_origin
+from holdfast_kvstore.security.secret import Secret, load_secret, naming_origin
+from holdfast_kvstore.settings.addresses import split_addresses
 from holdfast_proto import accounts_pb2, activity_pb2, clock_pb2
 from holdfast_proto import meta_pb2 as pb
 

@@ -9,18 +9,19 @@ from collections.abc import Callable
 
 from holdfast._meta.audit.origin import CLIENT_ADDRESS
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.audit import (
+from holdfast_kvstore.checks import check_text
+from holdfast_kvstore.cluster.spaces import check_name
+from holdfast_kvstore.metadata.calls import Headers
+from holdfast_kvstore.metadata.frames import SIGNED_NAME
+from holdfast_kvstore.objects.access import ANY_TENANT
+from holdfast_kvstore.security.audit import (
     CLIENT_ADDRESS_HEADER,
     GATEWAY_HEADER,
     PROTOCOL_HEADER,
     PROTOCOL_PATTERN,
 )
-from holdfast_kvstore.bearer import AUTHORIZATION
-from holdfast_kvstore.checks import check_text
-from holdfast_kvstore.metadata.calls import Headers
-from holdfast_kvstore.metadata.frames import SIGNED_NAME
-from holdfast_kvstore.objects.access import ANY_TENANT
-from holdfast_kvstore.secret import (
+from holdfast_kvstore.security.bearer import AUTHORIZATION
+from holdfast_kvstore.security.secret import (
     NONCE_BYTES,
     SIGNATURE_HEADER,
     Secret,
@@ -28,7 +29,6 @@ from holdfast_kvstore.secret import (
     load_api_key,
     sign,
 )
-from holdfast_kvstore.spaces import check_name
 
 _REFERENCES = ("file:", "env:")
 

@@ -9,8 +9,8 @@ from holdfast._meta import metadata_methods as methods
 from holdfast._meta.admin import DEADLINE_S
 from holdfast._meta.credentials import BearerCredential
 from holdfast._meta.tls import Tls, pems_of
-from holdfast_kvstore.addresses import split_addresses
 from holdfast_kvstore.metadata.client import MetadataClient
+from holdfast_kvstore.settings.addresses import split_addresses
 from holdfast_proto import audit_pb2
 from holdfast_proto import gateway_pb2 as pb
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from holdfast._meta.fault_tolerance import FaultTolerance
 from holdfast.errors import HoldfastError
-from holdfast_kvstore.redundancy import Redundancy
-from holdfast_kvstore.spaces import CACHE
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.spaces import CACHE
 from holdfast_proto.meta_pb2 import SpaceInfo
 
 

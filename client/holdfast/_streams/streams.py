@@ -11,11 +11,11 @@ from holdfast._streams.appending import Appender, Item, StagedBatches, check_par
 from holdfast._streams.values import Appended, Fetched, GroupOffset, TopicInfo, info_of
 from holdfast._volumes.namespace import Namespace
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound, VersionSkew
-from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.checks import check_integer, check_text
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.redundancy import Redundancy
+from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.streams.limits import (
     METADATA_BYTES_MAX,
     check_group_name,

@@ -11,7 +11,7 @@ from holdfast._streams.streams import Streams
 from holdfast._streams.values import Position, TopicInfo
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.checks import check_integer
-from holdfast_kvstore.randomness import RANDOM
+from holdfast_kvstore.runtime.randomness import RANDOM
 from holdfast_kvstore.streams.records import (
     Record,
     as_bytes,

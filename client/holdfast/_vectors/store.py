@@ -32,7 +32,7 @@ from holdfast.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-from holdfast_kvstore.randomness import RANDOM
+from holdfast_kvstore.runtime.randomness import RANDOM
 
 _WAIT_S = 30.0
 _OPTIMIZE_WAIT_S = 3600.0

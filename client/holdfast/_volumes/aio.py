@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 from holdfast._volumes.data.device_view import DeviceView, run_delegated, with_device_views
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.values import FOLLOW_S, Change, Entry
-from holdfast_kvstore.waiting import in_thread, interruptible, on_loop
+from holdfast_kvstore.runtime.waiting import in_thread, interruptible, on_loop
 
 if TYPE_CHECKING:
     from holdfast._volumes.volume import Volume

@@ -9,11 +9,11 @@ from threading import RLock
 from typing import Generic, TypeVar
 
 from holdfast.errors import DeadlineExceeded, HoldfastError, Internal, OutcomeUnknown
+from holdfast_kvstore.cluster.sites import not_now
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX
 from holdfast_kvstore.reasons import ROUTES, Reason
-from holdfast_kvstore.sites import not_now
-from holdfast_kvstore.waiting import Loop, Signal, current_loop, monotonic
+from holdfast_kvstore.runtime.waiting import Loop, Signal, current_loop, monotonic
 from holdfast_proto import namespace_pb2 as ns
 
 Operation = TypeVar("Operation", ns.WriteOperation, ns.ReadOperation)

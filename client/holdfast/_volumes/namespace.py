@@ -21,11 +21,11 @@ from holdfast._volumes.leases import Lease, Leases
 from holdfast._volumes.sites.router import VOLUME_CALLS, Router
 from holdfast._volumes.values import POLL_S
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unsupported, VersionSkew
-from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.waiting import Slots, interruptible, sleep
+from holdfast_kvstore.runtime.waiting import Slots, interruptible, sleep
+from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.sites_pb2 import SharingRequest

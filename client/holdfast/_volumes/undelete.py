@@ -18,7 +18,7 @@ from holdfast.errors import (
 )
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX
 from holdfast_kvstore.objects.names import shortened
-from holdfast_kvstore.waiting import sleep
+from holdfast_kvstore.runtime.waiting import sleep
 from holdfast_proto import namespace_pb2 as ns
 
 _SWEEP_S_MAX = 600

@@ -1,7 +1,7 @@
 """The table of gateways, which `up`, `env`, `gateway` and `init` read.
 
-A gateway NAME has its daemon in `holdfast.gateways.NAME`, and its command in
-`holdfast.cli.commands.gateway.NAME`.
+A gateway NAME has its daemon in `holdfast_gateways.NAME`, and its command in
+`holdfast_cli.commands.gateway.NAME`.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ def gateway_process(directory: ClusterDirectory, ports: Ports, gateway: str) -> 
     config = gateway_config(directory, ports, gateway)
     config.with_name("ready").unlink(missing_ok=True)
     log = directory.path / f"{name}.log"
-    return DaemonProcess(name, f"holdfast.gateways.{gateway}", config, log)
+    return DaemonProcess(name, f"holdfast_gateways.{gateway}", config, log)
 
 
 def is_serving(gateway: DaemonProcess) -> bool:

@@ -14,9 +14,9 @@ from holdfast._connect import check_rdma_device
 from holdfast.errors import InvalidArgument, Unavailable
 from holdfast.local_cluster.gateway_kinds import select_gateways
 from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.cluster.spaces import check_name
 from holdfast_kvstore.policies import TIMES
-from holdfast_kvstore.randomness import RANDOM
-from holdfast_kvstore.spaces import check_name
+from holdfast_kvstore.runtime.randomness import RANDOM
 
 MEMBER_COUNTS = (1, 3, 5)
 DATA_NODES_MAX = 64

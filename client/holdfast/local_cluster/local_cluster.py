@@ -32,8 +32,8 @@ from holdfast.local_cluster.gateways import gateway_process, is_serving
 from holdfast.local_cluster.layout import LocalLayout
 from holdfast.local_cluster.security import create_credentials
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_kvstore.config_file import expand_home
-from holdfast_kvstore.secret import load_api_key, load_secret
+from holdfast_kvstore.security.secret import load_api_key, load_secret
+from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_proto import meta_pb2 as pb
 
 _running: weakref.WeakSet[LocalCluster] = weakref.WeakSet()

@@ -9,7 +9,7 @@ from holdfast.errors import FailedPrecondition
 from holdfast.local_cluster.certificates import Authority
 from holdfast.local_cluster.directory import ClusterDirectory, write_private
 from holdfast.local_cluster.layout import LocalLayout
-from holdfast_kvstore.master_keys import KEY_BYTES
+from holdfast_kvstore.security.master_keys import KEY_BYTES
 
 CA_FILE = "ca.pem"
 _CERTIFICATE_FILE = "node.pem"

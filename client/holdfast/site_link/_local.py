@@ -18,11 +18,11 @@ from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import Lease, Leases, now_s
 from holdfast._volumes.namespace import Namespace
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.addresses import split_addresses
+from holdfast_kvstore.cluster.sites import LINK_TOKEN
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
-from holdfast_kvstore.secret import Secret
-from holdfast_kvstore.sites import LINK_TOKEN
+from holdfast_kvstore.security.secret import Secret
+from holdfast_kvstore.settings.addresses import split_addresses
 from holdfast_proto import sites_pb2 as pb
 
 _STORE_S = 20.0

@@ -14,7 +14,7 @@ import structlog
 from holdfast._volumes.leases import now_s
 from holdfast.errors import Busy, HoldfastError, PermissionDenied, Unauthenticated, Unavailable
 from holdfast.site_link._local import LocalSite
-from holdfast_kvstore.sites import LEASE_MS, LINK_OPTIONS, checked_reply, link_credentials
+from holdfast_kvstore.cluster.sites import LEASE_MS, LINK_OPTIONS, checked_reply, link_credentials
 from holdfast_proto import sites_pb2 as pb
 
 _LOG = structlog.get_logger("gateway")

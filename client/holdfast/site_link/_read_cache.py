@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from holdfast.errors import HoldfastError, NotFound
 from holdfast.site_link._peer import Peer
+from holdfast_kvstore.cluster.sites import not_now
 from holdfast_kvstore.errors import to_wire
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.sites import not_now
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 

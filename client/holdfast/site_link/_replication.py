@@ -16,10 +16,10 @@ from holdfast.errors import Corrupt, Expired, HoldfastError
 from holdfast.site_link._local import LocalSite
 from holdfast.site_link._peer import Peer
 from holdfast.site_link._transfers import call_like, pieces_of
+from holdfast_kvstore.cluster.sites import IMPORT_GRACE_MS, REPLICA_DAMAGED
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.sites import IMPORT_GRACE_MS, REPLICA_DAMAGED
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 

@@ -19,9 +19,9 @@ from holdfast.site_link._peer import CALL_S, Connection, Peer
 from holdfast.site_link._read_cache import ReadCache
 from holdfast.site_link._replication import Replication, SliceCopy
 from holdfast.site_link._transfers import Jobs, Transfers, Work, call_like, keys_of_write_keys
+from holdfast_kvstore.cluster.sites import MESSAGE_BYTES_MAX, new_identity, normalized_certificate
 from holdfast_kvstore.errors import to_wire
-from holdfast_kvstore.secret import Secret
-from holdfast_kvstore.sites import MESSAGE_BYTES_MAX, new_identity, normalized_certificate
+from holdfast_kvstore.security.secret import Secret
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 

@@ -9,7 +9,7 @@ import numpy as np
 import numpy.typing as npt
 
 from holdfast_datanode.cluster.backfill_source import predecessor
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, Node, NodeState
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Node, NodeState
 from holdfast_kvstore.policies import LIMITS
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from holdfast_kvstore.cluster_map import HOLE
+from holdfast_kvstore.cluster.cluster_map import HOLE
 
 
 def predecessor(node: int, owners: Sequence[int], previous: Sequence[int]) -> int:

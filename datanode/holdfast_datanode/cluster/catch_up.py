@@ -10,7 +10,7 @@ import structlog
 
 from holdfast_datanode.cluster.durable_survey import durable_survey, owned_groups
 from holdfast_datanode.cluster.view import View
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, Node
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Node
 from holdfast_kvstore.errors import HoldfastError, Unavailable
 from holdfast_native import NativeError
 from holdfast_native import Node as NativeNode

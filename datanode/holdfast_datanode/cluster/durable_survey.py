@@ -10,7 +10,7 @@ import numpy.typing as npt
 from holdfast_datanode.cluster.assignment import bitmap
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.native.interface import SpaceTerms
-from holdfast_kvstore.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_native import DurableSurvey, Node
 
 Groups = npt.NDArray[np.bool_]

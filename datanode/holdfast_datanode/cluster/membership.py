@@ -21,9 +21,9 @@ from holdfast_datanode.cluster.view import View
 from holdfast_datanode.identity import DataDirectory, Identity
 from holdfast_kvstore.errors import HoldfastError, Internal, NotFound, Unavailable, WrongCluster
 from holdfast_kvstore.policies import TIMES
-from holdfast_kvstore.randomness import RANDOM
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.tickets import TICKET_VERSION_MAX
+from holdfast_kvstore.runtime.randomness import RANDOM
+from holdfast_kvstore.security.tickets import TICKET_VERSION_MAX
 from holdfast_proto import meta_pb2
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from holdfast_kvstore.errors import Closed, DeadlineExceeded, HoldfastError, Unavailable
 from holdfast_kvstore.metadata import client, frames
 from holdfast_kvstore.metadata.calls import Headers, Method, Reply, TlsPems
-from holdfast_kvstore.secret import (
+from holdfast_kvstore.security.secret import (
     CLOCK_HEADER,
     NONCE_BYTES,
     SIGNATURE_HEADER,

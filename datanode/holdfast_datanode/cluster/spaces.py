@@ -8,10 +8,10 @@ from functools import cached_property, lru_cache
 import structlog
 
 from holdfast_datanode.native.interface import SpaceTerms
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.spaces import DURABLE
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.policies import LIMITS
-from holdfast_kvstore.redundancy import Redundancy
-from holdfast_kvstore.spaces import DURABLE
 from holdfast_proto import meta_pb2
 
 _log = structlog.get_logger(__name__)

@@ -14,10 +14,10 @@ from holdfast_datanode.cluster.left_behind import LeftBehind
 from holdfast_datanode.cluster.spaces import Spaces
 from holdfast_datanode.cluster.tenant_shares import TenantShares
 from holdfast_datanode.native.interface import Serving, SpaceTerms
-from holdfast_kvstore.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.map_codec import decode_map
+from holdfast_kvstore.cluster.map_delta import patch_map
 from holdfast_kvstore.errors import Corrupt
-from holdfast_kvstore.map_codec import decode_map
-from holdfast_kvstore.map_delta import patch_map
 from holdfast_proto import meta_pb2
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 

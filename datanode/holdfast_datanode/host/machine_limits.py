@@ -7,7 +7,7 @@ from pathlib import Path
 
 from holdfast_datanode.config import MIB, DataNodeConfig
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition
-from holdfast_kvstore.memory_room import (
+from holdfast_kvstore.runtime.memory_room import (
     CONTROL_GROUPS,
     MEMINFO,
     OWN_CONTROL_GROUPS,

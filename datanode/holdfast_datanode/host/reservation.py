@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from contextlib import ExitStack
 
-from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.settings.addresses import split_address
 
 
 def reserve_address(parts: ExitStack, listen: str) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from holdfast_datanode.config import MIB, DataNodeConfig
 from holdfast_datanode.identity import Identity
-from holdfast_kvstore.addresses import split_address
+from holdfast_kvstore.settings.addresses import split_address
 from holdfast_native import Node
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from holdfast_datanode.config import WorkersConfig
 from holdfast_datanode.native.interface import BlockMover, SpaceTerms
 from holdfast_datanode.workers.budget import Budget
 from holdfast_datanode.workers.worker import Worker
-from holdfast_kvstore.cluster_map import NodeState
+from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import StaleEpoch
 from holdfast_native import NativeError
 

@@ -17,7 +17,7 @@ from holdfast_datanode.config import WorkersConfig
 from holdfast_datanode.native.interface import Rebuilder
 from holdfast_datanode.workers.budget import Budget
 from holdfast_datanode.workers.worker import Worker
-from holdfast_kvstore.cluster_map import ClusterMap, absent
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, absent
 
 _log = structlog.get_logger(__name__)
 _MIB = 1 << 20

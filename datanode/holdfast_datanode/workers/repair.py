@@ -18,7 +18,7 @@ from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import WorkersConfig
 from holdfast_datanode.workers.budget import Budget
 from holdfast_datanode.workers.worker import Worker
-from holdfast_kvstore.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_native import DurableSurvey, Node
 
 _log = structlog.get_logger(__name__)

@@ -12,7 +12,7 @@ from typing import Generic, Protocol, TypeVar
 import grpc
 from google.protobuf.message import Message
 
-from holdfast_kvstore.tls_files import each_certificate
+from holdfast_kvstore.security.tls_files import each_certificate
 
 Reply = TypeVar("Reply", bound=Message)
 Reply_co = TypeVar("Reply_co", bound=Message, covariant=True)

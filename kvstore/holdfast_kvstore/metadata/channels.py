@@ -32,7 +32,7 @@ from holdfast_kvstore.metadata.calls import (
 )
 from holdfast_kvstore.metadata.fork_gate import GATE
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.reconnect import drive_reconnect
+from holdfast_kvstore.runtime.reconnect import drive_reconnect
 
 _OPTIONS = (
     ("grpc.enable_http_proxy", 0),

@@ -34,10 +34,10 @@ from holdfast_kvstore.metadata.channels import Channels
 from holdfast_kvstore.metadata.connection import NEEDS_TLS, OnlyGrpcError
 from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.metadata.pool import Pool
-from holdfast_kvstore.randomness import RANDOM
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.tls_files import is_unknown_issuer
-from holdfast_kvstore.waiting import Signal, current_loop, in_thread, monotonic
+from holdfast_kvstore.runtime.randomness import RANDOM
+from holdfast_kvstore.runtime.waiting import Signal, current_loop, in_thread, monotonic
+from holdfast_kvstore.security.tls_files import is_unknown_issuer
 
 ATTEMPT_S = 2.0
 """The time limit of a call's first attempts at a member."""

@@ -11,7 +11,6 @@ from functools import partial
 from threading import RLock
 from typing import Any
 
-from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.errors import (
     DeadlineExceeded,
     InvalidArgument,
@@ -23,8 +22,9 @@ from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.calls import Credential, Headers, may_grpc_accept
 from holdfast_kvstore.metadata.frames import Kind
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.secret import SIGNATURE_HEADER
-from holdfast_kvstore.waiting import in_thread, monotonic, wait_for_descriptor
+from holdfast_kvstore.runtime.waiting import in_thread, monotonic, wait_for_descriptor
+from holdfast_kvstore.security.secret import SIGNATURE_HEADER
+from holdfast_kvstore.settings.addresses import split_address
 
 NEEDS_TLS = "it accepts only TLS"
 _MAY_END_CONNECTION = {

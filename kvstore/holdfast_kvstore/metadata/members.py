@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from threading import Lock
 
 from holdfast_kvstore.errors import InvalidArgument
-from holdfast_kvstore.randomness import RANDOM
+from holdfast_kvstore.runtime.randomness import RANDOM
 
 MEMBERS_MAX = 64
 """Addresses that are kept; a cluster has 5 members at most, the rest is history."""

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, Int32Array, Node
+from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array, Node
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.placement._domains import Domains, Int64Array
 from holdfast_kvstore.placement._replicas.behind import Behind

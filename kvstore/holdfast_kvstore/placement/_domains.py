@@ -13,7 +13,7 @@ from dataclasses import dataclass
 import numpy as np
 import numpy.typing as npt
 
-from holdfast_kvstore.cluster_map import HOLE, Int32Array, Node
+from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array, Node
 
 Int64Array = npt.NDArray[np.int64]
 BoolArray = npt.NDArray[np.bool_]

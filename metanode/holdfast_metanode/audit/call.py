@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from contextvars import ContextVar
 
-from holdfast_kvstore.audit import (
+from holdfast_kvstore.security.audit import (
     ADDRESS_PATTERN,
     CLIENT_ADDRESS_HEADER,
     PROTOCOL_HEADER,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from holdfast_kvstore.audit import STATEMENT_CHARACTERS_SENT
 from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
+from holdfast_kvstore.security.audit import STATEMENT_CHARACTERS_SENT
 
 _TEXT_BYTES_MAX = PATH_BYTES_MAX + 64
 _STATEMENT_BYTES_MAX = 8 << 10

@@ -7,11 +7,11 @@ import hashlib
 import os
 from collections.abc import Sequence
 
+from holdfast_kvstore.cluster.spaces import check_name
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, RULES_MARKER, Action
 from holdfast_kvstore.objects.names import check_volume_name, encode_prefix, shortened
-from holdfast_kvstore.secret import Secret
-from holdfast_kvstore.spaces import check_name
+from holdfast_kvstore.security.secret import Secret
 from holdfast_kvstore.streams.limits import check_group_name, check_topic_name
 from holdfast_metanode.auth import api_keys
 from holdfast_proto import command_pb2 as records

@@ -10,7 +10,7 @@ import base64
 import hashlib
 import hmac
 
-from holdfast_kvstore.secret import Secret
+from holdfast_kvstore.security.secret import Secret
 from holdfast_proto import command_pb2 as records
 
 PREFIX = "hf_"

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.policies import TIMES
-from holdfast_kvstore.spaces import SpaceSpec
-from holdfast_kvstore.tickets import Rights, Ticket, TicketKind, mint
+from holdfast_kvstore.security.tickets import Rights, Ticket, TicketKind, mint
 from holdfast_metanode.clock import Clock
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta

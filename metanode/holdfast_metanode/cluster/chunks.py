@@ -13,11 +13,11 @@ from dataclasses import dataclass
 import numpy as np
 import numpy.typing as npt
 
-from holdfast_kvstore.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.native_map import install_map, install_node_ca
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import Unavailable
-from holdfast_kvstore.native_map import install_map, install_node_ca
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
-from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.view import StateView
 from holdfast_native import Client, KeyStatus, OperationKind, Region, Segments, block_ids

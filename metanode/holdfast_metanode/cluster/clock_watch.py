@@ -6,8 +6,8 @@ import asyncio
 
 import grpc.aio
 
-from holdfast_kvstore.cluster_map import NodeState
-from holdfast_kvstore.secret import verifier_time_s
+from holdfast_kvstore.cluster.cluster_map import NodeState
+from holdfast_kvstore.security.secret import verifier_time_s
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.raft.channels import Channels, error_of
 from holdfast_metanode.state import levels

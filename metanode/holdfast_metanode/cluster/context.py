@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from holdfast_kvstore.errors import NotLeader
-from holdfast_kvstore.secret import Secret
+from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.cluster.activity import ActivityHistory

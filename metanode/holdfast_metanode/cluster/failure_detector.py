@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from holdfast_kvstore.cluster_map import ClusterMap, Node, NodeState
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, Node, NodeState
 from holdfast_proto import meta_pb2 as meta
 
 

@@ -5,8 +5,8 @@ The list is not replicated. A new leader knows all of it once it has led for one
 
 from __future__ import annotations
 
-from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.errors import InvalidArgument, QuotaExceeded
+from holdfast_kvstore.settings.addresses import split_address
 from holdfast_proto import gateway_pb2 as pb
 
 LEASE_MS = 5000

@@ -6,8 +6,8 @@ the holders of all data, provided that most of its nodes have reported nothing n
 
 from __future__ import annotations
 
-from holdfast_kvstore.cluster_map import ClusterMap
-from holdfast_kvstore.map_codec import decode_map
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.map_codec import decode_map
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 
 _WAIT_FOR_ALL_MS = 10_000

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition, VersionSkew
-from holdfast_kvstore.master_keys import load_master_keys
+from holdfast_kvstore.security.master_keys import load_master_keys
 from holdfast_metanode import identity
 from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.commands.machine import StateMachine

@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from holdfast_kvstore.map_delta import diff_maps
-from holdfast_kvstore.spaces import DURABLE, SpaceSpec
-from holdfast_kvstore.tickets import key_id
+from holdfast_kvstore.cluster.map_delta import diff_maps
+from holdfast_kvstore.cluster.spaces import DURABLE, SpaceSpec
+from holdfast_kvstore.security.tickets import key_id
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.decoded_rows import DecodedRows
 from holdfast_metanode.state.recovery import recovery_of

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+from holdfast_kvstore.cluster.sites import LEASE_MS
 from holdfast_kvstore.errors import HoldfastError
-from holdfast_kvstore.sites import LEASE_MS
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.sites.records import read_leases
 from holdfast_proto import command_pb2 as records

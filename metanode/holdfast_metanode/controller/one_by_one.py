@@ -13,7 +13,7 @@ from collections.abc import Sequence
 import numpy as np
 import numpy.typing as npt
 
-from holdfast_kvstore.cluster_map import (
+from holdfast_kvstore.cluster.cluster_map import (
     HOLE,
     ClusterMap,
     Int32Array,

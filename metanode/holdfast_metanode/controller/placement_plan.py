@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 import numpy.typing as npt
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, Int32Array, Node, NodeState
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, Node, NodeState
 from holdfast_kvstore.placement import place
 from holdfast_metanode.controller.one_by_one import one_by_one
 from holdfast_metanode.controller.redirects import Pressure, Redirects

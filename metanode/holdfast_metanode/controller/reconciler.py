@@ -8,9 +8,9 @@ import os
 import structlog
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from holdfast_kvstore.audit import Category
-from holdfast_kvstore.cluster_map import CLUSTER_ID_BYTES, NodeState
+from holdfast_kvstore.cluster.cluster_map import CLUSTER_ID_BYTES, NodeState
 from holdfast_kvstore.errors import HoldfastError
+from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit import events as audit
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.leadership import Leadership

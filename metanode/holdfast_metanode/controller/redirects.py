@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, Int32Array, NodeState
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, NodeState
 from holdfast_kvstore.placement import loads
 from holdfast_metanode.state.topology.holders import GroupHolders, promoted
 from holdfast_proto import command_pb2 as records

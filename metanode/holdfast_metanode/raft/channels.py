@@ -17,18 +17,24 @@ import grpc.aio
 import msgpack
 import structlog
 
-from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.errors import ConfigInvalid, Corrupt, HoldfastError, Unavailable, from_wire
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.calls import TlsPems, may_grpc_accept
-from holdfast_kvstore.reloading import Reloading
-from holdfast_kvstore.secret import NONCE_BYTES, SIGNATURE_HEADER, Secret, body_digest, sign
-from holdfast_kvstore.tls_files import (
+from holdfast_kvstore.security.reloading import Reloading
+from holdfast_kvstore.security.secret import (
+    NONCE_BYTES,
+    SIGNATURE_HEADER,
+    Secret,
+    body_digest,
+    sign,
+)
+from holdfast_kvstore.security.tls_files import (
     is_signed_by,
     read_certificates,
     read_private_key,
     server_context,
 )
+from holdfast_kvstore.settings.addresses import split_address
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.config import TlsSection
 

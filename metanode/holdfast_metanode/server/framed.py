@@ -22,7 +22,7 @@ from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.frames import FrameError, Kind
 from holdfast_metanode.connection import Connection
 from holdfast_metanode.server.eager import start_eagerly
-from holdfast_metanode.services.dispatcher import REQUEST_BYTES_MAX, Dispatcher, Route
+from holdfast_metanode.services.calls.dispatcher import REQUEST_BYTES_MAX, Dispatcher, Route
 
 AUTHENTICATION_S = 20.0
 """The time in which a new connection must make a call with a valid credential."""

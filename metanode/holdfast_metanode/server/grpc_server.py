@@ -18,11 +18,11 @@ from grpc_reflection.v1alpha import reflection
 
 from holdfast_kvstore.errors import HoldfastError, Unavailable
 from holdfast_kvstore.metadata.frames import to_short_wire
-from holdfast_kvstore.reloading import reloading_credentials
+from holdfast_kvstore.security.reloading import reloading_credentials
 from holdfast_metanode.connection import Connection
 from holdfast_metanode.raft.channels import OPTIONS
 from holdfast_metanode.server.relay import Relay
-from holdfast_metanode.services.dispatcher import Dispatcher, Route
+from holdfast_metanode.services.calls.dispatcher import Dispatcher, Route
 from holdfast_metanode.services.registry import SERVICES
 
 _HEALTH_INTERVAL_S = 0.2

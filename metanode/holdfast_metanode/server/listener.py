@@ -12,13 +12,13 @@ from contextlib import suppress
 
 import structlog
 
-from holdfast_kvstore.addresses import split_address
 from holdfast_kvstore.metadata.frames import (
     PLAIN_PREFACE,
     PREFACE_BYTES,
     TLS_PREFACE,
     may_be_preface,
 )
+from holdfast_kvstore.settings.addresses import split_address
 from holdfast_metanode.raft.channels import tune
 from holdfast_metanode.server.framed import AUTHENTICATION_S, FramedConnection, FramedServer
 from holdfast_metanode.server.relay import Relay

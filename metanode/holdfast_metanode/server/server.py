@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 
 from holdfast_kvstore.errors import FailedPrecondition
-from holdfast_kvstore.reloading import Reloading
-from holdfast_kvstore.request_metrics import RequestMetrics
+from holdfast_kvstore.runtime.request_metrics import RequestMetrics
+from holdfast_kvstore.security.reloading import Reloading
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.raft.channels import TlsFiles
 from holdfast_metanode.server.framed import FramedServer
 from holdfast_metanode.server.grpc_server import GrpcServer
 from holdfast_metanode.server.listener import Listener, bind
-from holdfast_metanode.services.dispatcher import Dispatcher
-from holdfast_metanode.services.key_uses import KeyUses
+from holdfast_metanode.services.calls.dispatcher import Dispatcher
+from holdfast_metanode.services.calls.key_uses import KeyUses
 from holdfast_metanode.services.registry import routes_of
 
 _LOOK_S = 0.5

@@ -12,11 +12,11 @@ from dataclasses import replace
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import ClusterMap, Int32Array
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, Int32Array
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, Unavailable
 from holdfast_kvstore.placement import loads as group_counts
 from holdfast_kvstore.placement import place
-from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.durable_demand import DurableDemand
 from holdfast_metanode.state.topology.shard_requirements import placed_on

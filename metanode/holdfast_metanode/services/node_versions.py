@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.cluster_map import NodeState
+from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.cluster.context import MemberContext
 

@@ -6,27 +6,27 @@ from collections.abc import Callable
 
 from holdfast_metanode.audit.rules import check_declared
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.services.admin import AdminService
-from holdfast_metanode.services.admission import schedule_calls
-from holdfast_metanode.services.audit import (
+from holdfast_metanode.services.calls.admission import schedule_calls
+from holdfast_metanode.services.calls.dispatcher import Route
+from holdfast_metanode.services.calls.key_uses import MemberKeysService
+from holdfast_metanode.services.nodes.clocks import ClocksService
+from holdfast_metanode.services.nodes.membership import MembershipService
+from holdfast_metanode.services.nodes.raft import RaftService
+from holdfast_metanode.services.operators.admin import AdminService
+from holdfast_metanode.services.operators.backups import BackupsService
+from holdfast_metanode.services.sites.admin import SiteAdminService
+from holdfast_metanode.services.sites.link import SiteLinkService
+from holdfast_metanode.services.sites.tenants import SitesService
+from holdfast_metanode.services.tenants.audit import (
     AdminAuditService,
     MemberAuditService,
     TenantAuditService,
 )
-from holdfast_metanode.services.backups import BackupsService
-from holdfast_metanode.services.clocks import ClocksService
-from holdfast_metanode.services.dispatcher import Route
-from holdfast_metanode.services.gateway import GatewayService
-from holdfast_metanode.services.key_uses import MemberKeysService
-from holdfast_metanode.services.membership import MembershipService
-from holdfast_metanode.services.namespace import NamespaceService
-from holdfast_metanode.services.raft import RaftService
-from holdfast_metanode.services.sites.admin import SiteAdminService
-from holdfast_metanode.services.sites.link import SiteLinkService
-from holdfast_metanode.services.sites.tenants import SitesService
-from holdfast_metanode.services.streams import StreamsService
-from holdfast_metanode.services.tenancy import TenancyService
-from holdfast_metanode.services.triggers import TriggersService
+from holdfast_metanode.services.tenants.gateway import GatewayService
+from holdfast_metanode.services.tenants.namespace import NamespaceService
+from holdfast_metanode.services.tenants.streams import StreamsService
+from holdfast_metanode.services.tenants.tenancy import TenancyService
+from holdfast_metanode.services.tenants.triggers import TriggersService
 from holdfast_proto import (
     audit_pb2,
     clock_pb2,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from holdfast_kvstore.cluster_map import ClusterMap
-from holdfast_kvstore.redundancy import Redundancy
-from holdfast_kvstore.survival import survival_of
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.survival import survival_of
 from holdfast_metanode.state.decoded_rows import decoded_spaces
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import meta_pb2 as meta

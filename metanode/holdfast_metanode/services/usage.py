@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from holdfast_kvstore.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.accounting.limits import describe_account
 from holdfast_metanode.state.namespace import catalog

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 
+from holdfast_kvstore.cluster.sites import moved
 from holdfast_kvstore.errors import NotFound, PermissionDenied, Unauthenticated
 from holdfast_kvstore.objects.access import KEY_ID_CHARACTERS, Action, matches
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.sites import moved
 from holdfast_metanode.state import key_history, rights, tables
 from holdfast_metanode.state.namespace.catalog import volume_of_id
 from holdfast_metanode.state.rights import Rule, VolumeRights, covers_everything, grants

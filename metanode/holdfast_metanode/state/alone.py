@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from holdfast_kvstore.map_codec import encode_map
+from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_metanode.state import levels, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.view import MapCache

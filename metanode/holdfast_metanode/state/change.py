@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from holdfast_kvstore.cluster_map import ClusterMap
-from holdfast_kvstore.map_codec import encode_map
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.hot_records import HotRecords

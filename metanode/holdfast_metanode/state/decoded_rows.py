@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Generic, TypeVar
 
-from holdfast_kvstore.spaces import SpaceSpec
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_metanode.state import tables
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2 as records

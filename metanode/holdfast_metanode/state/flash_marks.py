@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from holdfast_kvstore.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.store.interface import Reader, Writer

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from holdfast_kvstore.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.map_codec import decode_map
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import NotFound, Unavailable
-from holdfast_kvstore.map_codec import decode_map
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
-from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.state import tables
 from holdfast_metanode.store.applied import read_applied
 from holdfast_metanode.store.interface import Reader, Store
@@ -77,7 +77,7 @@ class StateView:
         return int.from_bytes(self.reader.get(tables.EPOCH) or b"", "big")
 
     def map_bytes(self) -> bytes:
-        """The cluster map as `holdfast_kvstore.map_codec` draws it. Raises Unavailable."""
+        """The cluster map as `holdfast_kvstore.cluster.map_codec` draws it. Raises Unavailable."""
         data = self.reader.get(tables.MAP)
         if data is None:
             self.cluster()

@@ -41,7 +41,7 @@ class Gateway(holdfast.DaemonProcess, ABC):
     def __init__(
         self, name: str, folder: Path, arguments: Sequence[str], clock: Callable[[], float]
     ) -> None:
-        super().__init__(name, "holdfast.cli", folder, folder / f"{name}.log")
+        super().__init__(name, "holdfast_cli", folder, folder / f"{name}.log")
         self.clock = clock
         self.outcomes: Counter[str] = Counter()
         self.failures: list[Failure] = []
@@ -50,7 +50,7 @@ class Gateway(holdfast.DaemonProcess, ABC):
 
     def _command(self, descriptor: int) -> Sequence[str]:
         """The kernel kills the process when the thread that started it ends."""
-        cli = (sys.executable, "-m", "holdfast.cli", *self._arguments)
+        cli = (sys.executable, "-m", "holdfast_cli", *self._arguments)
         return ("setpriv", "--pdeathsig", "KILL", *cli)
 
     @abstractmethod

@@ -6,7 +6,7 @@ from dataclasses import asdict
 import pytest
 
 import holdfast
-from holdfast_kvstore.secret import load_secret
+from holdfast_kvstore.security.secret import load_secret
 from tests.client.audit.conftest import wait_for_refusals
 
 

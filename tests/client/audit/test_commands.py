@@ -8,7 +8,7 @@ import pytest
 import typer.main
 
 import holdfast
-from holdfast.cli.exit_codes import ExitCode
+from holdfast_cli.exit_codes import ExitCode
 from tests.client.command_runner import runner
 
 _get_command = cache(typer.main.get_command)

@@ -10,8 +10,8 @@ import pytest
 from botocore.exceptions import ClientError
 
 import holdfast
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways.grpc.daemon import GrpcGateway
+from holdfast_gateways.grpc.daemon import GrpcGateway
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
 from tests.client.audit.conftest import wait_for_refusals
 from tests.client.gateways.s3.clients import Bucket, boto
 from tests.client.gateways.storage_client import NO_PROXY, Storage, fails

@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 import holdfast
-from holdfast.cli.app import app
+from holdfast_cli.app import app
 from tests.client.blocks import check_blocks, put_blocks
 from tests.patience import PATIENT
 

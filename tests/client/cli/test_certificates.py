@@ -13,7 +13,7 @@ import grpc
 import pytest
 from typer.testing import CliRunner
 
-from holdfast.cli.app import app
+from holdfast_cli.app import app
 from tests.datanode.certificates import self_signed
 
 WAIT_S = 120

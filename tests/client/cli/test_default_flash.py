@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 import holdfast
-from holdfast.cli.checks.local_layout import changes_of
 from holdfast.local_cluster.durable_flash import prepare_flash
+from holdfast_cli.checks.local_layout import changes_of
 from tests.patience import PATIENT
 
 DATA = os.urandom(300_000)

@@ -11,9 +11,9 @@ import typer
 from typer.testing import CliRunner
 
 import holdfast
-from holdfast.cli.app import app
-from holdfast.cli.checks import local_layout
-from holdfast.cli.checks.local_layout import changes_of, check_arenas
+from holdfast_cli.app import app
+from holdfast_cli.checks import local_layout
+from holdfast_cli.checks.local_layout import changes_of, check_arenas
 
 
 def names(of: typer.Typer, before: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:

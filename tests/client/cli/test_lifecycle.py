@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from holdfast.cli.commands.drain import DrainLines, left_on, waits_for
-from holdfast.cli.exit_codes import ExitCode
 from holdfast.errors import FailedPrecondition, Unavailable
 from holdfast.local_cluster.daemon_process import DaemonProcess
 from holdfast.local_cluster.supervisor import EXIT_REMOVED, RESTARTS_MAX, Supervisor
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.commands.cluster.drain import DrainLines, left_on, waits_for
+from holdfast_cli.exit_codes import ExitCode
 from holdfast_proto import meta_pb2 as pb
 from tests.client.command_runner import run_with
 

@@ -7,9 +7,9 @@ from contextlib import ExitStack
 import grpc
 
 from holdfast._meta.admin import AdminClient
-from holdfast.cli.commands.drain import left_on
-from holdfast.cli.output.nodes import NODE_COLUMNS, node_rows
-from holdfast_kvstore.secret import Secret
+from holdfast_cli.commands.cluster.drain import left_on
+from holdfast_cli.output.nodes import NODE_COLUMNS, node_rows
+from holdfast_kvstore.security.secret import Secret
 from holdfast_proto import meta_pb2 as pb
 from tests.client.meta.fake_members import Answer, FakeMember
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from holdfast.cli.checks import Finding, Level, check_rdma
+from holdfast_cli.checks import Finding, Level, check_rdma
 
 ADDRESS = "0000:0000:0000:0000:0000:ffff:0a08:0001"
 NO_ADDRESS = ":".join(["0000"] * 8)

@@ -6,8 +6,8 @@ import pytest
 from typer.testing import CliRunner
 
 import holdfast
-from holdfast.cli.app import app
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.app import app
 from tests.client.blocks import check_blocks, put_blocks
 from tests.patience import PATIENT
 

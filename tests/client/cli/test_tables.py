@@ -7,9 +7,9 @@ import io
 import pytest
 from rich.console import Console
 
-from holdfast.cli.commands.status import terminal_view
-from holdfast.cli.output.console import rich_table
-from holdfast.cli.output.nodes import MEMBER_COLUMNS, NODE_COLUMNS, member_rows, node_rows
+from holdfast_cli.commands.cluster.status import terminal_view
+from holdfast_cli.output.console import rich_table
+from holdfast_cli.output.nodes import MEMBER_COLUMNS, NODE_COLUMNS, member_rows, node_rows
 from holdfast_proto import meta_pb2 as pb
 
 ADDRESS = "storage-node-17.example.net:7400"

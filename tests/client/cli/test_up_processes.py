@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from holdfast.cli.exit_codes import ExitCode
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.exit_codes import ExitCode
 from tests.client.command_process import run_command
 from tests.client.command_runner import run_with
 from tests.rounds import full_only

@@ -8,8 +8,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from holdfast.gateways._server.key_lookup import token_from_secret
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_gateways.runtime.key_lookup import token_from_secret
 
 WAIT_S = 120
 MIB = 1 << 20

@@ -7,9 +7,9 @@ import grpc
 import pytest
 
 import holdfast
-from holdfast_kvstore.bearer import issue_admin_token, verify_admin_token
 from holdfast_kvstore.errors import Unauthenticated
-from holdfast_kvstore.secret import Secret, load_secret
+from holdfast_kvstore.security.bearer import issue_admin_token, verify_admin_token
+from holdfast_kvstore.security.secret import Secret, load_secret
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import meta_pb2_grpc as stubs
 from holdfast_proto import namespace_pb2 as ns

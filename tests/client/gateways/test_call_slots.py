@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from holdfast.errors import Busy
-from holdfast.gateways._server.call_slots import CallSlots, QueuedCallSlots
+from holdfast_gateways.runtime.call_slots import CallSlots, QueuedCallSlots
 
 
 def flood(slots, tenant):

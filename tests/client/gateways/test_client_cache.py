@@ -5,10 +5,10 @@ from contextlib import closing
 import pytest
 
 import holdfast
-from holdfast.gateways._server.client import REOPEN_AFTER_S
-from holdfast.gateways._server.client_cache import IDLE_S_MAX, ClientCache
-from holdfast.gateways._server.config import Upstream
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_gateways.runtime.client import REOPEN_AFTER_S
+from holdfast_gateways.runtime.client_cache import IDLE_S_MAX, ClientCache
+from holdfast_gateways.runtime.config import Upstream
 
 pytestmark = pytest.mark.process
 

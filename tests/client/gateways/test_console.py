@@ -12,13 +12,13 @@ from urllib.parse import urlencode
 
 import pytest
 
-from holdfast.gateways.console.api import ROUTES
-from holdfast.gateways.console.api.health import findings
-from holdfast.gateways.console.browser import static_files
-from holdfast.gateways.console.sessions import Role, Session, SessionLimits, Sessions
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_kvstore.bearer import ADMIN_TOKEN
-from holdfast_kvstore.secret import load_secret
+from holdfast_gateways.console.api import ROUTES
+from holdfast_gateways.console.api.health import findings
+from holdfast_gateways.console.browser import static_files
+from holdfast_gateways.console.sessions import Role, Session, SessionLimits, Sessions
+from holdfast_kvstore.security.bearer import ADMIN_TOKEN
+from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
 from tests.client.gateways.s3.clients import send
 from tests.metanode.test_process_tls import make_certificate

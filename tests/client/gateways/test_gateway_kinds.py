@@ -7,9 +7,9 @@ import pytest
 import yaml
 
 import holdfast
-from holdfast.cli.validation.gateways import EXERCISES
 from holdfast.errors import InvalidArgument
 from holdfast.local_cluster.gateway_kinds import GATEWAYS, left_out
+from holdfast_cli.validation.gateways import EXERCISES
 from tests.client.command_runner import run_with
 
 CHART = Path(__file__).parents[3] / "ops/helm/holdfast"

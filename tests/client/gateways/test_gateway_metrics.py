@@ -3,7 +3,7 @@
 import pytest
 
 from holdfast.errors import ConfigInvalid
-from holdfast.gateways._server.metrics import TENANTS_MAX, GatewayMetrics, MetricsEndpoint
+from holdfast_gateways.runtime.metrics import TENANTS_MAX, GatewayMetrics, MetricsEndpoint
 
 
 def test_series_are_bounded_and_nothing_goes_uncounted():

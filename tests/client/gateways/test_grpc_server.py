@@ -10,8 +10,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 import holdfast
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways.grpc.daemon import GrpcGateway
+from holdfast_gateways.grpc.daemon import GrpcGateway
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
 from holdfast_proto import storage_pb2 as pb
 from tests.chaos.certificate import write_self_signed
 from tests.client.command_runner import run_with

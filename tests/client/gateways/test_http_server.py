@@ -10,8 +10,8 @@ import threading
 import pytest
 
 from holdfast.errors import Unavailable
-from holdfast.gateways._server.config import Listener
-from holdfast.gateways._server.http import Disconnected, HttpLimits, HttpServer, Response
+from holdfast_gateways.runtime.config import Listener
+from holdfast_gateways.runtime.http import Disconnected, HttpLimits, HttpServer, Response
 from tests.chaos.certificate import write_self_signed
 
 WAIT_S = 60

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 
-from holdfast.gateways._server.rpc.stalls import StallInterceptor, StallWatch
+from holdfast_gateways.runtime.rpc.stalls import StallInterceptor, StallWatch
 
 WAIT_S = 60
 

@@ -7,9 +7,9 @@ import threading
 import pytest
 
 from holdfast.errors import OutcomeUnknown
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways._server.process import PRELOADED, start_fork_server
-from holdfast.gateways._server.tenant_workers import Caller, TenantWorkers
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_gateways.runtime.process import PRELOADED, start_fork_server
+from holdfast_gateways.runtime.tenant_workers import Caller, TenantWorkers
 
 pytestmark = pytest.mark.process
 PRELOADED.append(TenantWorkers.__module__)

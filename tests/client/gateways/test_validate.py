@@ -6,8 +6,8 @@ import socket
 import pytest
 
 import holdfast
-from holdfast.cli.exit_codes import ExitCode
-from holdfast.gateways.fuse.mount_points import missing_requirement
+from holdfast_cli.exit_codes import ExitCode
+from holdfast_gateways.fuse.mount_points import missing_requirement
 from tests.client.command_runner import run_with, runner
 from tests.patience import PATIENT
 

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from holdfast.cli.checks import Level, check_gpu
-from holdfast.cli.exit_codes import ExitCode
+from holdfast_cli.checks import Level, check_gpu
+from holdfast_cli.exit_codes import ExitCode
 from tests.client.command_runner import runner
 from tests.support.host_cupy import Event
 

@@ -10,7 +10,7 @@ import pytest
 
 from holdfast._memory.sealed_memory import SealedMemory
 from holdfast.errors import Unavailable
-from holdfast_kvstore import memory_room
+from holdfast_kvstore.runtime import memory_room
 
 MIB = 1 << 20
 # Should this ever fail, then the kernel ends this process and no other.
@@ -18,7 +18,7 @@ PROGRAM = """
 from pathlib import Path
 Path("/proc/self/oom_score_adj").write_text("1000")
 from holdfast._memory.region import Region
-from holdfast_kvstore.memory_room import room_for_memory
+from holdfast_kvstore.runtime.memory_room import room_for_memory
 from holdfast.errors import Unavailable
 assert room_for_memory() > 0
 try:

@@ -19,8 +19,14 @@ from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_kvstore.metadata import frames, members
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.metadata.frames import Kind
-from holdfast_kvstore.secret import CLOCK_HEADER, SIGNATURE_HEADER, ReplayCache, Secret, verify
-from holdfast_kvstore.waiting import on_loop
+from holdfast_kvstore.runtime.waiting import on_loop
+from holdfast_kvstore.security.secret import (
+    CLOCK_HEADER,
+    SIGNATURE_HEADER,
+    ReplayCache,
+    Secret,
+    verify,
+)
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
 from tests.client.meta.fake_members import FakeMember

@@ -18,7 +18,7 @@ from holdfast._meta.credentials import ClusterCredential, TenantCredential
 from holdfast._meta.metadata_methods import DESCRIBE_SPACE, OPEN_SPACE, STATUS, WATCH_MAP
 from holdfast.local_cluster.layout import free_ports
 from holdfast_kvstore.metadata.client import ATTEMPT_S, MetadataClient
-from holdfast_kvstore.secret import ReplayCache, Secret, body_digest, verify
+from holdfast_kvstore.security.secret import ReplayCache, Secret, body_digest, verify
 from holdfast_proto import meta_pb2 as pb
 from tests.client.meta.fake_members import Answer, FakeMember
 from tests.metanode.test_process_tls import make_certificate

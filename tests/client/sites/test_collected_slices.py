@@ -6,7 +6,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 import holdfast
-from holdfast_kvstore.tickets import key_id, public_key_bytes, verify
+from holdfast_kvstore.security.tickets import key_id, public_key_bytes, verify
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.state import tables

@@ -8,9 +8,9 @@ from threading import Event
 import pytest
 
 import holdfast
-from holdfast.cli.exit_codes import ExitCode
 from holdfast.local_cluster.gateways import is_serving
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.exit_codes import ExitCode
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, RANGES_MAX
 from tests.client.sites.conftest import (
     FENCE_S,

@@ -4,12 +4,12 @@ import grpc
 import pytest
 
 import holdfast
-from holdfast.cli.exit_codes import ExitCode
 from holdfast.local_cluster.waiting import wait_for
 from holdfast.site_link._local import LocalSite
 from holdfast.site_link._peer import Connection
-from holdfast_kvstore.secret import load_secret
-from holdfast_kvstore.sites import LINK_OPTIONS, new_identity
+from holdfast_cli.exit_codes import ExitCode
+from holdfast_kvstore.cluster.sites import LINK_OPTIONS, new_identity
+from holdfast_kvstore.security.secret import load_secret
 from holdfast_kvstore.streams.batches import SUMMARY, summarize
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb

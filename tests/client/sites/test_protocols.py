@@ -10,8 +10,8 @@ import grpc
 import pyarrow as pa
 import pytest
 
-from holdfast.gateways._server.tables import Warehouse
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_gateways.tables import Warehouse
 from holdfast_proto import storage_pb2, storage_pb2_grpc
 from tests.client.gateways.s3.clients import Bucket, boto
 from tests.client.volumes.mount.mounts import Mount, watchdog

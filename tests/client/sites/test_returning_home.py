@@ -3,8 +3,8 @@
 import pytest
 
 import holdfast
-from holdfast.cli.exit_codes import ExitCode
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.exit_codes import ExitCode
 from tests.client.sites.conftest import (
     FENCE_S,
     HASTY,

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from holdfast.cli.exit_codes import ExitCode
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.exit_codes import ExitCode
 
 pytestmark = pytest.mark.process
 QUICK = ("validate", "--json", "--duration", "0")

@@ -9,7 +9,6 @@ import pytest
 
 import holdfast
 from holdfast import FileLock, FileRef
-from holdfast.cli.exit_codes import ExitCode
 from holdfast.errors import (
     FailedPrecondition,
     NotFound,
@@ -18,6 +17,7 @@ from holdfast.errors import (
     Unauthenticated,
 )
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.exit_codes import ExitCode
 from tests.client.command_runner import runner
 from tests.client.tenants.conftest import STORE_BYTES, tenant_named
 from tests.patience import PATIENT

@@ -9,8 +9,8 @@ import pytest
 import holdfast
 from holdfast import AccessRule, FileRef, FileWrite, LifecycleRule, NameRef
 from holdfast._meta.metadata_methods import LIST_ACCESS_KEYS
-from holdfast.cli.exit_codes import ExitCode
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.exit_codes import ExitCode
 from holdfast_metanode.state.access import Caller
 from holdfast_proto import namespace_pb2 as ns
 from tests.client.volumes.mount.mounts import Mount, watchdog

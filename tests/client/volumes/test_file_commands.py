@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from holdfast.cli.exit_codes import ExitCode
-from holdfast.cli.files.local_store import LocalStore
-from holdfast.cli.files.store import Item
 from holdfast.errors import AlreadyExists, ConditionFailed
+from holdfast_cli.exit_codes import ExitCode
+from holdfast_cli.files.local_store import LocalStore
+from holdfast_cli.files.store import Item
 
 pytestmark = pytest.mark.process
 LARGE = os.urandom(9_000_000)

@@ -6,7 +6,7 @@ import os
 import pytest
 
 import holdfast
-from holdfast.cli.exit_codes import ExitCode
+from holdfast_cli.exit_codes import ExitCode
 
 pytestmark = pytest.mark.process
 

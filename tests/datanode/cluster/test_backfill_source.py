@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from holdfast_datanode.cluster.backfill_source import predecessor
-from holdfast_kvstore.cluster_map import HOLE
+from holdfast_kvstore.cluster.cluster_map import HOLE
 
 
 @pytest.mark.parametrize(

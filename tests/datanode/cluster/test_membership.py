@@ -12,6 +12,7 @@ from holdfast_datanode.cluster.membership import Description, Membership
 from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.identity import DataDirectory, Identity
+from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_kvstore.errors import (
     HoldfastError,
     NotFound,
@@ -22,7 +23,6 @@ from holdfast_kvstore.errors import (
     Unavailable,
     WrongCluster,
 )
-from holdfast_kvstore.map_codec import encode_map
 from holdfast_proto import meta_pb2
 from tests.datanode.certificates import self_signed
 from tests.datanode.maps import cluster_map

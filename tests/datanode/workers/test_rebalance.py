@@ -13,9 +13,9 @@ import pytest
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import WorkersConfig
 from holdfast_datanode.workers import RebalanceWorker
-from holdfast_kvstore.cluster_map import ClusterMap, NodeState
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, NodeState
+from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_kvstore.errors import StaleEpoch, Unavailable
-from holdfast_kvstore.map_codec import encode_map
 from holdfast_proto import meta_pb2
 from tests.datanode.maps import cluster_map
 from tests.support.fake_native_node import FakeNode

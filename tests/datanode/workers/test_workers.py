@@ -13,7 +13,7 @@ from holdfast_datanode.workers import (
     WorkerState,
     WorkerThread,
 )
-from holdfast_kvstore.map_codec import encode_map
+from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_proto import meta_pb2
 from tests.datanode.maps import cluster_map
 from tests.datanode.waiting import DEADLINE_S, wait_for

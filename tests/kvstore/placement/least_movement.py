@@ -12,7 +12,7 @@ from scipy.optimize import linprog
 from scipy.sparse import coo_array, vstack
 
 from holdfast_kvstore import Node
-from holdfast_kvstore.cluster_map import Int32Array
+from holdfast_kvstore.cluster.cluster_map import Int32Array
 from holdfast_kvstore.placement import shares
 
 Row = tuple[int, ...]

@@ -6,7 +6,7 @@ from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
 from holdfast_kvstore import HOLE, InvalidArgument, Node, NodeState, placement
-from holdfast_kvstore.cluster_map import Int32Array
+from holdfast_kvstore.cluster.cluster_map import Int32Array
 from tests.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
 from tests.rounds import rounds
 

@@ -9,7 +9,7 @@ from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
 from holdfast_kvstore import HOLE, Node, NodeState, keys, placement
-from holdfast_kvstore.cluster_map import Int32Array
+from holdfast_kvstore.cluster.cluster_map import Int32Array
 from tests.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
 from tests.kvstore.placement.least_movement import least_total_movement
 from tests.kvstore.placement.test_placement import NO_SHRINKING, check_balance, check_domains

@@ -11,7 +11,7 @@ from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
 from holdfast_kvstore import HOLE, Node, NodeState, placement
-from holdfast_kvstore.cluster_map import Int32Array
+from holdfast_kvstore.cluster.cluster_map import Int32Array
 from tests.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
 from tests.kvstore.placement.test_placement import NO_SHRINKING, check_domains
 from tests.kvstore.placement.test_placement_changes import is_roomy, least_movement, node_like

@@ -11,7 +11,7 @@ from holdfast_kvstore.errors import Expired, Unavailable
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.cluster import segment_files
 from holdfast_metanode.controller.audit_archiver import AuditArchiver
-from holdfast_metanode.services.audit import AdminAuditService
+from holdfast_metanode.services.tenants.audit import AdminAuditService
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.namespace.slices import due_slices, find_slice

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 import holdfast
-from holdfast_kvstore.audit import chain_hash
+from holdfast_kvstore.security.audit import chain_hash
 from holdfast_metanode.controller.audit_writer import AuditWriter
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.audit import queries

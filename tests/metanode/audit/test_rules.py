@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from holdfast_metanode.audit.rules import audited, check_declared, rule_of
-from holdfast_metanode.services.admin import AdminService
-from holdfast_metanode.services.namespace import NamespaceService
-from holdfast_metanode.services.tenancy import TenancyService
+from holdfast_metanode.services.operators.admin import AdminService
+from holdfast_metanode.services.tenants.namespace import NamespaceService
+from holdfast_metanode.services.tenants.tenancy import TenancyService
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.secret import Secret
+from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.auth.api_keys import derive_key, hash_key, matches
 
 SECRET = Secret(b"0123456789abcdef")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from holdfast_kvstore.tickets import key_id, public_key_bytes, verify
+from holdfast_kvstore.security.tickets import key_id, public_key_bytes, verify
 from holdfast_metanode.auth.ticket_issuer import NEWEST_SIGNS_AFTER_S, TicketIssuer
 from holdfast_proto import command_pb2 as records
 from tests.metanode.rig import START_MS

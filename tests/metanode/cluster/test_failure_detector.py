@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.cluster_map import NodeState
+from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta

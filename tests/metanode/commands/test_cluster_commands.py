@@ -10,7 +10,7 @@ from holdfast_kvstore.errors import (
     Unavailable,
     VersionSkew,
 )
-from holdfast_kvstore.tickets import key_id
+from holdfast_kvstore.security.tickets import key_id
 from holdfast_metanode.commands.machine import Applied, StateMachine
 from holdfast_metanode.commands.operation import Operation
 from holdfast_metanode.commands.registry import OPERATIONS

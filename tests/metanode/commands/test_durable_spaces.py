@@ -7,13 +7,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, NodeState
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, NodeState
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, SpaceMismatch
-from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.commands.spaces.create_space import spec_of
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
-from holdfast_metanode.services.new_space import check_new_space
-from holdfast_metanode.services.node_checks import check_durable_rest
+from holdfast_metanode.services.operators.node_checks import check_durable_rest
+from holdfast_metanode.services.tenants.new_space import check_new_space
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.topology.durable_requirements import is_durably_placed
 from holdfast_proto import command_pb2 as records

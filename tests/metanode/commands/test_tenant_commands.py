@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from holdfast_kvstore.cluster_map import NodeState
+from holdfast_kvstore.cluster.cluster_map import NodeState
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -16,7 +17,6 @@ from holdfast_kvstore.errors import (
     QuotaExceeded,
     SpaceMismatch,
 )
-from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.auth.api_keys import hash_key, matches
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, NodeState
+from holdfast_kvstore.cluster.cluster_map import HOLE, NodeState
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.topology.shard_requirements import has_places

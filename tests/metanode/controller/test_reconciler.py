@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 from structlog.testing import capture_logs
 
-from holdfast_kvstore.cluster_map import NodeState
+from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.leadership import Leadership

@@ -15,7 +15,7 @@ import pytest
 from bench.sites.proxy import DelayingProxy
 from holdfast.local_cluster.layout import free_ports
 from holdfast_kvstore.errors import Unavailable
-from holdfast_kvstore.secret import Secret
+from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.join import JoinClient, Registrar

@@ -12,7 +12,7 @@ import pytest
 
 from holdfast.local_cluster.layout import free_ports
 from holdfast_kvstore.errors import HoldfastError, NotLeader
-from holdfast_kvstore.secret import load_secret
+from holdfast_kvstore.security.secret import load_secret
 from holdfast_metanode import daemon
 from holdfast_metanode.config import parse_config
 from holdfast_metanode.daemon import Metanode

@@ -10,7 +10,7 @@ from contextlib import closing
 import grpc
 import pytest
 
-from holdfast_kvstore.secret import load_secret
+from holdfast_kvstore.security.secret import load_secret
 from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.raft import transfer
 from holdfast_metanode.raft.channels import Channels

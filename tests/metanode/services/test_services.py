@@ -16,7 +16,8 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
-from holdfast_kvstore.cluster_map import NodeState
+from holdfast_kvstore.cluster.cluster_map import NodeState
+from holdfast_kvstore.cluster.map_codec import decode_map
 from holdfast_kvstore.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -25,9 +26,8 @@ from holdfast_kvstore.errors import (
     Unauthenticated,
     WrongCluster,
 )
-from holdfast_kvstore.map_codec import decode_map
-from holdfast_kvstore.secret import Secret, body_digest, sign
-from holdfast_kvstore.tickets import TicketKind, key_id, verify
+from holdfast_kvstore.security.secret import Secret, body_digest, sign
+from holdfast_kvstore.security.tickets import TicketKind, key_id, verify
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import AdminStub
 from tests.metanode.member_processes import Members, wait_until

@@ -12,7 +12,7 @@ import random
 import numpy as np
 import pytest
 
-from holdfast_kvstore.cluster_map import NodeState
+from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records

@@ -3,7 +3,7 @@
 import json
 from urllib.parse import urlencode
 
-from holdfast.gateways.console.api import ROUTES
+from holdfast_gateways.console.api import ROUTES
 from tests.security.matrix import given
 from tests.security.matrix.caller import Failed
 from tests.security.matrix.framework import Protocol, Row

@@ -3,8 +3,8 @@
 import json
 from urllib.parse import urlencode
 
-from holdfast.gateways._server.tables import Warehouse
-from holdfast.gateways.iceberg.operations import OPERATIONS
+from holdfast_gateways.iceberg.operations import OPERATIONS
+from holdfast_gateways.tables import Warehouse
 from tests.security.matrix.caller import Failed
 from tests.security.matrix.framework import Protocol, Row
 

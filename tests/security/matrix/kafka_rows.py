@@ -8,7 +8,7 @@ from typing import get_args, get_type_hints
 from kio.index import load_request_schema
 
 from holdfast import Record, encode_batch
-from holdfast.gateways.kafka.apis import APIS
+from holdfast_gateways.kafka.apis import APIS
 from tests.client.gateways.kafka import group_requests
 from tests.client.gateways.kafka.clients import Wire
 from tests.security.matrix.caller import Failed

@@ -10,8 +10,8 @@ from contextlib import suppress
 import pytest
 
 import holdfast
-from holdfast.gateways._server.tables import Warehouse, maintain_table
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_gateways.tables import Warehouse, maintain_table
 from tests.client.gateways.iceberg.clients import data_files
 from tests.security.matrix import s3_rows, vectors_rows
 from tests.security.matrix.caller import CALL_S, Failed

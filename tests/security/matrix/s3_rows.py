@@ -3,7 +3,7 @@
 from base64 import b64encode
 from hashlib import md5
 
-from holdfast.gateways.s3.operations import OPERATIONS
+from holdfast_gateways.s3.operations import OPERATIONS
 from tests.client.gateways.s3.clients import Signer
 from tests.security.matrix import given
 from tests.security.matrix.caller import Failed

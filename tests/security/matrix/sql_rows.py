@@ -5,10 +5,10 @@ from typing import get_args
 import pyarrow as pa
 from google.protobuf.message_factory import GetMessageClass
 
-from holdfast.gateways._server.tables import Warehouse
-from holdfast.gateways.sql.syntax.statements import Kind
-from holdfast.gateways.sql.worker.flight import COMMANDS
-from holdfast_kvstore import flight
+from holdfast_gateways.sql.syntax.statements import Kind
+from holdfast_gateways.sql.worker.flight import COMMANDS
+from holdfast_gateways.tables import Warehouse
+from holdfast_kvstore.sql import flight
 from holdfast_proto import flight_pb2 as pb
 from tests.security.matrix.framework import Protocol, Row
 from tests.security.matrix.tenant import ROWS

@@ -6,7 +6,7 @@ from functools import cache, partial
 import pyarrow as pa
 
 import holdfast
-from holdfast.gateways._server.tables import Warehouse
+from holdfast_gateways.tables import Warehouse
 from holdfast_proto.streams_pb2 import GroupMembership
 from tests.client.gateways.iceberg.clients import put_rows
 from tests.client.gateways.kafka.group_requests import subscription

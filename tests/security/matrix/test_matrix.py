@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from holdfast_kvstore.audit import CLIENT_ADDRESS_HEADER, GATEWAY_HEADER
+from holdfast_kvstore.security.audit import CLIENT_ADDRESS_HEADER, GATEWAY_HEADER
 from tests.security.matrix.caller import Caller
 from tests.security.matrix.console_rows import CONSOLE
 from tests.security.matrix.deployment import Deployment

@@ -6,7 +6,7 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from holdfast.gateways.vectors.operations import OPERATIONS
+from holdfast_gateways.vectors.operations import OPERATIONS
 from tests.security.matrix.caller import Failed
 from tests.security.matrix.framework import Protocol, Row
 

@@ -22,14 +22,14 @@ from holdfast._meta.audit.values import (
 )
 from holdfast._meta.audit.verification import parse_checkpoint, verify_logs
 from holdfast.errors import HoldfastError, InvalidArgument, Unsupported, VersionSkew
-from holdfast_kvstore.audit import (
+from holdfast_kvstore.checks import check_integer, check_text
+from holdfast_kvstore.metadata.calls import Method, Reply
+from holdfast_kvstore.security.audit import (
     AUDIT_LEVELS,
     PAGE_RECORDS_MAX,
     STATEMENT_CHARACTERS_SENT,
     check_choice,
 )
-from holdfast_kvstore.checks import check_integer, check_text
-from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_proto import audit_pb2 as pb
 
 _POLL_S = 0.25

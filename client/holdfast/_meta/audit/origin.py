@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.audit import ADDRESS_PATTERN
 from holdfast_kvstore.checks import check_integer, check_text
+from holdfast_kvstore.security.audit import ADDRESS_PATTERN
 
 _ADDRESS = re.compile(ADDRESS_PATTERN)
 CLIENT_ADDRESS: ContextVar[str] = ContextVar("client_address", default="")

@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError
 
 from holdfast._meta.audit.values import AuditReport, AuditUsage, value_of
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.audit import chain_hash
+from holdfast_kvstore.security.audit import chain_hash
 from holdfast_proto import audit_pb2 as pb
 
 _PROBLEMS_PER_LOG_MAX = 100

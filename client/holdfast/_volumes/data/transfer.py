@@ -18,7 +18,7 @@ from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.sites.home import Home
 from holdfast.errors import Busy, Corrupt, HoldfastError, QuotaExceeded, StorageFull, Unavailable
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
-from holdfast_kvstore.waiting import interruptible, monotonic, sleep
+from holdfast_kvstore.runtime.waiting import interruptible, monotonic, sleep
 from holdfast_proto import sites_pb2
 
 _CALL_BYTES = 16 << 20

@@ -15,10 +15,10 @@ from holdfast._volumes.batcher import Batcher, Operation, Outcome, route_of
 from holdfast._volumes.leases import Lease
 from holdfast._volumes.sites.home import Home
 from holdfast.errors import Expired, HoldfastError, Unavailable, Unsupported, VersionSkew
+from holdfast_kvstore.cluster.sites import LEASE_MS
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.sites import LEASE_MS
-from holdfast_kvstore.waiting import current_loop, sleep
+from holdfast_kvstore.runtime.waiting import current_loop, sleep
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 

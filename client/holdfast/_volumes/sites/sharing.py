@@ -12,9 +12,9 @@ from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.namespace import Namespace
 from holdfast.errors import FailedPrecondition, HoldfastError, Unavailable
 from holdfast_kvstore.checks import checked_ms
+from holdfast_kvstore.cluster.sites import FENCE_MS_MAX
 from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.objects.names import check_volume_name
-from holdfast_kvstore.sites import FENCE_MS_MAX
 from holdfast_proto import sites_pb2 as pb
 
 _LOOK_S = 0.1

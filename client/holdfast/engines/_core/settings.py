@@ -9,10 +9,10 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import AliasChoices, ConfigDict, Field, ValidationError, field_validator
 
 from holdfast.errors import ConfigInvalid, InvalidArgument
-from holdfast_kvstore.config_aliases import AliasedModel
-from holdfast_kvstore.config_faults import config_faults
-from holdfast_kvstore.port_choice import PortChoice
-from holdfast_kvstore.redundancy import Redundancy
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.settings.config_aliases import AliasedModel
+from holdfast_kvstore.settings.config_faults import config_faults
+from holdfast_kvstore.settings.port_choice import PortChoice
 
 Milliseconds = Annotated[int, Field(ge=1, le=600_000)]
 

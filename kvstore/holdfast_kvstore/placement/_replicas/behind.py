@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, Int32Array
+from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array
 from holdfast_kvstore.placement._domains import BoolArray, Domains, Int64Array
 
 

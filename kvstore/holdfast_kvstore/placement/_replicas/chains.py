@@ -10,7 +10,7 @@ from enum import Enum, auto
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE
+from holdfast_kvstore.cluster.cluster_map import HOLE
 from holdfast_kvstore.placement._domains import BoolArray, Int64Array
 from holdfast_kvstore.placement._replicas.table import Table
 

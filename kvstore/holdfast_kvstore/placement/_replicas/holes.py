@@ -11,7 +11,7 @@ from itertools import permutations
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, Int32Array
+from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array
 from holdfast_kvstore.placement._domains import Domains, Int64Array
 from holdfast_kvstore.placement._replicas.table import Table
 from holdfast_kvstore.placement._scores import scores

@@ -13,7 +13,7 @@ from itertools import product
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import Int32Array
+from holdfast_kvstore.cluster.cluster_map import Int32Array
 from holdfast_kvstore.placement._domains import Int64Array
 from holdfast_kvstore.placement._replicas.table import Table
 from holdfast_kvstore.placement._scores import scores

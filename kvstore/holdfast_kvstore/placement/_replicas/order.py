@@ -14,7 +14,7 @@ from itertools import chain, repeat
 import numpy as np
 import numpy.typing as npt
 
-from holdfast_kvstore.cluster_map import HOLE
+from holdfast_kvstore.cluster.cluster_map import HOLE
 from holdfast_kvstore.placement._domains import BoolArray, Int64Array
 from holdfast_kvstore.placement._replicas.exchange import exchange_rows
 from holdfast_kvstore.placement._replicas.reorder import reorder_rows

@@ -12,7 +12,7 @@ from itertools import permutations
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE
+from holdfast_kvstore.cluster.cluster_map import HOLE
 from holdfast_kvstore.placement._domains import BoolArray, Int64Array
 from holdfast_kvstore.placement._replicas.insert import rank_within
 from holdfast_kvstore.placement._replicas.table import Table, was_among

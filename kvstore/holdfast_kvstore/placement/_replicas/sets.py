@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE
+from holdfast_kvstore.cluster.cluster_map import HOLE
 from holdfast_kvstore.placement._domains import Int64Array
 from holdfast_kvstore.placement._replicas.chains import ChainSearch, Moves
 from holdfast_kvstore.placement._replicas.insert import rank_within

@@ -14,7 +14,7 @@ from math import factorial
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, Int32Array
+from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array
 from holdfast_kvstore.placement._domains import BoolArray, Domains, Int64Array
 from holdfast_kvstore.placement._replicas.table import Table, place_loads, was_among
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, Int32Array
+from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array
 from holdfast_kvstore.placement._domains import BoolArray, Domains, Int64Array
 from holdfast_kvstore.placement._scores import scores
 from holdfast_kvstore.placement._shares import FloatArray

@@ -11,7 +11,7 @@ from itertools import pairwise
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE
+from holdfast_kvstore.cluster.cluster_map import HOLE
 from holdfast_kvstore.placement._domains import BoolArray, Int64Array
 from holdfast_kvstore.placement._wide.column import Column
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, Int32Array
+from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array
 from holdfast_kvstore.placement._domains import Domains, Int64Array
 from holdfast_kvstore.placement._replicas.insert import rank_within
 from holdfast_kvstore.placement._replicas.table import SLACK, place_loads

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.audit import Category
 from holdfast_kvstore.errors import QuotaExceeded
+from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.audit.bounds import Bounds

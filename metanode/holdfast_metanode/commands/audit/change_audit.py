@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from itertools import islice
 
-from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import Expired
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.slices import chunks_for
-from holdfast_kvstore.redundancy import Redundancy
+from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes import pools
 from holdfast_metanode.state import levels, tables

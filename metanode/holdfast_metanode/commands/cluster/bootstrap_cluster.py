@@ -5,8 +5,8 @@ from __future__ import annotations
 import numpy as np
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap
-from holdfast_kvstore.tickets import public_key_bytes
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
+from holdfast_kvstore.security.tickets import public_key_bytes
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change

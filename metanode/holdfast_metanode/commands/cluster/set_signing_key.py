@@ -7,7 +7,7 @@ from dataclasses import replace
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
-from holdfast_kvstore.tickets import public_key_bytes
+from holdfast_kvstore.security.tickets import public_key_bytes
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change

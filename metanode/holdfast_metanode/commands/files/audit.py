@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.audit import Category
+from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.state.audit.bounds import Bounds
 from holdfast_metanode.state.audit.files import audit_level, file_record

@@ -6,10 +6,10 @@ import struct
 
 import structlog
 
+from holdfast_kvstore.cluster.sites import not_now
 from holdfast_kvstore.errors import HoldfastError, Internal, to_wire
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal
-from holdfast_kvstore.sites import not_now
 from holdfast_metanode.commands.files import (
     copy,
     delete,

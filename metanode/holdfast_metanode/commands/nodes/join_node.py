@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, Node, NodeState
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Node, NodeState
 from holdfast_kvstore.errors import InvalidArgument, NotFound, QuotaExceeded
 from holdfast_kvstore.policies import LIMITS
 from holdfast_metanode.commands.operation import declare

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, Int32Array, NodeState
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, NodeState
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from holdfast_kvstore.cluster_map import NodeState
+from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import InvalidArgument, StaleEpoch
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels

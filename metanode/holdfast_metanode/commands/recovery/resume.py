@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap
-from holdfast_kvstore.map_codec import decode_map
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
+from holdfast_kvstore.cluster.map_codec import decode_map
 from holdfast_metanode.commands.sites.returns import skip_versions
 from holdfast_metanode.state import alone, backups, recovery, tables
 from holdfast_metanode.state.change import Change

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.cluster.sites import TWO_HOMES
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument
-from holdfast_kvstore.sites import TWO_HOMES
 from holdfast_metanode.commands.sites import copies, homes, returns
 from holdfast_metanode.commands.sites.policies import bind_diverged
 from holdfast_metanode.commands.sites.sharing import save, set_diverged

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.cluster.sites import ABSENCE_MS, LEASE_MS, not_now
 from holdfast_kvstore.errors import FailedPrecondition
-from holdfast_kvstore.sites import ABSENCE_MS, LEASE_MS, not_now
 from holdfast_metanode.commands.sites import copies
 from holdfast_metanode.commands.sites.exports import drop_export, put_export
 from holdfast_metanode.commands.sites.policies import adopt_rules, bind_diverged

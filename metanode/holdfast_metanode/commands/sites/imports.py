@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.cluster.sites import IMPORT_GRACE_MS
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, SLICE_ID_BYTES
-from holdfast_kvstore.sites import IMPORT_GRACE_MS
 from holdfast_metanode.commands.sites.copies import add_pool, release
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
+from holdfast_kvstore.cluster.sites import FENCE_MS_MAX, FENCE_MS_MIN
 from holdfast_kvstore.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -11,7 +12,6 @@ from holdfast_kvstore.errors import (
     QuotaExceeded,
 )
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.sites import FENCE_MS_MAX, FENCE_MS_MIN
 from holdfast_metanode.commands.sites.copies import SHARED_MAX, drop_volume
 from holdfast_metanode.commands.sites.exports import drop_export
 from holdfast_metanode.commands.sites.returns import confirm

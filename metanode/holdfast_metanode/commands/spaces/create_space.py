@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.spaces import CACHE, DURABLE, SpaceSpec
 from holdfast_kvstore.errors import QuotaExceeded
 from holdfast_kvstore.policies import LIMITS
-from holdfast_kvstore.redundancy import Redundancy
-from holdfast_kvstore.spaces import CACHE, DURABLE, SpaceSpec
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change

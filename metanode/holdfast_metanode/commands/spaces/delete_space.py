@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from holdfast_kvstore.spaces import SpaceSpec
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.cluster.spaces import check_name
 from holdfast_kvstore.errors import AlreadyExists, QuotaExceeded
-from holdfast_kvstore.spaces import check_name
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice, strictness
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import AlreadyExists, InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.redundancy import Redundancy
+from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice, strictness
 from holdfast_kvstore.streams import limits
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes import pools

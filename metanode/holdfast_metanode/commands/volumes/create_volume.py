@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.objects.names import check_volume_name
-from holdfast_kvstore.redundancy import Redundancy
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
 from holdfast_metanode.commands.volumes.pools import default_redundancy, open_pool

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.cluster_map import ClusterMap, NodeState
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, NodeState
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.spaces import DURABLE
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
-from holdfast_kvstore.redundancy import Redundancy
-from holdfast_kvstore.spaces import DURABLE
 from holdfast_metanode.commands.spaces.create_space import add_space, check_places
 from holdfast_metanode.commands.spaces.delete_space import remove_space
 from holdfast_metanode.state.change import Change

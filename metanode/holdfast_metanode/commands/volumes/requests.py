@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.audit import AUDIT_LEVELS, check_choice, strictness
 from holdfast_kvstore.errors import AlreadyExists, InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import CHANGES_KEPT_DEFAULT, CHANGES_KEPT_MAX, VOLUMES_MAX
 from holdfast_kvstore.objects.names import check_volume_name
+from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice, strictness
 from holdfast_metanode.state import key_history, levels
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
-from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.cluster.chunks import chunk_keys
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.scan.pages import Pages

@@ -8,10 +8,10 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 
-from holdfast_kvstore.addresses import split_address
+from holdfast_kvstore.cluster.sites import LABEL, new_identity, normalized_certificate
 from holdfast_kvstore.errors import InvalidArgument, Unavailable
 from holdfast_kvstore.objects.names import check_volume_name, shortened
-from holdfast_kvstore.sites import LABEL, new_identity, normalized_certificate
+from holdfast_kvstore.settings.addresses import split_address
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from holdfast_kvstore.audit import Category
 from holdfast_kvstore.errors import InvalidArgument, StorageFull, Unauthenticated
+from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import not_audited
 from holdfast_metanode.cluster.context import MemberContext

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from holdfast_kvstore.cluster.sites import LABEL
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.names import check_volume_name, shortened
-from holdfast_kvstore.sites import LABEL
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.sites import diverged, records, residency
 from holdfast_metanode.state.sites.residency import ANYWHERE, Use

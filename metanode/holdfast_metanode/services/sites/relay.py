@@ -5,8 +5,8 @@ from __future__ import annotations
 import grpc
 import grpc.aio
 
+from holdfast_kvstore.cluster.sites import LINK_OPTIONS, checked_reply, link_credentials
 from holdfast_kvstore.errors import Busy, Unavailable
-from holdfast_kvstore.sites import LINK_OPTIONS, checked_reply, link_credentials
 from holdfast_proto import sites_pb2 as pb
 
 _DEADLINE_S = 1.9

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast_kvstore.sites import REPLICA_DAMAGED
+from holdfast_kvstore.cluster.sites import REPLICA_DAMAGED
 from holdfast_metanode.cluster.scan_results import ScanResults
 from holdfast_metanode.state.namespace.change_log import changed_at_ms, count_changes, next_position
 from holdfast_metanode.state.sites import records

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
+from holdfast_kvstore.cluster.sites import moved
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.sites import moved
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.services.callers import authenticate, authenticate_writer
-from holdfast_metanode.services.redaction import redact_volume
+from holdfast_metanode.services.calls.callers import authenticate, authenticate_writer
+from holdfast_metanode.services.calls.redaction import redact_volume
 from holdfast_metanode.services.sites import replica_reads
 from holdfast_metanode.services.sites.calls import (
     CHANGES,

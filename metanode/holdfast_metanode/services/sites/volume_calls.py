@@ -5,20 +5,20 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from holdfast_kvstore.audit import Category
+from holdfast_kvstore.cluster.sites import moved
 from holdfast_kvstore.errors import Expired, FailedPrecondition, InvalidArgument, PermissionDenied
 from holdfast_kvstore.objects.slices import chunks_for, slice_id_of
-from holdfast_kvstore.sites import moved
+from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import rule_of
 from holdfast_metanode.audit.text import cleaned
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.sites import exports, leases
-from holdfast_metanode.services.admission import schedule_calls
-from holdfast_metanode.services.callers import SITE_CALLER
-from holdfast_metanode.services.namespace import NamespaceService, require_known
+from holdfast_metanode.services.calls.admission import schedule_calls
+from holdfast_metanode.services.calls.callers import SITE_CALLER
 from holdfast_metanode.services.sites import calls
 from holdfast_metanode.services.sites.admission import find_admitted
+from holdfast_metanode.services.tenants.namespace import NamespaceService, require_known
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.sites import differences, records

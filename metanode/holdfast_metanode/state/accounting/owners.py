@@ -7,9 +7,9 @@ from functools import lru_cache
 from operator import add
 from typing import NamedTuple
 
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
-from holdfast_kvstore.redundancy import Redundancy
-from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.slices import chunk_redundancy
 from holdfast_proto import command_pb2 as records

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 
-from holdfast_kvstore.audit import Category, chain_hash
+from holdfast_kvstore.security.audit import Category, chain_hash
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import audit_pb2 as audit

@@ -9,7 +9,7 @@ from itertools import islice
 
 from google.protobuf.message import DecodeError
 
-from holdfast_kvstore.audit import OUTCOMES, PAGE_RECORDS_MAX, check_choice
+from holdfast_kvstore.security.audit import OUTCOMES, PAGE_RECORDS_MAX, check_choice
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.audit.logs import (
     CATEGORIES,

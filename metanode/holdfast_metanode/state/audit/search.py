@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice, takewhile
 
-from holdfast_kvstore.audit import PAGE_RECORDS_MAX
+from holdfast_kvstore.security.audit import PAGE_RECORDS_MAX
 from holdfast_metanode.state.audit import archive, queries
 from holdfast_metanode.state.audit.logs import POSITION_MAX, read_head
 from holdfast_metanode.store.interface import Reader

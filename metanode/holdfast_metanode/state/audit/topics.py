@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 
-from holdfast_kvstore.audit import Category
+from holdfast_kvstore.security.audit import Category
 from holdfast_kvstore.streams.batches import SUMMARY, Summary
 from holdfast_metanode.audit.call import set_client_address
 from holdfast_proto import audit_pb2 as audit

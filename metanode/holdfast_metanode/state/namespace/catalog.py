@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from holdfast_kvstore.cluster.sites import moved
 from holdfast_kvstore.errors import NotFound, QuotaExceeded
 from holdfast_kvstore.objects.names import split_volume_name
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.sites import moved
 from holdfast_metanode.state import tables
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records

@@ -16,13 +16,13 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 from itertools import islice
 
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import Expired, InvalidArgument
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, chunks_for
 from holdfast_kvstore.policies import LIMITS
-from holdfast_kvstore.redundancy import Redundancy
 from holdfast_metanode.state import backups, tables
 from holdfast_metanode.state.namespace.extent_pages import Pages, is_paged
 from holdfast_metanode.store.interface import Reader, Writer

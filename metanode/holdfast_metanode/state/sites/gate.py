@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from holdfast_kvstore.cluster.sites import ABSENCE_MS, TWO_HOMES, not_now
 from holdfast_kvstore.errors import FailedPrecondition
-from holdfast_kvstore.sites import ABSENCE_MS, TWO_HOMES, not_now
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.store.interface import Reader, Writer

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import numpy as np
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition
-from holdfast_kvstore.spaces import SpaceSpec
 from holdfast_metanode.state.topology.shard_requirements import able_nodes, hosts_of
 
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import numpy as np
 import numpy.typing as npt
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, Int32Array, Node
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, Node
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change

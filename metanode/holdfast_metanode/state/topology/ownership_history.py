@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
 from holdfast_kvstore.policies import LIMITS
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from holdfast_kvstore.cluster_map import HOLE, ClusterMap, Node, NodeState
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Node, NodeState
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import FailedPrecondition
-from holdfast_kvstore.redundancy import Redundancy
 
 
 def check_shard_requirements(

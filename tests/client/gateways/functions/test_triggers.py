@@ -7,7 +7,7 @@ import pytest
 from cloudevents.core.bindings.kafka import KafkaMessage, from_kafka_event
 
 import holdfast
-from holdfast.cli.exit_codes import ExitCode
+from holdfast_cli.exit_codes import ExitCode
 from holdfast_kvstore.objects.access import Action
 from tests.client.gateways.functions.workers import published, summary, trigger_state, until
 from tests.client.gateways.s3.clients import Bucket, Signer, boto, fails, send

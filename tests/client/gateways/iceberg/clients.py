@@ -8,9 +8,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from pyiceberg.catalog.rest import RestCatalog
 
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways._server.maintainer import MaintenanceLimits
-from holdfast.gateways.iceberg.daemon import IcebergGateway
+from holdfast_gateways.iceberg.daemon import IcebergGateway
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_gateways.tables.maintainer import MaintenanceLimits
 
 ROWS = pa.table({"id": [1, 2, 3]})
 WAIT_S = 60

@@ -3,7 +3,7 @@ from contextlib import ExitStack
 import pytest
 
 import holdfast
-from holdfast.gateways._server.tables import Warehouse
+from holdfast_gateways.tables import Warehouse
 from tests.client.gateways.iceberg.clients import connect, own_catalog
 from tests.patience import PATIENT
 

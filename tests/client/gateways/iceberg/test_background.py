@@ -4,8 +4,8 @@ import pyarrow as pa
 import pytest
 from structlog.testing import capture_logs
 
-from holdfast.gateways._server.maintainer import MaintenanceLimits
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_gateways.tables.maintainer import MaintenanceLimits
 from tests.client.gateways.iceberg.clients import (
     ROWS,
     WAIT_S,

@@ -15,7 +15,7 @@ from pyiceberg.typedef import Record
 from pyiceberg.types import ListType, LongType, NestedField, StringType, StructType, UUIDType
 
 from holdfast.errors import FailedPrecondition, QuotaExceeded
-from holdfast.gateways._server.tables import Warehouse, maintain_table
+from holdfast_gateways.tables import Warehouse, maintain_table
 from tests.client.gateways.iceberg.clients import ROWS, data_files, ids, put_rows
 
 pytestmark = pytest.mark.process

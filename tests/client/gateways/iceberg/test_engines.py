@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from holdfast.gateways._server.maintainer import MaintenanceLimits
-from holdfast.gateways._server.tables import Warehouse, maintain_table
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_gateways.tables import Warehouse, maintain_table
+from holdfast_gateways.tables.maintainer import MaintenanceLimits
 from ops.programs import find
 from tests.client.gateways.iceberg.clients import (
     ROWS,

@@ -8,7 +8,7 @@ from pyiceberg.exceptions import CommitFailedException, TableAlreadyExistsError
 from pyiceberg.transforms import IdentityTransform
 
 from holdfast.errors import FailedPrecondition, PermissionDenied, QuotaExceeded
-from holdfast.gateways._server.tables import maintain_table
+from holdfast_gateways.tables import maintain_table
 from tests.client.gateways.iceberg.clients import ROWS, connect, data_files, ids, put_rows
 from tests.client.gateways.iceberg.test_compaction import (
     NAME,

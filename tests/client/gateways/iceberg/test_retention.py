@@ -11,7 +11,7 @@ from pyiceberg.table import update as u
 from pyiceberg.table.statistics import StatisticsFile
 
 from holdfast.errors import FailedPrecondition, NotFound, PermissionDenied
-from holdfast.gateways._server.tables import Warehouse, expiry, maintain_table, orphans
+from holdfast_gateways.tables import Warehouse, expiry, maintain_table, orphans
 from tests.client.gateways.iceberg.clients import ROWS, connect, data_files, ids, put_rows
 from tests.client.gateways.iceberg.test_compaction import NAME, before_the_commit, filled, paths
 

@@ -10,7 +10,7 @@ from pyiceberg.exceptions import CommitStateUnknownException
 from pyiceberg.manifest import _manifest_cache
 
 from holdfast.errors import FailedPrecondition, InvalidArgument, OutcomeUnknown
-from holdfast.gateways._server.tables import Warehouse
+from holdfast_gateways.tables import Warehouse
 from tests.client.gateways.iceberg.clients import ROWS, ids
 
 pytestmark = pytest.mark.process

@@ -4,7 +4,7 @@ import pyarrow as pa
 import pytest
 from pyiceberg.exceptions import ValidationException
 
-from holdfast.gateways._server.tables import compaction, maintain_table
+from holdfast_gateways.tables import compaction, maintain_table
 from tests.client.gateways.iceberg.clients import connect, data_files, ids
 from tests.client.gateways.iceberg.test_compaction import NAME, filled
 from tests.client.gateways.iceberg.test_retention import AT_ONCE, clean, history

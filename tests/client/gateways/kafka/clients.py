@@ -14,10 +14,10 @@ from kio.schema.sasl_authenticate.v1.request import SaslAuthenticateRequest
 from kio.schema.sasl_handshake.v1.request import SaslHandshakeRequest
 from kio.serial import entity_reader, entity_writer
 
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways._server.key_lookup import token_from_secret
-from holdfast.gateways.kafka.config import KafkaConfig
-from holdfast.gateways.kafka.daemon import KafkaGateway
+from holdfast_gateways.kafka.config import KafkaConfig
+from holdfast_gateways.kafka.daemon import KafkaGateway
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_gateways.runtime.key_lookup import token_from_secret
 from tests.metanode.member_processes import wait_until
 
 WAIT_S = 90

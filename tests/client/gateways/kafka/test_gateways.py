@@ -14,9 +14,9 @@ from kio.schema.metadata.v4.request import MetadataRequest
 from kio.schema.offset_commit.v7 import request as commit
 
 from holdfast.errors import ConfigInvalid, Unavailable
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways.kafka.config import KafkaConfig
-from holdfast.gateways.kafka.peers import Peers
+from holdfast_gateways.kafka.config import KafkaConfig
+from holdfast_gateways.kafka.peers import Peers
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
 from holdfast_metanode.cluster.gateway_registry import GatewayRegistry
 from tests.chaos.certificate import write_self_signed
 from tests.client.gateways.kafka.clients import (
@@ -120,7 +120,7 @@ def test_killing_the_coordinator_loses_and_duplicates_nothing(
 
 @pytest.mark.process
 def test_a_newcomer_holds_a_commit_until_it_has_its_lease(served, key, topic, monkeypatch):
-    monkeypatch.setattr("holdfast.gateways.kafka.coordinator._LEASE_WAIT_S", WAIT_S)
+    monkeypatch.setattr("holdfast_gateways.kafka.coordinator._LEASE_WAIT_S", WAIT_S)
     partition = commit.OffsetCommitRequestPartition(
         partition_index=0, committed_offset=0, committed_metadata=""
     )

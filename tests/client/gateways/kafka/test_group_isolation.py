@@ -76,7 +76,7 @@ def test_a_member_that_came_first_does_not_hold_up_a_wider_key(login, group, mon
     squatter = consume(clicks, group, "clicks")
     consume(login("*"), group, "payroll")
     assert squatter.beat() == ErrorCode.none
-    monkeypatch.setattr("holdfast.gateways.kafka.group._CLOSING_S", 1.0)
+    monkeypatch.setattr("holdfast_gateways.kafka.group._CLOSING_S", 1.0)
     wide = consume(login("*"), group, "clicks", "payroll")
     assert [it.member_id for it in wide.joined.members] == [wide.joined.member_id]
     assert squatter.beat() == ErrorCode.unknown_member_id
@@ -85,7 +85,7 @@ def test_a_member_that_came_first_does_not_hold_up_a_wider_key(login, group, mon
 
 
 def test_a_member_commits_before_a_wider_key_gets_its_partitions(login, topic, monkeypatch):
-    monkeypatch.setattr("holdfast.gateways.kafka.group._CLOSING_S", 600.0)
+    monkeypatch.setattr("holdfast_gateways.kafka.group._CLOSING_S", 600.0)
     narrow = login(topic)
     first = consume(narrow, topic, topic)
     with ThreadPoolExecutor(1) as thread:

@@ -15,9 +15,9 @@ from kio.schema.sasl_handshake.v1.request import SaslHandshakeRequest
 
 import holdfast
 from holdfast.errors import Busy, Unauthenticated
-from holdfast.gateways._server.budget import Budget
-from holdfast.gateways.kafka import codec
-from holdfast.gateways.kafka.apis import APIS
+from holdfast_gateways.kafka import codec
+from holdfast_gateways.kafka.apis import APIS
+from holdfast_gateways.runtime.budget import Budget
 from holdfast_proto.gateway_pb2 import GatewayAnnouncement, LiveGateway
 from tests.client.audit.conftest import wait_for_refusals
 from tests.client.gateways.kafka.clients import Wire, frame

@@ -18,10 +18,10 @@ from botocore.config import Config
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways._server.key_lookup import token_from_secret
-from holdfast.gateways.s3.config import S3Config
-from holdfast.gateways.s3.daemon import S3Gateway
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_gateways.runtime.key_lookup import token_from_secret
+from holdfast_gateways.s3.config import S3Config
+from holdfast_gateways.s3.daemon import S3Gateway
 
 WAIT_S = 120
 MIB = 1 << 20

@@ -13,13 +13,13 @@ import pytest
 from boto3.s3.transfer import TransferConfig
 
 import holdfast
-from holdfast.gateways._server.client_cache import ClientCache
-from holdfast.gateways._server.config import Upstream
-from holdfast.gateways._server.key_lookup import KeyLookup, token_from, token_from_secret
-from holdfast_kvstore.audit import GATEWAY_HEADER
-from holdfast_kvstore.bearer import GATEWAY_TOKEN
-from holdfast_kvstore.secret import Secret, load_secret
-from holdfast_kvstore.tickets import is_restricted
+from holdfast_gateways.runtime.client_cache import ClientCache
+from holdfast_gateways.runtime.config import Upstream
+from holdfast_gateways.runtime.key_lookup import KeyLookup, token_from, token_from_secret
+from holdfast_kvstore.security.audit import GATEWAY_HEADER
+from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
+from holdfast_kvstore.security.secret import Secret, load_secret
+from holdfast_kvstore.security.tickets import is_restricted
 from holdfast_proto.meta_pb2 import AuthenticateRequest
 from holdfast_proto.meta_pb2_grpc import TenancyStub
 from tests.client.gateways.s3.clients import MIB, WAIT_S, Signer, fails, own_gateway, send

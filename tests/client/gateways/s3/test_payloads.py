@@ -12,10 +12,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from holdfast.gateways._server.config import Listener
-from holdfast.gateways._server.sigv4 import signing_key
-from holdfast.gateways.s3.auth.sigv4 import ChunkChain
-from holdfast.gateways.s3.payload.aws_chunked import ChunkDecoder
+from holdfast_gateways.runtime.config import Listener
+from holdfast_gateways.runtime.sigv4 import signing_key
+from holdfast_gateways.s3.auth.sigv4 import ChunkChain
+from holdfast_gateways.s3.payload.aws_chunked import ChunkDecoder
 from tests.chaos.certificate import write_self_signed
 from tests.client.gateways.s3.clients import MIB, WAIT_S, fails, own_gateway, send
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from holdfast.errors import ConfigInvalid
-from holdfast.gateways._server.config import Listener
+from holdfast_gateways.runtime.config import Listener
 from tests.client.gateways.s3.clients import own_gateway, send
 
 pytestmark = pytest.mark.process

@@ -6,11 +6,11 @@ from contextlib import contextmanager
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways._server.key_lookup import token_from_secret
-from holdfast.gateways._server.maintainer import MaintenanceLimits
-from holdfast.gateways.sql.daemon import SqlGateway
-from holdfast.gateways.sql.protocol import QueryLimits
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_gateways.runtime.key_lookup import token_from_secret
+from holdfast_gateways.sql.daemon import SqlGateway
+from holdfast_gateways.sql.protocol import QueryLimits
+from holdfast_gateways.tables.maintainer import MaintenanceLimits
 
 
 @contextmanager

@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_kvstore import flight
+from holdfast_kvstore.sql import flight
 from holdfast_proto import flight_pb2 as pb
 from tests.client.gateways.sql.serving import rows, running_gateway
 from tests.client.gateways.storage_client import NO_PROXY

@@ -14,9 +14,9 @@ from playwright.sync_api import expect
 from pyarrow import flight
 
 from holdfast import SqlStats
-from holdfast.cli.exit_codes import ExitCode
 from holdfast.local_cluster.waiting import wait_for
-from holdfast_kvstore.flight import pack
+from holdfast_cli.exit_codes import ExitCode
+from holdfast_kvstore.sql.flight import pack
 from holdfast_proto import flight_pb2 as pb
 from ops.programs import find
 from tests.client.command_runner import runner

@@ -5,8 +5,8 @@ import pytest
 from adbc_driver_flightsql import DatabaseOptions, dbapi
 
 from holdfast.errors import InvalidArgument
-from holdfast.gateways._server.tables import Warehouse
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_gateways.tables import Warehouse
 from tests.client.gateways.sql.serving import running_gateway
 
 pytestmark = pytest.mark.process

@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, Phase, example, given, settings
 from hypothesis import strategies as st
 
 from holdfast.errors import InvalidArgument
-from holdfast.gateways._server.tables import Warehouse
+from holdfast_gateways.tables import Warehouse
 
 pytestmark = pytest.mark.process
 

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied, Unsupported
-from holdfast.gateways._server.tables import Warehouse
+from holdfast_gateways.tables import Warehouse
 
 pytestmark = pytest.mark.process
 

@@ -13,7 +13,7 @@ from pyiceberg.types import LongType, StringType
 
 from holdfast import SqlStats
 from holdfast.errors import AlreadyExists, InvalidArgument, NotFound, Unsupported
-from holdfast.gateways._server.tables import Warehouse
+from holdfast_gateways.tables import Warehouse
 from tests.client.gateways.sql.serving import put_parquet
 
 pytestmark = pytest.mark.process

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 from holdfast.errors import InvalidArgument, Unsupported
-from holdfast.gateways._server.tables import Warehouse
+from holdfast_gateways.tables import Warehouse
 from tests.client.gateways.sql.serving import put_parquet
 
 pytestmark = pytest.mark.process

@@ -6,9 +6,9 @@ from functools import cache, partial
 import boto3
 from botocore.config import Config
 
-from holdfast.gateways._server.config import GatewayConfig, Listener, Upstream
-from holdfast.gateways._server.key_lookup import token_from_secret
-from holdfast.gateways.vectors.daemon import WORKER_MEMORY_BYTES, VectorGateway
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_gateways.runtime.key_lookup import token_from_secret
+from holdfast_gateways.vectors.daemon import WORKER_MEMORY_BYTES, VectorGateway
 from tests.client.gateways.s3.clients import WAIT_S
 
 _session = cache(boto3.Session)

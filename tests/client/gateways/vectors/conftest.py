@@ -7,9 +7,9 @@ from threading import Thread
 
 import pytest
 
-from holdfast.gateways._server import tenant_workers
-from holdfast.gateways._server.config import Upstream
-from holdfast.gateways.vectors.operations import handle
+from holdfast_gateways.runtime import tenant_workers
+from holdfast_gateways.runtime.config import Upstream
+from holdfast_gateways.vectors.operations import handle
 from holdfast_kvstore.objects.access import Action
 from tests.client.gateways.vectors.clients import Index, boto, own_gateway
 

@@ -7,8 +7,8 @@ import sys
 import threading
 
 from holdfast import NotFound
-from holdfast.gateways.fuse import mount_points
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_gateways.fuse import mount_points
 
 WAIT_S = 120
 GIT = {
@@ -20,7 +20,7 @@ _HANG_S = 280
 """Shorter than pytest's timeout, whose signal cannot end a call that waits for a FUSE server."""
 _UNTIL_PARENT_EXITS = """
 import os, signal, threading
-from holdfast.cli import main
+from holdfast_cli import main
 def watch():
     os.read(0, 1)
     os.kill(os.getpid(), signal.SIGTERM)

@@ -10,10 +10,10 @@ import urllib.request
 
 import pytest
 
-from holdfast.cli.checks import Level, check_fuse
-from holdfast.cli.exit_codes import ExitCode
-from holdfast.gateways.fuse import mount_points
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.checks import Level, check_fuse
+from holdfast_cli.exit_codes import ExitCode
+from holdfast_gateways.fuse import mount_points
 from tests.client.command_process import run_command
 from tests.client.volumes.mount.mounts import WAIT_S, Mount, environment, errno_of, force_unmount
 

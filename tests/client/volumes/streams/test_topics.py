@@ -9,8 +9,8 @@ import pytest
 
 import holdfast
 from holdfast import Record
-from holdfast.cli.exit_codes import ExitCode
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_cli.exit_codes import ExitCode
 from tests.client.volumes.streams.batches import batch, reasons, values
 from tests.repository.source_files import ROOT
 

@@ -5,7 +5,7 @@ import urllib.request
 
 import pytest
 
-from holdfast.gateways._server.config import Listener
+from holdfast_gateways.runtime.config import Listener
 from ops.programs import find
 from tests.chaos.certificate import write_self_signed
 from tests.client.gateways.s3.clients import own_gateway

@@ -1,0 +1,5 @@
+"""`python -m holdfast_cli`."""
+
+from holdfast_cli import main
+
+main()

@@ -1,0 +1,132 @@
+"""Memory: how much there is, what this process may lock, huge pages."""
+
+from __future__ import annotations
+
+import mmap
+import resource
+from pathlib import Path
+
+from holdfast import Region
+from holdfast.errors import HoldfastError
+from holdfast_cli.checks.finding import Finding, fine, note, problem
+from holdfast_cli.output.console import human_bytes
+from holdfast_kvstore.runtime.memory_room import (
+    CONTROL_GROUPS,
+    OWN_CONTROL_GROUPS,
+    group_rooms,
+    meminfo,
+)
+
+FREE_BYTES_MIN = 1 << 30
+FILES_MIN = 4096
+MEMLOCK_BYTES_MIN = 1 << 30
+_CAP_IPC_LOCK = 14
+_ALL_USERS = ["0", "0", "4294967295"]
+_HUGE = Path("/sys/kernel/mm/transparent_hugepage")
+
+
+def check_memory() -> list[Finding]:
+    """Free memory, the limit of the control group, sealed memory."""
+    memory = meminfo()
+    free = memory.get("MemAvailable", 0)
+    found = [
+        fine("memory", f"{human_bytes(free)} free")
+        if free >= FREE_BYTES_MIN
+        else problem(
+            "memory",
+            f"{human_bytes(free)} free",
+            "a data node allocates its whole arena at startup: lower arena_mib",
+        )
+    ]
+    free_bytes = min(group_rooms(CONTROL_GROUPS, OWN_CONTROL_GROUPS), default=None)
+    if free_bytes is not None and free_bytes < memory.get("MemTotal", 0):
+        found.append(
+            note(
+                "memory limit",
+                f"cgroup limits leave {human_bytes(max(0, free_bytes))}",
+                "arenas and the clients' shared memory count against it: keep their sum below it",
+            )
+        )
+    found.append(_sealed_memory())
+    return found
+
+
+def _sealed_memory() -> Finding:
+    try:
+        Region.allocated(mmap.PAGESIZE, mmap.PAGESIZE, close_s=1.0).close()
+    except (HoldfastError, AttributeError) as error:
+        return problem(
+            "shared memory",
+            f"cannot create a sealed memfd: {error}",
+            "memfd_create is needed (Linux 3.17, not blocked by a sandbox); TCP works without it",
+        )
+    return fine("shared memory", "usable")
+
+
+def check_limits() -> list[Finding]:
+    """Locked memory (RDMA registers with it) and open files."""
+    locked = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    if _may_lock_anything():
+        locked = resource.RLIM_INFINITY
+    text = "unlimited" if locked == resource.RLIM_INFINITY else human_bytes(locked)
+    enough = locked == resource.RLIM_INFINITY or locked >= MEMLOCK_BYTES_MIN
+    return [
+        fine("locked memory", text)
+        if enough
+        else note(
+            "locked memory",
+            f"{text} may be locked",
+            "RDMA needs it: `ulimit -l unlimited`, or LimitMEMLOCK=infinity in the unit file",
+        ),
+        fine("open files", str(files))
+        if files >= FILES_MIN
+        else note(
+            "open files",
+            f"{files} may be open",
+            f"each connection needs one: allow {FILES_MIN} (`ulimit -n`, LimitNOFILE=)",
+        ),
+    ]
+
+
+def _may_lock_anything() -> bool:
+    """The capability lifts the limit, but not within a user namespace."""
+    users = Path("/proc/self/uid_map")
+    if users.exists() and users.read_text().split() != _ALL_USERS:
+        return False
+    effective = Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0]
+    return bool(int(effective, 16) >> _CAP_IPC_LOCK & 1)
+
+
+def check_huge_pages() -> list[Finding]:
+    """Transparent huge pages for a client's own arrays, and for what `Space.allocate` gives."""
+    found = []
+    for subject, name, wanted in (
+        ("huge pages", "enabled", ("always", "madvise")),
+        ("huge pages, shared", "shmem_enabled", ("always", "within_size", "advise")),
+    ):
+        chosen = _chosen(_text(_HUGE / name))
+        if chosen in wanted:
+            found.append(fine(subject, chosen))
+        else:
+            found.append(
+                note(
+                    subject,
+                    chosen or "not in this kernel",
+                    f"huge pages raise throughput by a few percent: echo {wanted[-1]} > "
+                    f"{_HUGE / name}",
+                )
+            )
+    return found
+
+
+def _chosen(text: str) -> str:
+    """The word in brackets of "always [madvise] never"."""
+    return text.partition("[")[2].partition("]")[0]
+
+
+def _text(path: Path) -> str:
+    try:
+        return path.read_text().strip()
+    except OSError:
+        return ""

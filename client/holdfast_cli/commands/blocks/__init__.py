@@ -1,0 +1,1 @@
+"""Commands for KV spaces and their blocks."""

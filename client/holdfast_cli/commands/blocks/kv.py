@@ -1,0 +1,199 @@
+"""`holdfast kv`: stores and reads files as blocks, for trying out a cluster."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict
+from typing import Annotated, BinaryIO
+
+import typer
+
+from holdfast import BlockStat, Cluster, Space
+from holdfast.errors import FailedPrecondition, NotFound
+from holdfast_cli.commands.blocks.stored_file import StoredFile
+from holdfast_cli.connection import connection_of
+from holdfast_cli.options import AsJson, Overwrite, size
+from holdfast_cli.output.console import human_bytes, inform, print_json, progress_bars, table
+from holdfast_cli.output_file import output_file
+from holdfast_kvstore.settings.config_file import expand_home
+
+app = typer.Typer(
+    help="Put and get files as blocks of a space, to try things out.", no_args_is_help=True
+)
+SpaceName = Annotated[str, typer.Argument(help="The space's name.")]
+Name = Annotated[str, typer.Argument(help="Name of the stored file.")]
+LISTED_MAX = 4096
+
+
+@app.command("put")
+def put(
+    context: typer.Context,
+    space: SpaceName,
+    name: Name,
+    file: Annotated[str, typer.Argument(help="File to store; - for standard input.")] = "-",
+    block_bytes: Annotated[
+        int | None,
+        typer.Option(
+            "--block-size",
+            "--block-bytes",
+            help="Create the space with this block size, such as 64KiB, if it is missing.",
+            parser=size(least=1),
+            metavar="SIZE",
+        ),
+    ] = None,
+) -> None:
+    """Store a file as blocks; a name that holds another file is refused.
+
+    Example: [bold]holdfast kv put scratch notes notes.txt --block-size 64KiB[/]
+    """
+    with _seekable(file) as content, connection_of(context).cluster() as cluster:
+        stored_file = StoredFile(_opened(cluster, space, block_bytes), name)
+        blocks = stored_file.blocks_of(content.seek(0, os.SEEK_END))
+        done = None
+        with progress_bars() as progress:
+            task = progress.add_task("storing", total=blocks)
+            for done in stored_file.put(content):
+                progress.update(task, completed=done.blocks)
+    if done is None or done.stored + done.present < blocks:
+        kept = 0 if done is None else done.stored + done.present
+        raise FailedPrecondition(
+            f"only {kept} of {blocks} blocks were stored: check `holdfast status` for nodes that "
+            "are down or full"
+        )
+    inform(
+        f"{human_bytes(done.nbytes)} in {blocks} blocks: {done.stored} stored, "
+        f"{done.present} already present"
+    )
+
+
+@app.command("get")
+def get(
+    context: typer.Context,
+    space: SpaceName,
+    name: Name,
+    output: Annotated[
+        str, typer.Option("--output", "-o", help="File to write; - for standard output.")
+    ] = "-",
+    force: Overwrite = False,
+) -> None:
+    """Read a stored file and verify its checksum.
+
+    Example: [bold]holdfast kv get scratch notes -o copy.txt[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        stored_file = StoredFile(cluster.space(space), name)
+        if output == "-":
+            _fetch(stored_file, sys.stdout.buffer)
+            sys.stdout.buffer.flush()
+            return
+        with output_file(expand_home(output), overwrite=force) as file:
+            _fetch(stored_file, file)
+
+
+@app.command("match")
+def match(
+    context: typer.Context,
+    space: SpaceName,
+    name: Name,
+    blocks: Annotated[int, typer.Option(help="Blocks to look for.", min=1, max=65_536)] = 1024,
+    as_json: AsJson = False,
+) -> None:
+    """Print the length of a file's longest stored prefix, in blocks.
+
+    Example: [bold]holdfast kv match scratch notes[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        opened = cluster.space(space)
+        count = opened.match(StoredFile(opened, name).keys(0, blocks))
+    print_json({"blocks": count} if as_json else count)
+
+
+@app.command("stat")
+def stat(context: typer.Context, space: SpaceName, name: Name, as_json: AsJson = False) -> None:
+    """Show which data nodes hold a file's blocks.
+
+    Example: [bold]holdfast kv stat scratch notes[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        opened = cluster.space(space)
+        found = opened.stat(StoredFile(opened, name).keys(0, LISTED_MAX)).blocks
+    blocks = {index: block for index, block in enumerate(found) if block is not None}
+    if not blocks:
+        raise NotFound(f"nothing is stored under {name!r} in space {space!r}")
+    if as_json:
+        print_json([{"block": index, **asdict(block)} for index, block in blocks.items()])
+        return
+    rows = [_stat_cells(index, block) for index, block in blocks.items()]
+    table(("block", "node", "checksum", "write", "reads", "pinned", "age"), rows)
+
+
+@app.command("delete")
+def delete(context: typer.Context, space: SpaceName, name: Name) -> None:
+    """Delete a file's blocks.
+
+    Example: [bold]holdfast kv delete scratch notes[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        opened = cluster.space(space)
+        stored_file = StoredFile(opened, name)
+        deleted = first = 0
+        while True:
+            result = opened.delete(stored_file.keys(first, LISTED_MAX))
+            deleted += result.deleted
+            first += LISTED_MAX
+            if result.deleted == 0:
+                break
+    if deleted == 0:
+        raise NotFound(f"nothing is stored under {name!r} in space {space!r}")
+    inform(f"deleted {deleted} blocks")
+
+
+def _opened(cluster: Cluster, name: str, block_bytes: int | None) -> Space:
+    """Opens a space, and creates it if it is missing and a block size is given."""
+    try:
+        return cluster.space(name, block_bytes=block_bytes, create=block_bytes is not None)
+    except NotFound:
+        raise NotFound(
+            f"space {name!r} does not exist: pass --block-size (such as 64KiB) to create it, or "
+            "run `holdfast space create` first"
+        ) from None
+
+
+def _stat_cells(index: int, block: BlockStat) -> tuple[object, ...]:
+    return (
+        index,
+        block.node,
+        f"{block.crc32c:08x}",
+        f"{block.write_id:08x}",
+        block.touches,
+        "yes" if block.pinned else "no",
+        f"{block.age_ms / 1000:.1f} s",
+    )
+
+
+@contextmanager
+def _seekable(file: str) -> Iterator[BinaryIO]:
+    """Opens a file, or standard input for -. A stream is first copied to a temporary file."""
+    if file != "-" and expand_home(file).is_file():
+        with expand_home(file).open("rb") as content:
+            yield content
+        return
+    with tempfile.TemporaryFile() as copy:
+        if file == "-":
+            shutil.copyfileobj(sys.stdin.buffer, copy)
+        else:
+            with expand_home(file).open("rb") as content:
+                shutil.copyfileobj(content, copy)
+        yield copy
+
+
+def _fetch(stored_file: StoredFile, file: BinaryIO) -> None:
+    with progress_bars() as progress:
+        task = progress.add_task("reading", total=None)
+        for done, whole in stored_file.get(file):
+            progress.update(task, completed=done, total=whole)

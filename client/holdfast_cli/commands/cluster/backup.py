@@ -1,0 +1,182 @@
+"""`holdfast backup`: backs up the metadata, restores it, and ends recovery mode."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from holdfast.errors import FailedPrecondition, InvalidArgument
+from holdfast_cli.commands.running.daemons import Config
+from holdfast_cli.connection import connection_of
+from holdfast_cli.options import AsJson, whole_duration
+from holdfast_cli.output.backups import backup_values, recovery_lines
+from holdfast_cli.output.console import human_bytes, human_time, print_json, say, table
+from holdfast_cli.output.node_health import is_responsive
+from holdfast_cli.output.scans import show_scan
+from holdfast_kvstore import backup_file
+
+app = typer.Typer(help="Back up and restore the metadata (operators).", no_args_is_help=True)
+
+File = Annotated[Path, typer.Argument(help="The backup file.")]
+
+
+@app.command("create")
+def create(
+    context: typer.Context,
+    file: File,
+    keep: Annotated[
+        int | None,
+        typer.Option(
+            parser=whole_duration(),
+            metavar="DURATION",
+            help="How long the data that the backup refers to is kept. The default is 7d.",
+        ),
+    ] = None,
+) -> None:
+    """Write a consistent backup of the running cluster's metadata.
+
+    Example: [bold]holdfast backup create monday.hfb --keep 14d[/]
+    """
+    with connection_of(context).admin() as admin:
+        path = file.expanduser()
+        made = admin.backups.create(path) if keep is None else admin.backups.create(path, keep)
+    say(
+        f"wrote backup {made.id} to {file} ({human_bytes(made.content_bytes)}); its data is kept "
+        f"until {human_time(made.expires_at_ms)}"
+    )
+
+
+@app.command("list")
+def list_backups(context: typer.Context, as_json: AsJson = False) -> None:
+    """List the kept backups, with the deleted data that each holds.
+
+    Example: [bold]holdfast backup list[/]
+    """
+    with connection_of(context).admin() as admin:
+        backups = admin.status().backups
+    if as_json:
+        print_json([backup_values(backup) for backup in backups])
+        return
+    rows = [
+        (
+            it.id,
+            human_time(it.created_at_ms),
+            human_time(it.expires_at_ms),
+            human_bytes(it.held_bytes),
+            (f"on member {it.member}" if it.member else "downloaded")
+            if it.sealed
+            else "incomplete",
+        )
+        for it in backups
+    ]
+    table(("id", "taken", "kept until", "holds", "file"), rows)
+
+
+@app.command("release")
+def release(
+    context: typer.Context,
+    backup: Annotated[int, typer.Argument(help="The backup's id.", min=1, max=2**63)],
+) -> None:
+    """Stop keeping the data that a backup refers to. Its file then restores only in part.
+
+    Example: [bold]holdfast backup release 3[/]
+    """
+    with connection_of(context).admin() as admin:
+        admin.backups.release(backup)
+    say(f"released backup {backup}")
+
+
+@app.command("restore")
+def restore(
+    file: File,
+    config: Config,
+    force: Annotated[bool, typer.Option("--force", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Make a stopped metadata node the only member, with the state of a backup.
+
+    The command works offline, on the directory that `member.data` names.
+
+    Example: [bold]holdfast backup restore monday.hfb --config /etc/holdfast/metanode.toml[/]
+    """
+    # Imported late, because only the offline commands need the daemon's code.
+    from holdfast_metanode.cluster.restore import restore as restore_member
+    from holdfast_metanode.config import load_config
+
+    member = load_config(config)
+    try:
+        opened = file.expanduser().open("rb")
+    except OSError as error:
+        raise InvalidArgument(f"cannot read {file}: {error.strerror}") from None
+    with opened:
+        manifest = backup_file.verify(opened, file)
+        say(
+            f"backup {manifest.id} of cluster {manifest.cluster_id.hex()} was taken at "
+            f"{human_time(manifest.created_at_ms)}. Later changes will be lost, and keys that were "
+            "revoked since will be valid again. Never start the other members from their data "
+            "directories again."
+        )
+        if manifest.expires_at_ms < time.time() * 1000:
+            say("The backup has expired, so the data of files that were deleted since may be gone.")
+        if not force:
+            typer.confirm(f"Restore member {member.member.id} from it?", abort=True)
+        replaced = restore_member(member, manifest, opened)
+    if replaced is not None:
+        say(f"the member's former log and state are in {replaced}")
+    say(f"restored member {member.member.id}: start it, then run `holdfast backup finish`")
+
+
+@app.command("finish")
+def finish(
+    context: typer.Context,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Report what a restored cluster lacks and what is orphaned, and end its recovery mode.
+
+    Example: [bold]holdfast backup finish[/]
+    """
+    with connection_of(context).admin() as admin:
+        found = admin.status()
+        if not found.recovery.is_recovering:
+            raise FailedPrecondition("the cluster is not in recovery mode")
+        for line in recovery_lines(found):
+            say(line)
+        if absent := [str(node.id) for node in found.nodes if not is_responsive(node)]:
+            say(f"these data nodes do not respond: {', '.join(absent)}")
+        if found.recovery.awaits_nodes:
+            question = "Serve without the reports of the missing data nodes?"
+        else:
+            report = admin.scan()
+            show_scan(report.summary, report.lost)
+            question = (
+                "Resume garbage collection, and delete the chunks and spaces that are orphaned?"
+            )
+        if not yes:
+            typer.confirm(question, abort=True)
+        if admin.backups.finish_recovery().is_recovering:
+            say("the cluster serves in recovery mode: run this again to end it")
+        else:
+            say("recovery mode has ended")
+
+
+@app.command("revoke-keys")
+def revoke_keys(
+    context: typer.Context,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Revoke every key that a restore brought back, and print each tenant's new API key.
+
+    A restored cluster cannot know which keys were revoked after the backup.
+
+    Example: [bold]holdfast backup revoke-keys[/]
+    """
+    if not yes:
+        typer.confirm("Revoke the backup's access keys, and replace its API keys?", abort=True)
+    with connection_of(context).admin() as admin:
+        restored = admin.backups.revoke_restored_keys()
+        for tenant in admin.list_tenants():
+            if tenant.number <= restored.tenant_last:
+                say(f"{tenant.name} {admin.rotate_key(tenant.name).api_key}")
+                admin.revoke_old_keys(tenant.name)

@@ -1,0 +1,33 @@
+"""`holdfast clock`: settles the cluster's time when its own clocks cannot."""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated
+
+import typer
+
+from holdfast_cli.connection import connection_of
+from holdfast_cli.output.console import human_time, say
+
+app = typer.Typer(help="Settle the cluster's time (operators).", no_args_is_help=True)
+
+
+@app.command("confirm")
+def confirm(
+    context: typer.Context,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Confirm that this machine's clock is right, and make the cluster go by that time.
+
+    Whatever has expired by it is then deleted. If the metadata's time is ahead, it is set back.
+
+    Example: [bold]holdfast clock confirm[/]
+    """
+    if not yes:
+        typer.confirm(f"Is it {human_time(time.time_ns() // 1_000_000)} UTC now?", abort=True)
+    with connection_of(context).admin() as admin:
+        confirmed = admin.confirm_time()
+    say(f"the cluster's time is {human_time(confirmed.cluster_ms)} UTC")
+    if confirmed.rewound_ms:
+        say(f"the metadata's time was set back by {confirmed.rewound_ms // 1000} s")

@@ -1,0 +1,80 @@
+"""`holdfast doctor`: checks this machine and the cluster, and suggests fixes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from holdfast.errors import HoldfastError
+from holdfast_cli import checks
+from holdfast_cli.checks import Finding, Level
+from holdfast_cli.checks.finding import note
+from holdfast_cli.connection import ConnectionOptions, connection_of
+from holdfast_cli.exit_codes import ExitCode
+from holdfast_cli.options import AsJson, home_expanded
+from holdfast_cli.output.console import print_json
+from holdfast_cli.output.findings import finding_values, show_findings
+
+
+def doctor(
+    context: typer.Context,
+    flash: Annotated[
+        Path,
+        typer.Option(help="Directory intended for a flash (SSD) file.", callback=home_expanded),
+    ] = Path(),
+    as_json: AsJson = False,
+) -> None:
+    """Check memory, limits, io_uring, direct I/O, RDMA, GPU, FUSE, clock, ports and the cluster.
+
+    The exit status is 6 if there is a problem. Notes are only advice.
+
+    Example: [bold]holdfast doctor[/]
+    """
+    connection = connection_of(context)
+    connection.check_context()
+    found = [*_examine(connection, flash), *_ask(connection)]
+    if as_json:
+        print_json(finding_values(found))
+    else:
+        show_findings(found)
+    if any(one.level is Level.PROBLEM for one in found):
+        raise typer.Exit(ExitCode.UNHEALTHY)
+
+
+def _examine(connection: ConnectionOptions, flash: Path) -> list[Finding]:
+    return [
+        *checks.check_memory(),
+        *checks.check_limits(),
+        *checks.check_huge_pages(),
+        *checks.check_io_uring(),
+        *checks.check_direct_io(flash),
+        *checks.check_rdma(),
+        *checks.check_gpu(),
+        *checks.check_fuse(),
+        *checks.check_clock(),
+        *checks.check_ports(),
+        *checks.check_reachable(connection.address, connection.ca_file),
+    ]
+
+
+def _ask(connection: ConnectionOptions) -> list[Finding]:
+    """Runs the checks that need the cluster secret, if it is configured."""
+    if not (connection.address and connection.secret):
+        return []
+    try:
+        with connection.admin() as admin:
+            return [
+                *checks.check_problems(admin),
+                *checks.check_redundancy(admin),
+                *checks.check_durable_capacity(admin),
+            ]
+    except HoldfastError as error:
+        return [
+            note(
+                "spaces",
+                f"could not be checked: {error.message}",
+                "see the cluster's findings above",
+            )
+        ]

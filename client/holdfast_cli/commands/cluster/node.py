@@ -1,0 +1,124 @@
+"""`holdfast node`: manages data nodes."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from holdfast_cli.commands.cluster.drain import wait_until_empty
+from holdfast_cli.connection import connection_of
+from holdfast_cli.options import AsJson, duration
+from holdfast_cli.output.console import inform, print_json, say, table
+from holdfast_cli.output.durable_capacity import durable_warnings
+from holdfast_cli.output.nodes import node_table, node_values
+
+app = typer.Typer(help="Manage data nodes (operators).", no_args_is_help=True)
+Node = Annotated[int, typer.Argument(help="The node's id, as `node list` shows it.", min=1)]
+
+
+@app.command("list")
+def list_nodes(context: typer.Context, as_json: AsJson = False) -> None:
+    """List data nodes with their state and load.
+
+    Example: [bold]holdfast node list[/]
+    """
+    with connection_of(context).admin() as admin:
+        found = admin.list_nodes()
+    if as_json:
+        print_json([node_values(node) for node in found.nodes])
+    else:
+        table(*node_table(found))
+    for warning in durable_warnings(found):
+        inform(warning.line)
+
+
+@app.command("drain")
+def drain(
+    context: typer.Context,
+    node: Node,
+    wait: Annotated[
+        bool, typer.Option("--wait/--no-wait", help="Wait until the node is empty.")
+    ] = True,
+    deadline: Annotated[
+        float,
+        typer.Option(help="How long to wait, such as 2h.", parser=duration(1), metavar="TIME"),
+    ] = 3600.0,
+) -> None:
+    """Migrate all blocks off a data node, which keeps serving until it is empty.
+
+    Interrupting the wait does not stop the drain; [bold]holdfast node undrain[/] does. When the
+    node is empty, run [bold]holdfast node remove[/]. A drain is refused if the durable data would
+    not fit on the other nodes.
+
+    Example: [bold]holdfast node drain 3[/]
+    """
+    with connection_of(context).admin() as admin:
+        admin.drain_node(node)
+        if wait:
+            wait_until_empty(admin, node, deadline)
+            say(f"node {node} is empty: it can be stopped and removed")
+        else:
+            say(f"node {node} is draining: see `holdfast node list`")
+
+
+@app.command("undrain")
+def undrain(context: typer.Context, node: Node) -> None:
+    """Cancel a drain, and rebalance blocks back to the data node.
+
+    Example: [bold]holdfast node undrain 3[/]
+    """
+    with connection_of(context).admin() as admin:
+        admin.undrain_node(node)
+    say(f"cancelled the drain of node {node}")
+
+
+@app.command("remove")
+def remove(
+    context: typer.Context,
+    node: Node,
+    force: Annotated[
+        bool, typer.Option("--force", help="Remove it even if it holds blocks, which are lost.")
+    ] = False,
+) -> None:
+    """Remove a data node that is drained or out, or with `--force` a dead one.
+
+    A node that is down is refused without `--force`, because it may come back with its blocks.
+
+    Example: [bold]holdfast node remove 3[/]
+    """
+    with connection_of(context).admin() as admin:
+        admin.remove_node(node, force)
+    say(f"removed node {node}")
+
+
+@app.command("weight")
+def weight(
+    context: typer.Context,
+    node: Node,
+    value: Annotated[float, typer.Argument(help="Weight relative to the other nodes.")],
+) -> None:
+    """Change a data node's share of the blocks, which starts a rebalance.
+
+    Example: [bold]holdfast node weight 3 2048[/]
+    """
+    with connection_of(context).admin() as admin:
+        admin.set_node_weight(node, value)
+    say(f"set the weight of node {node} to {value:.0f}")
+
+
+@app.command("split-groups")
+def split_groups(
+    context: typer.Context,
+    factor: Annotated[int, typer.Argument(help="Number of parts for each placement group.", min=2)],
+) -> None:
+    """Split the placement groups, for more data nodes than planned. This cannot be undone.
+
+    No blocks move, but nodes that join later get more even shares. A new cluster has 100
+    groups for each planned node.
+
+    Example: [bold]holdfast node split-groups 2[/]
+    """
+    with connection_of(context).admin() as admin:
+        epoch = admin.split_groups(factor)
+    say(f"split every placement group into {factor} (map epoch {epoch})")

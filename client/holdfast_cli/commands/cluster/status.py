@@ -1,0 +1,193 @@
+"""`holdfast status`: shows the cluster's nodes, capacity, hit rate and fault tolerance."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Annotated, Any
+
+import typer
+from rich.console import Group, RenderableType
+from rich.live import Live
+
+from holdfast import AdminClient
+from holdfast.errors import HoldfastError
+from holdfast_cli.connection import connection_of
+from holdfast_cli.exit_codes import ExitCode
+from holdfast_cli.options import AsJson
+from holdfast_cli.output.backups import backup_values, recovery_lines
+from holdfast_cli.output.console import (
+    counted,
+    human_bytes,
+    out,
+    percent,
+    print_json,
+    rich_table,
+    say,
+    say_wrapped,
+    styled,
+    table,
+)
+from holdfast_cli.output.durable_capacity import durable_lines, durable_values
+from holdfast_cli.output.fault_tolerance import fault_tolerance_lines, fault_tolerance_values
+from holdfast_cli.output.node_health import is_responsive
+from holdfast_cli.output.nodes import (
+    MEMBER_COLUMNS,
+    brief_node_table,
+    member_rows,
+    member_values,
+    node_table,
+    node_values,
+)
+from holdfast_cli.output.scans import data_lines, message_values
+from holdfast_kvstore.cluster.data_health import data_health
+from holdfast_proto import meta_pb2 as pb
+
+_ATTEMPTS = 3
+_RETRY_S = 0.4
+
+
+def status(
+    context: typer.Context,
+    watch: Annotated[
+        bool, typer.Option("--watch", "-w", help="Refresh every second until Ctrl-C.")
+    ] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Show the cluster's nodes, capacity, hit rate and fault tolerance.
+
+    The exit status is 6 if there is no leader, a metadata node is unreachable, a data node is
+    down, out or unresponsive, or files are lost. A draining node that responds is healthy. With
+    durable spaces, it warns about every node that uses 80 % or more of its durable capacity. A
+    narrow terminal shows fewer columns; `holdfast node list` always shows all of them.
+
+    Examples: [bold]holdfast status --watch[/], [bold]holdfast status --json | jq .nodes[/]
+    """
+    with connection_of(context).admin() as admin:
+        if watch and not as_json:
+            _watch(admin)
+            return
+        found = confirmed_status(admin, is_healthy)
+    if as_json:
+        print_json(as_values(found))
+    else:
+        _show(found)
+    if not is_healthy(found):
+        raise typer.Exit(ExitCode.UNHEALTHY)
+
+
+def confirmed_status(
+    admin: AdminClient, is_fine: Callable[[pb.StatusReply], bool]
+) -> pb.StatusReply:
+    """Returns the status, and asks again before it returns one that is not fine: Raft's leader
+    briefly marks every peer as inactive at each quorum check."""
+    for _ in range(_ATTEMPTS - 1):
+        found = admin.status()
+        if is_fine(found):
+            return found
+        time.sleep(_RETRY_S)
+    return admin.status()
+
+
+def are_members_reachable(found: pb.StatusReply) -> bool:
+    """Whether there is a leader that reaches every metadata node."""
+    return found.leader_id != 0 and all(member.reachable for member in found.members)
+
+
+def is_healthy(found: pb.StatusReply) -> bool:
+    """Whether there is a leader, every node responds, and no problem is urgent."""
+    return (
+        are_members_reachable(found)
+        and all(is_responsive(node) for node in found.nodes)
+        and not any(problem.is_urgent for problem in found.problems)
+    )
+
+
+def as_values(found: pb.StatusReply) -> dict[str, Any]:
+    """Returns the status as JSON values."""
+    hits = sum(node.load.hits for node in found.nodes)
+    lookups = hits + sum(node.load.misses for node in found.nodes)
+    return {
+        "cluster_id": found.cluster_id.hex(),
+        "epoch": found.epoch,
+        "group_count": found.group_count,
+        "leader_id": found.leader_id,
+        "term": found.term,
+        "commit_index": found.commit_index,
+        "applied_index": found.applied_index,
+        "recovery_mode": found.recovery.is_recovering,
+        "backups": [backup_values(backup) for backup in found.backups],
+        "level": found.level,
+        "level_max": found.level_max,
+        "tenants": found.tenants,
+        "spaces": found.spaces,
+        "hit_rate": hits / lookups if lookups else None,
+        "healthy": is_healthy(found),
+        "data": data_health(found.survivals, found.scan),
+        "scan": message_values(found.scan) if found.HasField("scan") else None,
+        "problems": [
+            {"check": it.check, "found": it.found, "advice": it.advice, "urgent": it.is_urgent}
+            for it in found.problems
+        ],
+        "survivals": fault_tolerance_values(found.survivals),
+        "durable": durable_values(found),
+        "members": [member_values(member) for member in found.members],
+        "nodes": [node_values(node) for node in found.nodes],
+    }
+
+
+def _summary(found: pb.StatusReply) -> list[str]:
+    loads = [node.load for node in found.nodes]
+    hits, misses = sum(load.hits for load in loads), sum(load.misses for load in loads)
+    used = human_bytes(sum(load.used_bytes for load in loads))
+    capacity = human_bytes(sum(load.capacity_bytes for load in loads))
+    lines = [
+        f"{counted(found.tenants, 'tenant')}, {counted(found.spaces, 'space')}; {used} of "
+        f"{capacity} used, hit rate {percent(hits, hits + misses)}",
+        f"cluster {found.cluster_id.hex()}, map epoch {found.epoch}, {found.group_count} groups",
+    ]
+    if not found.leader_id:
+        lines.append("no leader: a majority of the metadata nodes must be running")
+    lines += [f"{problem.found}: {problem.advice}" for problem in found.problems]
+    return [*lines, *recovery_lines(found), *data_lines(found), *fault_tolerance_lines(found)]
+
+
+def terminal_view(found: pb.StatusReply, width: int) -> RenderableType:
+    """Returns the status for a terminal of `width` columns."""
+    nodes = rich_table(*node_table(found))
+    return Group(
+        *map(styled, _summary(found)),
+        *durable_lines(found),
+        "",
+        rich_table(MEMBER_COLUMNS, member_rows(found.members)),
+        "",
+        nodes if nodes.width <= width else rich_table(*brief_node_table(found)),
+    )
+
+
+def _show(found: pb.StatusReply) -> None:
+    if out.is_terminal:
+        say_wrapped(terminal_view(found, out.width))
+        return
+    for line in (*map(styled, _summary(found)), *durable_lines(found)):
+        say(line)
+    table(MEMBER_COLUMNS, member_rows(found.members))
+    table(*node_table(found))
+
+
+def _watch(admin: AdminClient) -> None:
+    if not out.is_terminal:
+        while True:
+            _show(confirmed_status(admin, are_members_reachable))
+            time.sleep(1)
+    with Live(_live_view(admin), console=out, auto_refresh=False) as live:
+        while True:
+            time.sleep(1)
+            live.update(_live_view(admin), refresh=True)
+
+
+def _live_view(admin: AdminClient) -> RenderableType:
+    try:
+        return terminal_view(confirmed_status(admin, are_members_reachable), out.width)
+    except HoldfastError as error:
+        return styled("no response: ", "red", error.message)

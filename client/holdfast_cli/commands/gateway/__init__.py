@@ -1,0 +1,49 @@
+"""`holdfast gateway`: runs one gateway in the foreground.
+
+Each gateway of the table has a module here, with a function `command`. Such a module imports its
+daemon inside that function, so that other commands start fast and work without the extra.
+"""
+
+from __future__ import annotations
+
+import time
+from importlib import import_module
+from typing import Annotated
+
+import typer
+
+from holdfast.local_cluster.gateway_kinds import GATEWAYS, SITE_GATEWAY
+from holdfast_cli.commands.gateway.shared import with_shared_options
+from holdfast_cli.connection import connection_of
+from holdfast_cli.options import whole_duration
+from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
+from holdfast_kvstore.security.secret import load_secret
+
+app = typer.Typer(help="Serve the cluster through another protocol.", no_args_is_help=True)
+for _name, _kind in GATEWAYS.items():
+    _command = import_module(f"{__name__}.{_name}").command
+    app.command(_name)(_command if _kind is SITE_GATEWAY else with_shared_options(_kind, _command))
+
+
+@app.command("token")
+def gateway_token(
+    context: typer.Context,
+    expires_in: Annotated[
+        int,
+        typer.Option(
+            help="The token's lifetime, such as 90d; at most 3650 days.",
+            parser=whole_duration(),
+            metavar="TIME",
+            show_default="365d",
+        ),
+    ] = 365 * 86_400,
+) -> None:
+    """Print a token with which a gateway looks up the secrets of access keys.
+
+    The token is derived from the cluster secret, and permits nothing else. It cannot be revoked
+    before it expires, except by rotating the secret.
+
+    Example: [bold]holdfast gateway token > gateway.token[/]
+    """
+    secret = load_secret(connection_of(context).required("secret"))
+    print(GATEWAY_TOKEN.issue(secret, int(time.time()), expires_in))

@@ -1,0 +1,44 @@
+"""`holdfast gateway console`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from holdfast_cli.options import duration
+from holdfast_gateways.runtime.config import GatewayConfig
+
+
+def command(
+    config: GatewayConfig,
+    session_idle: Annotated[
+        float,
+        typer.Option(
+            help="End a session after this long without a request.",
+            parser=duration(10),
+            metavar="TIME",
+            show_default="30m",
+        ),
+    ] = 1800.0,
+    session_life: Annotated[
+        float,
+        typer.Option(
+            help="End a session after this long in any case.",
+            parser=duration(10),
+            metavar="TIME",
+            show_default="12h",
+        ),
+    ] = 43_200.0,
+) -> None:
+    """Serve the web console until SIGTERM.
+
+    The console needs only the cluster's address. Operators log in with a token from
+    `holdfast admin-token`, and tenants with their own keys.
+
+    Example: [bold]holdfast gateway console --address meta-1:7300 --ca-cert ca.pem[/]
+    """
+    from holdfast_gateways.console.daemon import serve
+    from holdfast_gateways.console.sessions import SessionLimits
+
+    serve(config, SessionLimits(session_idle, session_life))

@@ -1,0 +1,33 @@
+"""`holdfast gateway kafka`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from holdfast_cli.commands.gateway.shared import Advertise, ConnectionsMax
+from holdfast_gateways.kafka.config import KafkaConfig
+from holdfast_gateways.runtime.config import GatewayConfig
+
+BufferMib = Annotated[
+    int, typer.Option(help="Memory for requests and responses in progress.", min=64, max=1 << 20)
+]
+
+
+def command(
+    config: GatewayConfig,
+    advertise: Advertise = "",
+    max_connections: ConnectionsMax = 1024,
+    buffer_mib: BufferMib = 512,
+) -> None:
+    """Serve topics to Kafka clients until SIGTERM.
+
+    Clients log in with SASL PLAIN and an access key. Any number of gateways can run side by side.
+    They find one another with the help of a token from `holdfast gateway token`.
+
+    Example: [bold]holdfast gateway kafka --address meta-1:7300 --token file:gateway.token[/]
+    """
+    from holdfast_gateways.kafka.daemon import serve
+
+    serve(KafkaConfig(config, advertise, max_connections, buffer_mib << 20))

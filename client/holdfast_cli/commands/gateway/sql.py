@@ -1,0 +1,77 @@
+"""`holdfast gateway sql`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from holdfast_cli.commands.gateway.shared import Advertise
+from holdfast_cli.options import duration, size
+from holdfast_gateways.runtime.config import GatewayConfig
+
+QueriesMax = Annotated[
+    int, typer.Option(help="Statements that run at once; further ones wait.", min=1, max=256)
+]
+QueryMemory = Annotated[
+    int,
+    typer.Option(
+        help="Memory that one statement may use, such as 8GiB.",
+        parser=size(least=256 << 20),
+        metavar="SIZE",
+        show_default="2GiB",
+    ),
+]
+QueryTimeout = Annotated[
+    float,
+    typer.Option(help="Time that one statement may take.", parser=duration(0.1), metavar="TIME"),
+]
+QuerySpill = Annotated[
+    int,
+    typer.Option(
+        help="Disk space that one statement may spill to, encrypted; 0 for none.",
+        parser=size(most=100 << 30),
+        metavar="SIZE",
+        show_default="32GiB",
+    ),
+]
+SpillDir = Annotated[
+    Path | None,
+    typer.Option(
+        help="Where statements spill.",
+        exists=True,
+        file_okay=False,
+        writable=True,
+        show_default="$TMPDIR or /var/tmp",
+    ),
+]
+
+
+def command(
+    config: GatewayConfig,
+    advertise: Advertise = "",
+    max_queries: QueriesMax = 8,
+    query_memory: QueryMemory = 2 << 30,
+    query_timeout: QueryTimeout = 600.0,
+    query_spill: QuerySpill = 32 << 30,
+    spill_dir: SpillDir = None,
+) -> None:
+    """Serve SQL over Arrow Flight SQL until SIGTERM.
+
+    Each call brings its own key. Any number of gateways can run side by side, best on the hosts of
+    the data nodes. They find one another with a token from `holdfast gateway token`.
+
+    Example: [bold]holdfast gateway sql --address meta-1:7300 --token file:gateway.token[/]
+    """
+    from holdfast_gateways.sql.daemon import serve
+    from holdfast_gateways.sql.protocol import QueryLimits
+
+    limits = QueryLimits(
+        max_queries,
+        query_memory,
+        query_timeout,
+        spill_bytes=query_spill,
+        spill_directory=str(spill_dir or ""),
+    )
+    serve(config, limits, advertise)

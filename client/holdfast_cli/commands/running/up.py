@@ -1,0 +1,188 @@
+"""`holdfast up`: runs a whole cluster on this machine."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+from threading import Event
+from typing import Annotated
+
+import typer
+
+from holdfast import Context
+from holdfast.local_cluster import LocalCluster, LocalLayout
+from holdfast.local_cluster.gateway_kinds import GATEWAYS, left_out
+from holdfast.local_cluster.stop_signals import StopSignals
+from holdfast.local_cluster.supervisor import Supervisor
+from holdfast_cli.background import Detached, hold_lock
+from holdfast_cli.checks.local_layout import changes_of, check_arenas
+from holdfast_cli.connection import connection_of
+from holdfast_cli.context_file import ContextFile
+from holdfast_cli.options import home_expanded, size
+from holdfast_cli.output.console import inform, say, styled
+
+_POLL_S = 0.5
+
+Arena = Annotated[
+    int,
+    typer.Option(
+        "--arena",
+        "--arena-mib",
+        help="Memory for blocks on each data node, such as 4GiB; a plain number is MiB. It must be "
+        "a multiple of 16 MiB.",
+        parser=size("MiB"),
+        metavar="SIZE",
+    ),
+]
+Flash = Annotated[
+    int | None,
+    typer.Option(
+        "--flash",
+        "--flash-mib",
+        help="Size of each data node's flash (SSD) file, such as 16GiB; a plain number is MiB; 0 "
+        "means memory only, and no volumes.",
+        show_default="up to 8GiB, for volumes and durable spaces only",
+        parser=size("MiB"),
+        metavar="SIZE",
+    ),
+]
+Data = Annotated[
+    Path | None,
+    typer.Option(
+        help="Directory that keeps the cluster across restarts.",
+        show_default="temporary",
+        callback=home_expanded,
+    ),
+]
+Serve = Annotated[
+    list[str] | None,
+    typer.Option(
+        help=f"Gateways to run, separated by commas: {', '.join(GATEWAYS)}, or all. "
+        "`holdfast env` prints their addresses.",
+        metavar="NAMES",
+        show_default=False,
+    ),
+]
+ContextOutput = Annotated[
+    Path | None,
+    typer.Option(
+        help="Context file to write, instead of context.toml in ~/.config/holdfast.",
+        show_default=False,
+        callback=home_expanded,
+    ),
+]
+
+
+def up(
+    shared: typer.Context,
+    data_nodes: Annotated[
+        int, typer.Option("--data-nodes", "-n", help="Number of data nodes.", min=1, max=64)
+    ] = 1,
+    metadata_nodes: Annotated[
+        int, typer.Option("--metadata-nodes", "-m", help="Number of metadata nodes: 1, 3 or 5.")
+    ] = 1,
+    arena_mib: Arena = 1024,
+    flash_mib: Flash = None,
+    data: Data = None,
+    tenant: Annotated[str, typer.Option(help="Name of the first tenant.")] = "local",
+    rdma_device: Annotated[
+        str, typer.Option(help="Serve RDMA on this device; clients must name it too.")
+    ] = "",
+    serve: Serve = None,
+    context: ContextOutput = None,
+    detach: Annotated[
+        bool,
+        typer.Option(
+            "--detach", "-d", help="Return once the cluster is ready, and leave it running."
+        ),
+    ] = False,
+) -> None:
+    """Run a cluster on this machine until Ctrl-C.
+
+    A daemon that exits is restarted, unless it is a data node that was removed. With --data,
+    tenants, spaces and volumes survive a restart; with --flash as well, so do cache blocks. With
+    --detach, the cluster runs until `holdfast down`.
+
+    Examples: [bold]holdfast up --detach[/], [bold]holdfast up -n 4 -m 3 --data ~/holdfast[/]
+    """
+    layout = LocalLayout(
+        data_nodes=data_nodes,
+        metadata_nodes=metadata_nodes,
+        arena_mib=arena_mib,
+        flash_mib=flash_mib or 0,
+        durable_flash=flash_mib is None,
+        tenant=tenant,
+        rdma_device=rdma_device,
+        serve=serve or (),
+    )
+    check_arenas(layout)
+    for reason in left_out(serve or ()):
+        say(f"left out: {reason}")
+    file = ContextFile(context or connection_of(shared).context_path or Context.default_path())
+    _run(layout, data, file, Detached() if detach else None)
+
+
+def _run(
+    layout: LocalLayout, data: Path | None, file: ContextFile, detached: Detached | None
+) -> None:
+    signals = StopSignals()
+    cluster = LocalCluster(layout, data)
+    changes = list(changes_of(layout, data))
+    cleanup = contextlib.ExitStack()
+    is_first_step = True
+
+    def report(step: str) -> None:
+        nonlocal is_first_step
+        # The first step comes once the directory is known not to be in use by another cluster.
+        if is_first_step:
+            is_first_step = False
+            cleanup.callback(os.close, hold_lock(cluster.directory))
+            for change in changes:
+                say(change)
+        say(step)
+
+    with signals.installed(), cleanup:
+        cluster.start(report, signals.interruptible)
+        cleanup.callback(file.restore, keep=data is not None)
+        cleanup.callback(cluster.stop)
+        if data is None:
+            say("this cluster is temporary: its data is deleted when it stops; --data keeps it")
+        _announce(cluster, file, "Ctrl-C" if detached is None else "`holdfast down`")
+        if detached is not None:
+            detached.leave_terminal(cluster.directory / "up.log")
+        _supervise(cluster, signals)
+        with contextlib.suppress(OSError):  # The terminal may have been closed.
+            say("stopping")
+
+
+def _announce(cluster: LocalCluster, file: ContextFile, how_to_stop: str) -> None:
+    replaced = file.write(
+        Context(
+            address=cluster.address,
+            tenant=cluster.tenant,
+            key=f"file:{cluster.directory / 'tenant.key'}",
+            secret=f"file:{cluster.secret_path}",
+        )
+    )
+    say(styled("ready", "bold green", f" at {cluster.address}, tenant {cluster.tenant}"))
+    if "console" in cluster.gateways:
+        url = f"http://{cluster.gateway_address('console')}"
+        say(f"console at {url}: log in with the token that `holdfast admin-token` prints")
+    if replaced is not None:
+        say(
+            f"this replaces the context of the cluster at {replaced.address or 'no address'} "
+            f"until this cluster stops (backup: {file.backup}); pass --context FILE to avoid that"
+        )
+    say(f"context file {file.path}: try `holdfast status`; {how_to_stop} stops the cluster")
+
+
+def _supervise(cluster: LocalCluster, signals: StopSignals) -> None:
+    gateways = cluster.gateways.values()
+    supervisor = Supervisor(cluster.members, cluster.data_nodes, inform, gateways=gateways)
+    pause = Event()
+    with contextlib.suppress(KeyboardInterrupt):
+        while True:
+            with signals.interruptible():
+                pause.wait(_POLL_S)
+            supervisor.look()

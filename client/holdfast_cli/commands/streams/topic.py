@@ -1,0 +1,288 @@
+"""`holdfast topic`: manages a tenant's topics, and produces and consumes lines of text."""
+
+from __future__ import annotations
+
+import codecs
+import json
+import sys
+from collections.abc import Iterator
+from dataclasses import asdict
+from io import BufferedIOBase
+from typing import Annotated, cast
+
+import typer
+
+from holdfast import Record, TopicInfo
+from holdfast.errors import InvalidArgument
+from holdfast_cli.connection import connection_of
+from holdfast_cli.options import AsJson, Yes, duration, size
+from holdfast_cli.output.console import counted, human_bytes, inform, out, print_json, say, table
+from holdfast_cli.output.streaming import until_pipe_closes
+from holdfast_kvstore.text import printable
+
+app = typer.Typer(help="Manage topics, the event streams of a tenant.", no_args_is_help=True)
+_COLUMNS = ("topic", "partitions", "size", "retention", "redundancy")
+_READ_BYTES = 1 << 20
+_UNLIMITED = "unlimited"
+
+Name = Annotated[str, typer.Argument(help="The topic's name.")]
+Partitions = Annotated[int | None, typer.Option(help="At first 1; at most 1024.", min=1)]
+Retention = Annotated[
+    int | None,
+    typer.Option(
+        help="How long records are kept, such as 12h, or `unlimited`; at first 7d.",
+        parser=lambda text: -1 if text == _UNLIMITED else round(1000 * duration(0)(text)),
+        metavar="TIME",
+    ),
+]
+RetentionSize = Annotated[
+    int | None,
+    typer.Option(
+        help="How much each partition keeps, such as 10GiB; at first `unlimited`.",
+        parser=lambda text: -1 if text == _UNLIMITED else size()(text),
+        metavar="SIZE",
+    ),
+]
+MaxBatch = Annotated[
+    int | None,
+    typer.Option(help="The largest record batch; at first 1MiB.", parser=size(), metavar="SIZE"),
+]
+Audit = Annotated[
+    str | None,
+    typer.Option(help="What the audit log records of its use.", metavar="off|writes|all"),
+]
+
+
+@app.command("create")
+def create(
+    context: typer.Context,
+    name: Name,
+    partitions: Partitions = None,
+    retention: Retention = None,
+    retention_size: RetentionSize = None,
+    max_batch: MaxBatch = None,
+    audit: Audit = None,
+    redundancy: Annotated[str | None, typer.Option(help="As for `volume create`.")] = None,
+    exist_ok: Annotated[
+        bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
+    ] = False,
+    force: Annotated[bool, typer.Option("--force", help="As for `volume create`.")] = False,
+) -> None:
+    """Create a topic.
+
+    Example: [bold]holdfast topic create events --partitions 8 --retention 30d[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        info = cluster.streams.create(
+            name,
+            exist_ok=exist_ok,
+            partitions=partitions,
+            retention_ms=retention,
+            retention_bytes=retention_size,
+            max_batch_bytes=max_batch,
+            audit=audit,
+            redundancy=redundancy,
+            force=force,
+        )
+    say(f"topic {name} is ready, with {counted(info.partitions, 'partition')}")
+
+
+@app.command("update")
+def update(
+    context: typer.Context,
+    name: Name,
+    partitions: Partitions = None,
+    retention: Retention = None,
+    retention_size: RetentionSize = None,
+    max_batch: MaxBatch = None,
+    audit: Audit = None,
+) -> None:
+    """Change the settings of a topic. Partitions can only be added.
+
+    Example: [bold]holdfast topic update events --retention unlimited[/]
+    """
+    if {partitions, retention, retention_size, max_batch, audit} == {None}:
+        raise InvalidArgument("nothing to change: pass a setting, such as --retention")
+    with connection_of(context).cluster() as cluster:
+        info = cluster.topic(name).configure(
+            partitions=partitions,
+            retention_ms=retention,
+            retention_bytes=retention_size,
+            max_batch_bytes=max_batch,
+            audit=audit,
+        )
+    table(_COLUMNS, [_cells(info)])
+
+
+@app.command("list")
+def list_topics(context: typer.Context, as_json: AsJson = False) -> None:
+    """List the topics.
+
+    Example: [bold]holdfast topic list[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        infos = cluster.streams.describe_all()
+    if as_json:
+        print_json([asdict(info) for info in infos])
+    else:
+        table(_COLUMNS, map(_cells, infos))
+
+
+@app.command("describe")
+def describe(context: typer.Context, name: Name, as_json: AsJson = False) -> None:
+    """Show a topic's settings, its partitions, and the lag of its consumer groups.
+
+    Example: [bold]holdfast topic describe events[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        streams = cluster.streams
+        info = streams.describe(name)
+        offsets = [it for group in streams.groups(name) for it in streams.committed(group, [name])]
+    if as_json:
+        print_json(asdict(info) | {"offsets": [asdict(it) | {"lag": it.lag} for it in offsets]})
+        return
+    table(_COLUMNS, [_cells(info)])
+    say(f"audit: {info.audit}")
+    say("")
+    rows = [
+        (it.partition, it.start_offset, it.end_offset, human_bytes(it.nbytes)) for it in info.ranges
+    ]
+    table(("partition", "start", "end", "size"), rows)
+    if offsets:
+        say("")
+        lags = [(it.group, it.partition, it.offset, it.lag) for it in offsets]
+        table(("group", "partition", "committed", "lag"), lags)
+
+
+@app.command("delete")
+def delete(context: typer.Context, name: Name, yes: Yes = False) -> None:
+    """Delete a topic with its records and committed offsets.
+
+    Example: [bold]holdfast topic delete events[/]
+    """
+    if not yes:
+        typer.confirm(f"Delete topic {printable(name)} with all its records?", abort=True)
+    with connection_of(context).cluster() as cluster:
+        cluster.delete_topic(name)
+    say(f"deleted topic {name}")
+
+
+@app.command("delete-group")
+def delete_group(
+    context: typer.Context, name: Name, group: Annotated[str, typer.Argument(help="Its name.")]
+) -> None:
+    """Delete the offsets that a consumer group has committed in a topic.
+
+    Example: [bold]holdfast topic delete-group events indexer[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        cluster.streams.delete_group(group, name)
+    say(f"deleted the offsets of group {group} in topic {name}")
+
+
+@app.command("produce")
+def produce(
+    context: typer.Context,
+    name: Name,
+    key_separator: Annotated[
+        str, typer.Option(help="What precedes this text in a line is the record's key.")
+    ] = "",
+    partition: Annotated[int | None, typer.Option(help="By default chosen by the key.")] = None,
+    compression: Annotated[str | None, typer.Option(metavar="gzip|snappy|lz4|zstd")] = None,
+) -> None:
+    """Append each line of standard input as a record.
+
+    Example: [bold]holdfast topic produce events --key-separator : < events.txt[/]
+    """
+    separator, count = key_separator.encode(errors="surrogateescape"), 0
+    with connection_of(context).cluster() as cluster:
+        topic = cluster.topic(name)
+        try:
+            for lines in _lines(topic.describe().max_batch_bytes):
+                records = [_record(line, separator, partition) for line in lines]
+                count += len(topic.produce_many(records, compression=compression))
+        finally:
+            inform(f"appended {counted(count, 'record')} to topic {name}")
+
+
+@app.command("consume")
+def consume(
+    context: typer.Context,
+    name: Name,
+    group: Annotated[
+        str | None, typer.Option(help="Continue at this group's offsets, and commit them.")
+    ] = None,
+    partition: Annotated[list[int] | None, typer.Option(help="Repeatable; by default all.")] = None,
+    latest: Annotated[bool, typer.Option("--latest", help="Skip existing records.")] = False,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Wait for new records.")] = False,
+    count: Annotated[int | None, typer.Option(help="Stop after this many.", min=1)] = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print an object a line.")] = False,
+) -> None:
+    """Print the value of each record on a line.
+
+    Example: [bold]holdfast topic consume events --group audit --follow[/]
+    """
+    left = count or sys.maxsize
+    with connection_of(context).cluster() as cluster, until_pipe_closes():
+        topic = cluster.topic(name)
+        start = "latest" if latest else "earliest"
+        consumer = topic.consumer(group=group, start=start, partitions=partition or None)
+        ends = {it.partition: it.end_offset for it in topic.describe().ranges}
+        while left and (follow or any(at < ends.get(p, 0) for p, at in consumer.positions.items())):
+            records = consumer.poll(max_records=left)
+            sys.stdout.buffer.write(b"".join([_line(record, as_json) for record in records]))
+            sys.stdout.flush()
+            left -= len(records)
+            if records and group is not None:
+                consumer.commit()
+
+
+def _lines(line_bytes_max: int) -> Iterator[list[bytes]]:
+    """Yields the whole lines of standard input as they arrive, without a BOM or line ends."""
+    source, rest, is_first = cast(BufferedIOBase, sys.stdin.buffer), b"", True
+    while data := source.read1(_READ_BYTES):
+        if is_first and data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+            raise InvalidArgument("the input is UTF-16: convert it to UTF-8")
+        *lines, rest = (data.removeprefix(codecs.BOM_UTF8) if is_first else rest + data).split(
+            b"\n"
+        )
+        is_first = False
+        yield [line.removesuffix(b"\r") for line in lines]
+        if len(rest) > line_bytes_max:
+            raise InvalidArgument(
+                f"a line is longer than the topic's limit, {line_bytes_max} bytes"
+            )
+    if rest:
+        yield [rest.removesuffix(b"\r")]
+
+
+def _record(line: bytes, separator: bytes, partition: int | None) -> Record:
+    if not separator or separator not in line:
+        return Record(line, partition=partition)
+    key, _, value = line.partition(separator)
+    return Record(value, key, partition=partition)
+
+
+def _line(record: Record, as_json: bool) -> bytes:
+    if as_json:
+        values = record._asdict() | {"key": _text(record.key), "value": _text(record.value)}
+        values["headers"] = [[name, _text(value)] for name, value in record.headers]
+        return json.dumps(values, sort_keys=True).encode() + b"\n"
+    if out.is_terminal:
+        return printable(_text(record.value) or "").encode() + b"\n"
+    return (record.value or b"") + b"\n"
+
+
+def _text(data: bytes | None) -> str | None:
+    return None if data is None else data.decode(errors="backslashreplace")
+
+
+def _cells(info: TopicInfo) -> tuple[object, ...]:
+    limits = []
+    if (time_ms := info.retention_ms) >= 0:
+        units = ("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)
+        limits.append(next(f"{time_ms // ms}{unit}" for unit, ms in units if time_ms % ms == 0))
+    if info.retention_bytes >= 0:
+        limits.append(human_bytes(info.retention_bytes))
+    retention = ", ".join(limits) or _UNLIMITED
+    return info.name, info.partitions, human_bytes(info.used_bytes), retention, info.redundancy

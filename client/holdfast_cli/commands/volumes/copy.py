@@ -1,0 +1,176 @@
+"""`holdfast cp`, `mv` and `sync`: transfer files between this machine and volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Annotated
+
+import typer
+
+from holdfast.errors import InvalidArgument, NotADirectory
+from holdfast_cli.commands.volumes.files import cat
+from holdfast_cli.connection import connection_of
+from holdfast_cli.files import sync as trees
+from holdfast_cli.files.copying import Destination, copy_source, copy_standard_input, move_source
+from holdfast_cli.files.failures import Failures
+from holdfast_cli.files.locations import Location, check_one_is_url
+from holdfast_cli.files.store import Item, Store
+from holdfast_cli.files.transfer import Copy, Transfer
+from holdfast_cli.options import Recursive
+from holdfast_cli.output.console import counted, human_bytes, inform, say
+
+Sources = Annotated[
+    list[str], typer.Argument(help="Local paths or holdfast:// URLs.", metavar="SOURCE...")
+]
+Target = Annotated[
+    str, typer.Argument(help="A local path or a holdfast:// URL.", metavar="DESTINATION")
+]
+Force = Annotated[bool, typer.Option("--force", "-f", help="Overwrite files that exist.")]
+Jobs = Annotated[
+    int, typer.Option("--jobs", "-j", help="Transfers that run in parallel.", min=1, max=256)
+]
+_JOBS = 16
+
+
+def cp(
+    context: typer.Context,
+    sources: Sources,
+    destination: Target,
+    recursive: Recursive = False,
+    force: Force = False,
+    jobs: Jobs = _JOBS,
+    dereference: Annotated[
+        bool,
+        typer.Option("--dereference", "-L", help="Copy the files that symbolic links point to."),
+    ] = False,
+) -> None:
+    """Copy files to, from or between volumes.
+
+    A destination that is a directory, or ends with "/", receives the sources under their names. A
+    source that ends with "/" stands for its content, and "-" for standard input or output. Modes,
+    times, empty directories and symbolic links are kept. With --dereference, a link to a file
+    becomes a copy of that file, as a model from the Hugging Face cache needs.
+
+    Examples: [bold]holdfast cp -r images holdfast://datasets/[/],
+    [bold]holdfast cp holdfast://datasets@monday/labels.csv .[/]
+    """
+    if destination == "-":
+        cat(context, sources)
+        return
+    for text in sources:
+        check_one_is_url(text, destination)
+    failures = Failures()
+    with connection_of(context).cluster() as cluster:
+        target = Destination(Location.parse(cluster, destination), len(sources))
+        with Transfer(failures, jobs, overwrite=force) as transfer:
+            for text in sources:
+                with failures.catching("standard input" if text == "-" else text):
+                    if text == "-":
+                        copy_standard_input(transfer, target)
+                    else:
+                        source = Location.parse(cluster, text)
+                        copy_source(
+                            transfer, source, target, recursive=recursive, follow=dereference
+                        )
+    failures.exit_if_any()
+
+
+def mv(
+    context: typer.Context,
+    sources: Sources,
+    destination: Target,
+    force: Force = False,
+    jobs: Jobs = _JOBS,
+    _recursive: Annotated[bool, typer.Option("--recursive", "-r", hidden=True)] = False,
+) -> None:
+    """Move files and directories to, from, between or within volumes.
+
+    Within a volume, a move is one atomic rename. Otherwise each file is deleted once its copy is
+    durable.
+
+    Example: [bold]holdfast mv holdfast://datasets/incoming holdfast://datasets/train[/]
+    """
+    if "-" in (*sources, destination):
+        raise InvalidArgument("standard input and output cannot be moved: use `holdfast cp`")
+    for text in sources:
+        check_one_is_url(text, destination)
+    failures = Failures()
+    with connection_of(context).cluster() as cluster:
+        target = Destination(Location.parse(cluster, destination, durable=True), len(sources))
+        with Transfer(failures, jobs, overwrite=force, move=True) as transfer:
+            for text in sources:
+                with failures.catching(text):
+                    move_source(transfer, Location.parse(cluster, text), target)
+    failures.exit_if_any()
+
+
+def sync(
+    context: typer.Context,
+    source: Annotated[str, typer.Argument(help="A local directory or a holdfast:// URL.")],
+    destination: Target,
+    delete: Annotated[
+        bool, typer.Option("--delete", help="First delete what the source does not have.")
+    ] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", "-n", help="List the changes, and make none.")
+    ] = False,
+    jobs: Jobs = _JOBS,
+) -> None:
+    """Make a directory's content match another's.
+
+    Files that are missing, or differ in size or modification time, are copied and overwritten.
+
+    Example: [bold]holdfast sync checkpoints holdfast://models/run-7 --delete[/]
+    """
+    check_one_is_url(source, destination)
+    failures = Failures()
+    with connection_of(context).cluster() as cluster:
+        start, end = Location.parse(cluster, source), Location.parse(cluster, destination)
+        top = _check_sync(start, end)
+        origin, target, is_new = start.as_root(), end.as_root(), end.existing() is None
+
+        def listings() -> tuple[Iterator[Item], Iterator[Item]]:
+            return origin.walk(failures.add), iter(()) if is_new else target.walk(failures.add)
+
+        unwanted = list(trees.extraneous(*listings())) if delete else []
+        if failures.count:
+            inform("deleting nothing, because not everything could be listed")
+            unwanted = []
+        if dry_run:
+            for item in unwanted:
+                say(f"delete {target.name(item.path)}")
+            for item in trees.changed(*listings()):
+                say(f"copy {target.name(item.path)}")
+            failures.exit_if_any()
+            return
+        with Transfer(failures, jobs, overwrite=True) as transfer:
+            for item in unwanted:
+                transfer.submit(partial(_delete, target, item, failures))
+            transfer.drain()
+            deleted = len(unwanted) and len(unwanted) - failures.count
+            if is_new:
+                transfer.add(Copy(origin, replace(top, path=""), target, ""))
+            for item in trees.changed(*listings()):
+                transfer.add(Copy(origin, item, target, item.path))
+    copied = f"copied {counted(transfer.files, 'file')} ({human_bytes(transfer.copied_bytes)})"
+    say(f"{copied}, deleted {counted(deleted, 'path')}" if delete else copied)
+    failures.exit_if_any()
+
+
+def _check_sync(source: Location, destination: Location) -> Item:
+    """Returns the source directory."""
+    destination.check_writable()
+    if source.contains(destination) or destination.contains(source):
+        raise InvalidArgument(f"{source} and {destination} overlap: neither may contain the other")
+    top, found = source.stat(follow=True), destination.existing()
+    for location, item in ((source, top), (destination, found)):
+        if item is not None and item.kind != "directory":
+            raise NotADirectory(f"{location} is not a directory: use `holdfast cp` for one file")
+    return top
+
+
+def _delete(store: Store, item: Item, failures: Failures) -> None:
+    with failures.catching(store.name(item.path)):
+        store.remove(item, recursive=True)

@@ -1,0 +1,164 @@
+"""`holdfast mount` and `holdfast umount`."""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from holdfast import Cluster, Timeouts
+from holdfast.errors import InvalidArgument, NotFound
+from holdfast_cli.background import Detached
+from holdfast_cli.connection import connection_of
+from holdfast_cli.files.urls import parse_url
+from holdfast_cli.options import MetricsListen, MetricsToken, duration, home_expanded
+from holdfast_cli.output.console import inform
+from holdfast_gateways.fuse import mount_points
+from holdfast_gateways.runtime.metrics import MetricsEndpoint
+
+_SECONDS_MAX = 600.0
+_EXIT_S = 10.0
+
+Directory = Annotated[Path, typer.Argument(help="The mount point.", callback=home_expanded)]
+Timeout = Annotated[
+    float,
+    typer.Option(
+        help="How long a call waits for an unavailable cluster before it fails with EIO.",
+        parser=duration(1),
+        metavar="TIME",
+    ),
+]
+LockLease = Annotated[
+    float,
+    typer.Option(
+        help="How long this mount's file locks outlast it if it dies or is cut off.",
+        parser=duration(1),
+        metavar="TIME",
+    ),
+]
+Log = Annotated[
+    Path | None,
+    typer.Option(
+        help="The log of a background mount. By default ~/.local/state/holdfast/mount.log.",
+        callback=home_expanded,
+    ),
+]
+
+
+def mount(
+    context: typer.Context,
+    url: Annotated[str, typer.Argument(help="The volume or snapshot, or a directory in it.")],
+    directory: Directory,
+    foreground: Annotated[
+        bool, typer.Option("--foreground", "-f", help="Stay in the terminal, and log to it.")
+    ] = False,
+    read_only: Annotated[bool, typer.Option("--read-only", help="Refuse changes.")] = False,
+    allow_other: Annotated[
+        bool, typer.Option("--allow-other", help="Let other users in, as the modes permit.")
+    ] = False,
+    create: Annotated[
+        bool, typer.Option("--create", help="Create the volume and its directory if missing.")
+    ] = False,
+    timeout: Timeout = 120.0,
+    lock_lease: LockLease = 15.0,
+    log: Log = None,
+    metrics_listen: MetricsListen = None,
+    metrics_token: MetricsToken = None,
+) -> None:
+    """Mount a volume as a directory.
+
+    A snapshot, or a volume that the key may not write, is mounted read-only.
+
+    Example: [bold]holdfast mount holdfast://datasets/images images[/]
+    """
+    from holdfast_gateways.fuse.daemon import MountConfig, serve  # Only this command needs it.
+
+    name, path = parse_url(url)
+    prefix = path.removesuffix("/") + "/" if path else ""
+    if max(timeout, lock_lease) > _SECONDS_MAX:
+        raise InvalidArgument("--timeout and --lock-lease can be at most 10m")
+    if foreground and log is not None:
+        raise InvalidArgument("with --foreground the log goes to standard error: omit --log")
+    metrics = MetricsEndpoint(metrics_listen, metrics_token)
+    point = mount_points.prepare(directory)
+    config = MountConfig(prefix, point, read_only, allow_other, lock_lease, metrics)
+    log_path = None if foreground else _prepared_log(log)
+    _check_not_covered(point, log_path)
+    detached = None if foreground else Detached()
+
+    def on_ready(is_read_only: bool) -> None:
+        if detached is not None and log_path is not None:
+            how = " read-only" if is_read_only else ""
+            inform(f"mounted {url}{how} at {directory}; the log is {log_path}")
+            detached.leave_terminal(log_path)
+
+    # A wrong address or key is reported within --deadline. Only the mount itself is patient.
+    connection = connection_of(context)
+    patient = Timeouts(metadata_s=timeout, file_s=timeout)
+    with connection.cluster(protocol="mount") as cluster:
+        _open_source(cluster, name, prefix, create)
+    with connection.cluster(timeouts=patient, protocol="mount") as cluster:
+        volume = cluster.volume(name)
+        os.chdir("/")  # or else this process would keep its working directory's mount busy
+        serve(volume, config, on_ready)
+        # Threads may still serve files that are open in a detached mount.
+        sys.stderr.flush()
+        os._exit(0)
+
+
+def _open_source(cluster: Cluster, name: str, prefix: str, create: bool) -> None:
+    try:
+        volume = cluster.volume(name)
+    except NotFound:
+        if not create:
+            raise
+        volume = cluster.volume(name, create=True)
+    if create and prefix and not volume.exists(prefix):
+        volume.mkdir(prefix[:-1])
+
+
+def _prepared_log(log: Path | None) -> Path:
+    if log is None:
+        state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state")
+        log = state / "holdfast/mount.log"
+        log.parent.mkdir(parents=True, exist_ok=True)
+    os.close(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600))
+    return log.absolute()
+
+
+def _check_not_covered(point: Path, log: Path | None) -> None:
+    """A server that used its own mount would wait for itself."""
+    needed = {
+        "its log: pass --log": log,
+        "its temporary files: set TMPDIR": Path(tempfile.gettempdir()),
+        "its Python installation: choose another directory": Path(sys.prefix),
+    }
+    for what, path in needed.items():
+        if path is not None and path.resolve().is_relative_to(point):
+            raise InvalidArgument(
+                f"a mount at {point} would hide {path}, which it needs for {what}"
+            )
+
+
+def umount(
+    directory: Directory,
+    lazy: Annotated[
+        bool, typer.Option("--lazy", help="Detach it although it is in use. Open files go on.")
+    ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Detach it, and fail the calls on its open files.")
+    ] = False,
+) -> None:
+    """Unmount a volume, also one whose process was killed.
+
+    Example: [bold]holdfast umount images[/]
+    """
+    if not mount_points.unmount(directory, lazy=lazy, force=force, wait_s=_EXIT_S):
+        inform(
+            f"{directory} is unmounted, but its process still runs: a container may have a copy "
+            "of the mount, or the cluster is unavailable. It ends by itself."
+        )

@@ -1,0 +1,326 @@
+"""`holdfast volume`: manages a tenant's volumes and their snapshots."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+
+from holdfast import VolumeInfo
+from holdfast.errors import InvalidArgument
+from holdfast_cli.connection import connection_of
+from holdfast_cli.exit_codes import ExitCode
+from holdfast_cli.files.urls import SCHEME
+from holdfast_cli.options import AsJson, QuotaBytes, QuotaFiles, Yes
+from holdfast_cli.output.console import (
+    counted,
+    human_bytes,
+    human_time,
+    print_json,
+    progress_bars,
+    say,
+    table,
+)
+from holdfast_cli.output.streaming import print_json_array, print_row, until_pipe_closes
+from holdfast_kvstore.objects.names import split_volume_name
+
+app = typer.Typer(help="Manage volumes, the file trees of a tenant.", no_args_is_help=True)
+_COLUMNS = ("volume", "size", "files", "snapshots", "redundancy", "quota", "created")
+_CHANGE_WIDTHS = (8, -19, -10)
+
+
+def _plain_name(text: str | None) -> str | None:
+    """Accepts the URL of a volume's root as well."""
+    if text is not None:
+        text = text.removeprefix(SCHEME).removesuffix("/")
+        split_volume_name(text)
+    return text
+
+
+Name = Annotated[str, typer.Argument(help="The volume's name.", callback=_plain_name)]
+NameOrSnapshot = Annotated[
+    str, typer.Argument(help="VOLUME or VOLUME@SNAPSHOT.", callback=_plain_name)
+]
+Snapshot = Annotated[
+    str, typer.Argument(help="The snapshot's name, unless the first argument is VOLUME@SNAPSHOT.")
+]
+ChangesKept = Annotated[
+    int | None, typer.Option(help="Entries that the change log keeps; at first 100000.", min=0)
+]
+Audit = Annotated[
+    str | None,
+    typer.Option(help="What the audit log records of its files.", metavar="off|writes|all"),
+]
+
+
+@app.command("create")
+def create(
+    context: typer.Context,
+    name: Name,
+    redundancy: Annotated[
+        str | None,
+        typer.Option(
+            help='"single", "mirror:3" or "ec:4+2".', show_default="suits the number of hosts"
+        ),
+    ] = None,
+    quota_bytes: QuotaBytes = None,
+    quota_files: QuotaFiles = None,
+    changes_kept: ChangesKept = None,
+    audit: Audit = None,
+    exist_ok: Annotated[
+        bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
+    ] = False,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Accept lower fault tolerance if there are too few hosts."),
+    ] = False,
+) -> None:
+    """Create a volume.
+
+    Example: [bold]holdfast volume create datasets --quota 2TiB[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        volume = cluster.volume(
+            name,
+            create=True,
+            exist_ok=exist_ok,
+            redundancy=redundancy,
+            quota_bytes=quota_bytes,
+            quota_files=quota_files,
+            changes_kept=changes_kept,
+            audit=audit,
+            force=force,
+        )
+    say(f"volume {name} is ready at {SCHEME}{name}/, with redundancy {volume.redundancy}")
+
+
+@app.command("list")
+def list_volumes(
+    context: typer.Context,
+    name: Annotated[
+        str | None, typer.Argument(help="List this volume's snapshots.", callback=_plain_name)
+    ] = None,
+    as_json: AsJson = False,
+) -> None:
+    """List the volumes, or the snapshots of one.
+
+    Examples: [bold]holdfast volume list[/], [bold]holdfast volume list datasets[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        infos = cluster.describe_volumes() if name is None else cluster.volume(name).snapshots()
+    if as_json:
+        print_json([asdict(info) for info in infos])
+    elif name is None:
+        has_homes = any(info.home for info in infos)
+        rows = [_cells(info) + (info.home or "-",) * has_homes for info in infos]
+        table(_COLUMNS + ("home",) * has_homes, rows)
+    else:
+        rows = [(*_cells(info)[:3], human_time(info.created_at_ms)) for info in infos]
+        table(("snapshot", "size", "files", "created"), rows)
+
+
+@app.command("describe")
+def describe(context: typer.Context, name: NameOrSnapshot, as_json: AsJson = False) -> None:
+    """Show the settings and usage of a volume or snapshot.
+
+    Example: [bold]holdfast volume describe datasets[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        info = cluster.volume(name).info()
+    if as_json:
+        print_json(asdict(info))
+    else:
+        _print_properties(info)
+
+
+@app.command("update")
+def update(
+    context: typer.Context,
+    name: Name,
+    quota_bytes: QuotaBytes = None,
+    quota_files: QuotaFiles = None,
+    changes_kept: ChangesKept = None,
+    audit: Audit = None,
+) -> None:
+    """Change a volume's quotas, its audit level, or the retention of its change log.
+
+    Example: [bold]holdfast volume update datasets --quota 4TiB --quota-files 0[/]
+    """
+    if (quota_bytes, quota_files, changes_kept, audit) == (None, None, None, None):
+        raise InvalidArgument(
+            "nothing to change: pass --quota, --quota-files, --changes-kept or --audit"
+        )
+    with connection_of(context).cluster() as cluster:
+        info = cluster.volume(name).update(
+            quota_bytes=quota_bytes, quota_files=quota_files, changes_kept=changes_kept, audit=audit
+        )
+    _print_properties(info)
+
+
+@app.command("delete")
+def delete(
+    context: typer.Context,
+    name: NameOrSnapshot,
+    force: Annotated[
+        bool, typer.Option("--force", help="Delete it although it has files or snapshots.")
+    ] = False,
+    yes: Yes = False,
+) -> None:
+    """Delete a volume or a snapshot. Its clones are not affected.
+
+    Examples: [bold]holdfast volume delete scratch --force[/],
+    [bold]holdfast volume delete datasets@monday[/]
+    """
+    what = f"snapshot {name}" if "@" in name else f"volume {name}"
+    if not yes:
+        content = " with all its files and snapshots" if force and "@" not in name else ""
+        typer.confirm(f"Delete {what}{content}?", abort=True)
+    with connection_of(context).cluster() as cluster:
+        cluster.delete_volume(name, force=force)
+    say(f"deleted {what}")
+
+
+@app.command("snapshot")
+def take_snapshot(context: typer.Context, name: Name, snapshot: Snapshot = "") -> None:
+    """Take a read-only snapshot of a volume, in constant time.
+
+    Example: [bold]holdfast volume snapshot datasets monday[/]
+    """
+    name, snapshot = _volume_and_snapshot(name, snapshot)
+    with connection_of(context).cluster() as cluster:
+        taken = cluster.volume(name).snapshot(snapshot)
+    say(f"snapshot {taken.name} is ready at {SCHEME}{taken.name}/")
+
+
+@app.command("clone")
+def clone(
+    context: typer.Context,
+    source: NameOrSnapshot,
+    name: Annotated[str, typer.Argument(help="The new volume's name.", callback=_plain_name)],
+    quota_bytes: QuotaBytes = None,
+    quota_files: QuotaFiles = None,
+) -> None:
+    """Create a writable copy of a volume or snapshot, in constant time.
+
+    Example: [bold]holdfast volume clone datasets@monday experiment[/]
+    """
+    with connection_of(context).cluster() as cluster:
+        cluster.volume(source).clone(name, quota_bytes=quota_bytes, quota_files=quota_files)
+    say(f"volume {name} is ready at {SCHEME}{name}/, as a clone of {source}")
+
+
+@app.command("rollback")
+def rollback(context: typer.Context, name: Name, snapshot: Snapshot = "", yes: Yes = False) -> None:
+    """Return a volume to the content of a snapshot. All snapshots stay.
+
+    Example: [bold]holdfast volume rollback datasets monday[/]
+    """
+    name, snapshot = _volume_and_snapshot(name, snapshot)
+    if not yes:
+        question = f"Roll volume {name} back to {snapshot}, and lose changes that no snapshot has?"
+        typer.confirm(question, abort=True)
+    with connection_of(context).cluster() as cluster:
+        cluster.volume(name).rollback(snapshot)
+    say(f"rolled volume {name} back to snapshot {snapshot}")
+
+
+@app.command("check")
+def check(context: typer.Context, name: NameOrSnapshot, as_json: AsJson = False) -> None:
+    """Read every file, and verify its references and checksums.
+
+    Damaged files are named, and the exit status is then 6.
+
+    Example: [bold]holdfast volume check datasets[/]
+    """
+    with connection_of(context).cluster() as cluster, progress_bars() as bars:
+        volume = cluster.volume(name)
+        bar = bars.add_task("checking", total=volume.info().used_bytes)
+        report = volume.check(lambda _, nbytes: bars.update(bar, completed=nbytes))
+    if as_json:
+        problems = [{"path": path, "problem": problem} for path, problem in report.problems]
+        print_json(asdict(report) | {"ok": report.ok, "problems": problems})
+    else:
+        for path, problem in report.problems:
+            say(f"{SCHEME}{name}/{path}: {problem}")
+        checked = f"{counted(report.files, 'file')} ({human_bytes(report.checked_bytes)})"
+        say(f"checked {checked}: {counted(report.problem_count, 'problem')}")
+    if not report.ok:
+        raise typer.Exit(ExitCode.UNHEALTHY)
+
+
+@app.command("changes")
+def changes(
+    context: typer.Context,
+    name: Name,
+    after: Annotated[
+        int | None, typer.Option(help="Start behind this position.", min=0, metavar="POSITION")
+    ] = None,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Wait for further changes until Ctrl-C.")
+    ] = False,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print JSON; with --follow, one document a line.")
+    ] = False,
+) -> None:
+    """Print a volume's change log, oldest first.
+
+    Example: [bold]holdfast volume changes datasets --after 1200 --follow[/]
+    """
+    with connection_of(context).cluster() as cluster, until_pipe_closes():
+        log = cluster.volume(name).changes(after, follow=follow)
+        if as_json and not follow:
+            print_json_array(map(asdict, log))
+            return
+        if not as_json:
+            print_row(("position", "time", "change", "path"), _CHANGE_WIDTHS)
+        for change in log:
+            if as_json:
+                print(json.dumps(asdict(change), sort_keys=True))
+            else:
+                path = " -> ".join(filter(None, (change.source, change.path)))
+                cells = (change.position, human_time(change.time_ms), change.kind, path)
+                print_row(cells, _CHANGE_WIDTHS)
+            if follow:
+                sys.stdout.flush()
+
+
+def _volume_and_snapshot(name: str, snapshot: str) -> tuple[str, str]:
+    if ("@" in name) == bool(snapshot):
+        raise InvalidArgument("name one snapshot, as VOLUME SNAPSHOT or as VOLUME@SNAPSHOT")
+    return split_volume_name(f"{name}@{snapshot}" if snapshot else name)
+
+
+def _cells(info: VolumeInfo) -> tuple[object, ...]:
+    if not info.redundancy:  # Only its home knows more.
+        return (info.name, *"-----", human_time(info.created_at_ms))
+    return (
+        info.name,
+        human_bytes(info.used_bytes),
+        info.files,
+        info.snapshots,
+        info.redundancy,
+        human_bytes(info.quota_bytes) if info.quota_bytes else "-",
+        human_time(info.created_at_ms),
+    )
+
+
+def _print_properties(info: VolumeInfo) -> None:
+    deleting = ", including a tree that is being deleted" if info.is_deleting else ""
+    rows = [
+        ("name", info.name),
+        ("redundancy", info.redundancy),
+        ("size", f"{human_bytes(info.used_bytes)} ({info.used_bytes} bytes){deleting}"),
+        ("files", info.files),
+        ("unfinished uploads", human_bytes(info.upload_bytes)),
+        ("quota", human_bytes(info.quota_bytes) if info.quota_bytes else "none"),
+        ("file quota", info.quota_files or "none"),
+        ("snapshots", info.snapshots),
+        ("cloned from", info.origin or "-"),
+        ("change log", f"at position {info.position}, keeps {info.changes_kept} changes"),
+        ("audit", info.audit),
+        ("created", human_time(info.created_at_ms)),
+    ]
+    table(("property", "value"), rows + [("home site", info.home)] * bool(info.home))

@@ -1,0 +1,135 @@
+"""Connection options, taken from flags, then the environment, then the context file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import typer
+
+from holdfast import AdminClient, Cluster, Context, Timeouts, Tls, Transport, connect
+from holdfast.errors import ConfigInvalid, Unavailable
+from holdfast_kvstore.objects.access import ANY_TENANT, split_token
+from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.security.secret import load_api_key
+
+_MISSING = {
+    "address": "no cluster address is configured",
+    "tenant": "no tenant is configured",
+    "key": "this command needs the tenant's API key",
+    "secret": "this command needs the cluster secret",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionOptions:
+    """The global options. Secrets are held by reference only."""
+
+    address: str
+    tenant: str
+    key: str
+    secret: str
+    ca_file: str
+    deadline_s: float
+    context_path: Path | None
+    """The context file, if the user named one."""
+    address_from: Path | None = None
+    """The context file, if the address came from it."""
+    key_tenant: str = ""
+    """The tenant that was configured together with the key, if any."""
+    is_tenant_given: bool = False
+    """Whether the tenant comes from an option or a variable instead of the context file."""
+
+    @property
+    def acts_as_operator(self) -> bool:
+        """Whether the cluster secret has to stand in for the tenant's missing API key."""
+        has_key = bool(self.key) and self.key_tenant in ("", self.tenant)
+        return bool(self.secret) and not has_key
+
+    def check_context(self) -> None:
+        """Raises ConfigInvalid if the user named a context file that does not exist."""
+        if self.context_path is not None:
+            Context.load(self.context_path, required=True)
+
+    def required(self, option: str) -> str:
+        """Returns an option's value. Raises ConfigInvalid if it is not set."""
+        self.check_context()
+        value: str = getattr(self, option)
+        if not value:
+            raise ConfigInvalid(
+                f"{_MISSING[option]}: pass --{option}, set HOLDFAST_{option.upper()}, or start a "
+                "local cluster with `holdfast up`"
+            )
+        return value
+
+    @contextmanager
+    def admin(self) -> Iterator[AdminClient]:
+        """Connects as an operator. Raises ConfigInvalid without an address or the secret."""
+        address, secret = self.required("address"), self.required("secret")
+        with (
+            self._explaining_errors(),
+            AdminClient(address, secret, self.deadline_s, self._tls) as admin,
+        ):
+            yield admin
+
+    @contextmanager
+    def cluster(
+        self,
+        transport: Transport = "auto",
+        connections_per_node: int = 2,
+        rdma_device: str = "",
+        *,
+        timeouts: Timeouts | None = None,
+        protocol: str = "native",
+    ) -> Iterator[Cluster]:
+        """Connects as a tenant. Raises ConfigInvalid without an address, a tenant or its key."""
+        address = self.required("address")
+        if not self.key:
+            self.required("tenant")
+        # Only a reference is accepted, because other users can see a command line.
+        key = load_api_key(self.required("key"))
+        # An access key identifies its tenant, which need not be that of the context file.
+        needs_tenant = self.is_tenant_given or not split_token(key)
+        opened = connect(
+            address,
+            tenant=self.required("tenant") if needs_tenant else ANY_TENANT,
+            key=key,
+            transport=transport,
+            connections_per_node=connections_per_node,
+            rdma_device=rdma_device,
+            tls=self._tls,
+            timeouts=timeouts or Timeouts(metadata_s=self.deadline_s),
+            protocol=protocol,
+        )
+        with self._explaining_errors(), opened as cluster:
+            yield cluster
+
+    @contextmanager
+    def _explaining_errors(self) -> Iterator[None]:
+        """Names the option or file to correct when the cluster cannot be reached."""
+        try:
+            yield
+        except Unavailable as error:
+            reason = error.reason
+            if reason is Reason.UNTRUSTED:
+                raise ConfigInvalid(error.message) from error
+            if self.address_from is None or reason is not Reason.UNREACHED:
+                raise
+            raise Unavailable(
+                f"{error.message}; the address comes from context file {self.address_from}: is "
+                "`holdfast up` still running?",
+                **error.details,
+            ) from error
+
+    @property
+    def _tls(self) -> Tls | None:
+        return Tls(Path(self.ca_file)) if self.ca_file else None
+
+
+def connection_of(context: typer.Context) -> ConnectionOptions:
+    """Returns the options that the main callback stored for the command."""
+    found = context.obj
+    assert isinstance(found, ConnectionOptions), "the main callback runs before every command"
+    return found

@@ -1,0 +1,174 @@
+"""The folder of each host: its configuration, credentials, systemd units and install script."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from importlib import resources
+from pathlib import PurePosixPath
+
+from holdfast.errors import ConfigInvalid
+from holdfast.local_cluster.gateway_kinds import GATEWAYS, SITE_GATEWAY
+from holdfast_cli.deploy import gateway_options, node_configs
+from holdfast_cli.deploy.cluster_file import DATANODE, METANODE, Service, Settings, located
+from holdfast_cli.deploy.credentials import Credentials
+from holdfast_cli.deploy.folder import OutputFolder
+from holdfast_cli.deploy.members import membership_settings
+from holdfast_cli.deploy.node_configs import HEADER, METRICS_TOKEN, STATE_FOLDER, setting, toml_file
+
+_ETC = "/etc/holdfast"
+_RESOURCES = resources.files("holdfast_cli.deploy")
+
+
+@dataclass(slots=True)
+class _Host:
+    files: dict[str, bytes]
+    units: list[str] = field(default_factory=list)
+    extras: set[str] = field(default_factory=set)
+    folders: list[str] = field(default_factory=list)
+    """The folders for data that neither systemd nor the daemons create."""
+
+
+class HostFolders:
+    """Builds the files of all hosts. Raises ConfigInvalid."""
+
+    def __init__(
+        self, services: Sequence[Service], folder: OutputFolder, credentials: Credentials
+    ) -> None:
+        self._services = services
+        self._credentials = credentials
+        metanodes = [service for service in services if service.role == METANODE]
+        self._members = [node.address for node in metanodes]
+        self._membership = membership_settings(metanodes, folder.state)
+        # Only the bootstrap uses it, so adding a data node need not change other hosts' files.
+        datanodes = sum(service.role == DATANODE for service in services)
+        self._planned_nodes: int = folder.state.setdefault("planned_nodes", max(4, datanodes))
+
+    def files(self) -> dict[str, bytes]:
+        """Returns the contents of each file by its path, such as `hosts/meta-1/ca.pem`."""
+        hosts: dict[str, _Host] = {}
+        add = {METANODE: self._add_metanode, DATANODE: self._add_datanode}
+        for service in self._services:
+            host = hosts.setdefault(service.host, _Host({"ca.pem": self._credentials.ca_pem}))
+            with located(service):
+                add.get(service.role, self._add_gateway)(host, service)
+        return {
+            f"hosts/{folder_name(name)}/{file}": content
+            for name, host in hosts.items()
+            for file, content in (host.files | _installer(name, host)).items()
+        }
+
+    def _add_metanode(self, host: _Host, node: Service) -> None:
+        membership = self._membership[node.host]
+        self._add_node(
+            host, node, node_configs.metanode_settings(node, membership, self._planned_nodes)
+        )
+
+    def _add_datanode(self, host: _Host, node: Service) -> None:
+        self._add_node(host, node, node_configs.datanode_settings(node, self._members))
+
+    def _add_node(self, host: _Host, node: Service, settings: Settings) -> None:
+        unit = f"holdfast-{node.role}.service"
+        host.units.append(unit)
+        host.folders += _extra_folders(settings)
+        host.files["secret"] = self._credentials.secret
+        host.files[f"{node.role}.toml"] = toml_file(settings)
+        host.files[f"systemd/{unit}"] = (_RESOURCES / "systemd" / unit).read_bytes()
+        host.files[f"systemd/{unit}.d/storage.conf"] = _storage_drop_in(settings)
+        self._add_certificate(host, node)
+        if setting(settings, "metrics.token") == f"file:{METRICS_TOKEN}":
+            host.files[METRICS_TOKEN] = self._credentials.metrics_token()
+        if node.settings.get("encrypt"):
+            host.files[f"{node.role}-encryption.key"] = self._credentials.encryption_key(node.role)
+
+    def _add_gateway(self, host: _Host, service: Service) -> None:
+        own, stem, options = gateway_options.own_options(service), service.stem, {}
+        if ("tls-cert" in own) != ("tls-key" in own):
+            raise ConfigInvalid("tls_cert and tls_key go together: give both")
+        template, unit = "holdfast-gateway@.service", f"holdfast-gateway@{service.role}.service"
+        host.files[f"systemd/{template}"] = (_RESOURCES / "systemd" / template).read_bytes()
+        host.units.append(unit)
+        if service.role == SITE_GATEWAY.name:
+            host.files["secret"] = self._credentials.secret
+            drop_in = _secret_drop_in(host.files[f"systemd/{template}"].decode())
+            host.files[f"systemd/{unit}.d/secret.conf"] = drop_in
+        elif "tls-cert" not in own:
+            self._add_certificate(host, service)
+            options = {"tls-cert": f"{_ETC}/{stem}.pem", "tls-key": f"{_ETC}/{stem}.key"}
+        if GATEWAYS[service.role].token == "required" and "token" not in own:
+            name = f"{stem}-{folder_name(service.host)}"
+            host.files[f"{stem}.token"] = self._credentials.gateway_token(name)
+            options["token"] = f"file:{_ETC}/{stem}.token"
+        for name in GATEWAYS[service.role].needs:
+            if f"{name}-url" not in own:
+                options[f"{name}-url"] = self._url_of(name, near=service.host)
+        if "metrics-listen" in own and "metrics-token" not in own:
+            host.files[METRICS_TOKEN] = self._credentials.metrics_token()
+            options["metrics-token"] = f"file:{_ETC}/{METRICS_TOKEN}"
+        host.files[f"{stem}.env"] = gateway_options.environment_file(
+            service, self._members, options
+        )
+        host.extras.add(GATEWAYS[service.role].extra)
+
+    def _url_of(self, role: str, near: str) -> str:
+        """Returns the URL of a gateway, on the host `near` if that has one."""
+        others = [service for service in self._services if service.role == role]
+        if not others:
+            raise ConfigInvalid(f"it needs a section [gateway.{role}], or the setting {role}_url")
+        return f"https://{min(others, key=lambda other: other.host != near).address}"
+
+    def _add_certificate(self, host: _Host, service: Service) -> None:
+        host.files[f"{service.stem}.pem"], host.files[f"{service.stem}.key"] = (
+            self._credentials.key_pair(
+                f"{service.stem}-{folder_name(service.host)}", (service.host, *service.names)
+            )
+        )
+
+
+def folder_name(host: str) -> str:
+    """Returns the name of a host's folder. It has no colon, which scp would misread."""
+    return host.replace(":", "_")
+
+
+def _extra_folders(settings: Settings) -> list[str]:
+    state = str(setting(settings, "member.data") or settings["data_directory"])
+    written = (state, str(setting(settings, "backup.directory") or STATE_FOLDER))
+    folders = [path for path in written if not PurePosixPath(path).is_relative_to(STATE_FOLDER)]
+    flash = setting(settings, "flash.path")
+    if flash is not None and not node_configs.has_flash_device(settings):
+        parent = PurePosixPath(str(flash)).parent
+        folders += [] if parent in (STATE_FOLDER, PurePosixPath(state)) else [str(parent)]
+    return folders
+
+
+def _storage_drop_in(settings: Settings) -> bytes:
+    """Lets a node's unit write to the folders and the device that its configuration names."""
+    outside = _extra_folders(settings)
+    lines = ["[Unit]", *(f"RequiresMountsFor={folder}" for folder in outside)]
+    lines += ["[Service]", *(f"ReadWritePaths={folder}" for folder in outside)]
+    if node_configs.has_flash_device(settings):
+        lines.append("SupplementaryGroups=disk")
+    return (HEADER + "".join(f"{line}\n" for line in lines)).encode()
+
+
+def _secret_drop_in(template: str) -> bytes:
+    """Lets a gateway read the cluster secret. An empty setting resets the template's list."""
+    hidden = [line for line in template.splitlines() if line.startswith("InaccessiblePaths=")]
+    lines = ["[Service]", "InaccessiblePaths=", *hidden, ""]
+    return (HEADER + "\n".join(lines).replace(f"-{_ETC}/secret ", "")).encode()
+
+
+def _installer(name: str, host: _Host) -> dict[str, bytes]:
+    variables = {
+        "HOST": name,
+        "UNITS": " ".join(host.units),
+        "FILES": " ".join(sorted(host.files)),
+        "FOLDERS": " ".join(host.folders),
+        "EXTRAS": ",".join(sorted(host.extras - {""})),
+    }
+    text = "".join(f"{key}={shlex.quote(value)}\n" for key, value in variables.items())
+    return {
+        "install.env": (HEADER + text).encode(),
+        "install.sh": (_RESOURCES / "install.sh").read_bytes(),
+    }

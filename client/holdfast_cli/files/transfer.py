@@ -1,0 +1,230 @@
+"""Copies or moves many files in parallel, in bounded memory."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import FIRST_COMPLETED, CancelledError, Future, ThreadPoolExecutor, wait
+from dataclasses import replace
+from functools import partial
+from itertools import groupby
+from threading import Lock
+from typing import NamedTuple
+
+from holdfast.errors import InvalidArgument, NotEmpty
+from holdfast_cli.files.failures import Failures
+from holdfast_cli.files.store import CHUNK_BYTES, FILE_ERRORS, Item, Store
+from holdfast_cli.files.volume_store import VolumeStore
+from holdfast_cli.output.console import counted, human_bytes, progress_bars
+
+_SMALL_FILE_BYTES = 1 << 20
+_BATCH_FILES = 128
+
+
+class Copy(NamedTuple):
+    """One entry to copy, and its path at the destination."""
+
+    source: Store
+    item: Item
+    destination: Store
+    path: str
+
+    @property
+    def result(self) -> Item:
+        """The entry as it will be at the destination."""
+        return replace(self.item, path=self.path)
+
+    @property
+    def name(self) -> str:
+        """Both ends, for an error message."""
+        return f"{self.source.name(self.item.path)} -> {self.destination.name(self.path)}"
+
+
+class Transfer:
+    """One thread adds copies within a `with` block, and leaving the block waits for them.
+
+    With `move`, each source is deleted once its copy was acknowledged.
+    """
+
+    def __init__(self, failures: Failures, jobs: int, *, overwrite: bool, move: bool = False):
+        self.failures = failures
+        self.overwrite = overwrite
+        self.move = move
+        self._jobs = jobs
+        self._workers = ThreadPoolExecutor(jobs, "holdfast-copy")
+        self._removers = ThreadPoolExecutor(jobs, "holdfast-remove")
+        self._running: set[Future[None]] = set()
+        self._batch: list[Copy] = []
+        self._batch_bytes = 0
+        self._directories: list[Copy] = []
+        self._is_cancelled = False
+        self._lock = Lock()
+        self._bars = progress_bars()
+        self._bar = self._bars.add_task("copying", total=None)
+        self._total_bytes = 0
+        self.files = self.copied_bytes = 0
+
+    def add(self, copy: Copy) -> None:
+        """Starts a copy, or waits until a worker is free. A directory is copied without entries."""
+        item = copy.item
+        if self.failures.is_fatal:
+            self.failures.exit_if_any()
+        self._total_bytes += item.size
+        if item.kind == "special":
+            error = InvalidArgument("a device, pipe or socket cannot be copied")
+            self.failures.add(copy.source.name(item.path), error)
+        elif item.kind == "directory":
+            with self.failures.catching(copy.name):
+                copy.destination.begin_directory(copy.result)
+                self._directories.append(copy)
+        elif item.kind == "file" and item.size <= _SMALL_FILE_BYTES and not _is_remote(copy):
+            self._add_to_batch(copy)
+        else:
+            self.submit(partial(self._copy_one, copy))
+
+    def submit(self, task: Callable[[], None]) -> None:
+        """Runs a task on a worker."""
+        self._wait_until_at_most(2 * self._jobs)
+        self._running.add(self._workers.submit(task))
+
+    def drain(self) -> None:
+        """Waits until everything that was added is done, except for directories."""
+        self._send_batch()
+        self._wait_until_at_most(0)
+
+    def counting(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Shows the progress of a stream, and aborts it if the command is interrupted."""
+        for chunk in chunks:
+            if self._is_cancelled:
+                raise CancelledError
+            yield chunk
+            self._advance(0, len(chunk))
+
+    def _wait_until_at_most(self, count: int) -> None:
+        # Every call within a task has its own deadline.
+        while len(self._running) > count:
+            done, self._running = wait(self._running, return_when=FIRST_COMPLETED)
+            for future in done:
+                future.result()
+
+    def _add_to_batch(self, copy: Copy) -> None:
+        first = self._batch[0] if self._batch else copy
+        if first.source is not copy.source or first.destination is not copy.destination:
+            self._send_batch()
+        self._batch.append(copy)
+        self._batch_bytes += copy.item.size
+        if len(self._batch) == _BATCH_FILES or self._batch_bytes >= CHUNK_BYTES:
+            self._send_batch()
+
+    def _send_batch(self) -> None:
+        if self._batch:
+            self.submit(partial(self._copy_batch, self._batch))
+        self._batch, self._batch_bytes = [], 0
+
+    def _copy_one(self, copy: Copy) -> None:
+        source, item, destination, _ = copy
+        with self.failures.catching(copy.name):
+            if isinstance(source, VolumeStore) and isinstance(destination, VolumeStore):
+                destination.copy_from(source, item.path, copy.result, overwrite=self.overwrite)
+                self._advance(0, item.size)
+            else:
+                result, chunks = copy.result, self.counting(source.read(item.path))
+                if isinstance(source, VolumeStore) and item.kind == "symlink":
+                    result = replace(result, target=source.checked_target(item.path))
+                destination.write(result, chunks, overwrite=self.overwrite)
+            self._copied([copy])
+
+    def _copy_batch(self, batch: list[Copy]) -> None:
+        source, _, destination, _ = batch[0]
+        readable: list[tuple[Copy, bytes]] = []
+        try:
+            contents = source.read_small([copy.item.path for copy in batch])
+        except FILE_ERRORS as error:
+            contents = [error] * len(batch)
+        for copy, content in zip(batch, contents, strict=True):
+            if isinstance(content, bytes):
+                readable.append((copy, content))
+            else:
+                self.failures.add(source.name(copy.item.path), content)
+        files = [(copy.result, content) for copy, content in readable]
+        try:
+            errors = destination.write_small(files, overwrite=self.overwrite)
+        except FILE_ERRORS as error:
+            errors = [error] * len(files)
+        copied = []
+        for (copy, content), failure in zip(readable, errors, strict=True):
+            if failure is None:
+                copied.append(copy)
+                self._advance(0, len(content))
+            else:
+                self.failures.add(copy.name, failure)
+        self._copied(copied)
+
+    def _copied(self, copies: list[Copy]) -> None:
+        if copies:
+            self.failures.note_success()
+        self._advance(len(copies), 0)
+        if self.move:
+            list(self._removers.map(self._remove_source, copies))
+
+    def _remove_source(self, copy: Copy) -> None:
+        with self.failures.catching(copy.source.name(copy.item.path)):
+            try:
+                copy.source.remove(copy.item)
+            except (NotEmpty, OSError) as error:
+                is_occupied = isinstance(error, NotEmpty) or error.errno == errno.ENOTEMPTY
+                if not (is_occupied and self.failures.count):  # A file that failed stays in it.
+                    raise
+
+    def _finish_directories(self) -> None:
+        """The deepest come first, because a change of a directory changes its parent's time."""
+
+        def depth(copy: Copy) -> int:
+            return copy.item.path.count("/")
+
+        for _, level in groupby(sorted(self._directories, key=depth, reverse=True), depth):
+            for copy in level:
+                if not self.failures.is_fatal:
+                    self.submit(partial(self._finish_directory, copy))
+            self.drain()
+
+    def _finish_directory(self, copy: Copy) -> None:
+        with self.failures.catching(copy.name):
+            copy.destination.finish_directory(copy.result)
+            if self.move:
+                self._remove_source(copy)
+
+    def _advance(self, files: int, nbytes: int) -> None:
+        with self._lock:
+            self.files += files
+            self.copied_bytes += nbytes
+            self._bars.update(
+                self._bar,
+                description=f"{counted(self.files, 'file')}, {human_bytes(self.copied_bytes)}",
+                completed=self.copied_bytes,
+                total=self._total_bytes or None,
+            )
+
+    def __enter__(self) -> Transfer:
+        self._bars.__enter__()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        with contextlib.ExitStack() as cleanup:
+            if not self._bars.disable:
+                cleanup.callback(self._bars.stop)
+            cleanup.callback(self._stop_workers)
+            if kind is None:
+                self.drain()
+                self._finish_directories()
+
+    def _stop_workers(self) -> None:
+        self._is_cancelled = True
+        self.failures.is_fatal = True  # What an interrupt makes fail is not worth reporting.
+        self._workers.shutdown(cancel_futures=True)
+        self._removers.shutdown()
+
+
+def _is_remote(copy: Copy) -> bool:
+    return isinstance(copy.source, VolumeStore) and isinstance(copy.destination, VolumeStore)

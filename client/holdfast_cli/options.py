@@ -1,0 +1,177 @@
+"""Options that several commands share, and parsers for sizes, durations and paths."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
+from typing import Annotated, TypeVar
+
+import typer
+
+from holdfast_cli.global_options import CONNECTION_PANEL
+from holdfast_kvstore.settings.config_file import expand_home
+from holdfast_kvstore.settings.units import parse_duration, parse_size, parse_whole_duration
+
+_Number = TypeVar("_Number", int, float)
+
+
+def size(unit: str = "B", least: int = 0, most: int | None = None) -> Callable[[str], int]:
+    """Returns a parser of sizes such as `4GiB`. Its result, and a plain number, are in `unit`."""
+    return _bounded(lambda text: parse_size(text, unit), unit, least, most)
+
+
+def byte_rate(text: str) -> int:
+    """Parses a rate such as `2GiB/s` or `500MB` into bytes per second. A plain number is MiB/s."""
+    amount = text.strip().removesuffix("/s").removesuffix("/S")
+    if amount.endswith(("Kb", "kb", "Mb", "Gb", "Tb", "bit", "bps")):
+        raise typer.BadParameter(
+            f"{text!r} looks like bits: write bytes, such as 500MB/s or 2GiB/s"
+        )
+    try:
+        return parse_size(amount if amount[-1:].isalpha() else f"{amount}MiB")
+    except ValueError:
+        raise typer.BadParameter(
+            f"{text!r} is not a rate in whole bytes per second: write it like 500MB/s or 1.5GiB/s"
+        ) from None
+
+
+def duration(least_s: float) -> Callable[[str], float]:
+    """Returns a parser of durations such as `1h`. Its result, and a plain number, are seconds."""
+    return _bounded(_seconds, "s", least_s, None)
+
+
+def whole_duration() -> Callable[[str], int]:
+    """Like `duration`, for a whole number of seconds."""
+    return _bounded(parse_whole_duration, "s", 0, None)
+
+
+def _seconds(text: str) -> float:
+    try:
+        return float(text)  # Also reads forms such as 1e3.
+    except ValueError:
+        return float(parse_duration(text))
+
+
+def _bounded(
+    parse: Callable[[str], _Number], unit: str, least: _Number, most: _Number | None
+) -> Callable[[str], _Number]:
+    def parser(text: str) -> _Number:
+        try:
+            value = parse(str(text))  # Typer also passes the default, which is a number.
+        except ValueError as error:
+            raise typer.BadParameter(str(error)) from None
+        if not value >= least:
+            raise typer.BadParameter(f"{text} is less than the minimum of {least} {unit}")
+        if most is not None and value > most:
+            raise typer.BadParameter(f"{text} is more than the maximum of {most} {unit}")
+        return value
+
+    return parser
+
+
+def home_expanded(path: Path | None) -> Path | None:
+    """Expands `~`, which a shell leaves alone in `--data=~/x` and in quotes."""
+    return None if path is None else expand_home(path)
+
+
+def _show_version(wanted: bool) -> None:
+    if not wanted:
+        return
+    try:
+        typer.echo(f"holdfast {version('holdfast')}")
+    except PackageNotFoundError:
+        typer.echo("holdfast (not installed as a package)")
+    raise typer.Exit
+
+
+def _option(help_text: str, names: list[str], variables: list[str]) -> object:
+    # Typer's own list of the variables leaves too little room in 80 columns.
+    return typer.Option(
+        *names,
+        envvar=variables,
+        help=f"{help_text} Variable: {variables[-1]}.",
+        show_default=False,
+        show_envvar=False,
+        rich_help_panel=CONNECTION_PANEL,
+    )
+
+
+Address = Annotated[
+    str | None,
+    _option("Metadata nodes as host:port, comma-separated.", ["--address"], ["HOLDFAST_ADDRESS"]),
+]
+Tenant = Annotated[str | None, _option("Tenant to act on.", ["--tenant"], ["HOLDFAST_TENANT"])]
+Key = Annotated[
+    str | None,
+    _option("An API key or access key, as file:PATH or env:NAME.", ["--key"], ["HOLDFAST_KEY"]),
+]
+ClusterSecret = Annotated[
+    str | None,
+    _option(
+        "The cluster secret, for operators, as file:PATH or env:NAME.",
+        ["--secret"],
+        ["HOLDFAST_SECRET"],
+    ),
+]
+CaCertificate = Annotated[
+    str | None,
+    _option(
+        "PEM certificate of the CA that signed the metadata nodes' certificates; turns on TLS.",
+        ["--ca-cert", "--authority"],
+        ["HOLDFAST_AUTHORITY", "HOLDFAST_CA_CERT"],
+    ),
+]
+ContextPath = Annotated[
+    Path | None,
+    _option(
+        "File with defaults for these options, instead of context.toml in ~/.config/holdfast.",
+        ["--context"],
+        ["HOLDFAST_CONTEXT"],
+    ),
+]
+Deadline = Annotated[
+    float,
+    typer.Option(
+        "--deadline",
+        help="Timeout of a metadata call, such as 30s.",
+        parser=duration(0.1),
+        metavar="TIME",
+        rich_help_panel=CONNECTION_PANEL,
+    ),
+]
+ShowVersion = Annotated[
+    bool,
+    typer.Option("--version", callback=_show_version, is_eager=True, help="Print the version."),
+]
+AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON document.")]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+Recursive = Annotated[
+    bool, typer.Option("--recursive", "-r", "-R", help="Include all that directories hold.")
+]
+QuotaBytes = Annotated[
+    int | None,
+    typer.Option(
+        "--quota",
+        help="Limit on the files' total size, such as 2TiB; a plain number is MiB; 0 means none.",
+        parser=lambda text: size("MiB")(text) << 20,
+        metavar="SIZE",
+    ),
+]
+QuotaFiles = Annotated[
+    int | None, typer.Option(help="Limit on the number of files; 0 means none.", min=0)
+]
+Overwrite = Annotated[bool, typer.Option("--force", help="Overwrite the file if it exists.")]
+MetricsListen = Annotated[
+    str | None,
+    typer.Option(
+        help="Serve Prometheus metrics here. Any host other than loopback needs a token.",
+        metavar="HOST:PORT",
+    ),
+]
+MetricsToken = Annotated[
+    str | None,
+    typer.Option(
+        help="Bearer token that a scrape must present: file:PATH or env:NAME.", metavar="REFERENCE"
+    ),
+]

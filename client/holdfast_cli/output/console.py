@@ -1,0 +1,98 @@
+"""Prints tables for terminals, tab-separated lines for pipes, and JSON for programs.
+
+Strings are never markup, and their control characters are escaped. Only `styled` adds color.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
+
+from rich.console import Console, RenderableType
+from rich.progress import Progress
+from rich.text import Text
+
+from holdfast_cli.output.fitting_table import FittingTable
+from holdfast_kvstore.text import printable, printable_lines
+
+out = Console(highlight=False, markup=False, emoji=False, soft_wrap=True)
+err = Console(stderr=True, highlight=False, markup=False, emoji=False, soft_wrap=True)
+_UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
+
+
+def styled(text: str, style: str = "", rest: str = "") -> Text:
+    """Returns `text` in a style such as "bold red", followed by `rest` without a style."""
+    return Text.assemble((printable(text), style), printable(rest))
+
+
+def _text(value: object) -> Text:
+    return value if isinstance(value, Text) else styled(str(value))
+
+
+def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+    """Prints a table on a terminal, and otherwise one tab-separated line for each row."""
+    if out.is_terminal:
+        out.print(rich_table(columns, rows))
+        return
+    for row in (columns, *rows):
+        print("\t".join(_text(cell).plain for cell in row))
+
+
+def rich_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> FittingTable:
+    """Returns a table that fits a terminal of any width."""
+    return FittingTable(columns, [[_text(cell) for cell in row] for row in rows])
+
+
+def say(line: str | Text) -> None:
+    """Prints one line on standard output."""
+    out.print(_text(line))
+
+
+def say_wrapped(content: RenderableType) -> None:
+    """Prints on standard output, breaking lines between words at the terminal's width."""
+    out.print(content, soft_wrap=False)
+
+
+def inform(text: str | Text) -> None:
+    """Prints on standard error, so that standard output holds only the command's result."""
+    err.print(text if isinstance(text, Text) else printable_lines(text))
+
+
+def print_error(message: str) -> None:
+    """Prints the error that ends a command."""
+    err.print(Text.assemble(("error:", "bold red"), " ", printable_lines(message)))
+
+
+def progress_bars() -> Progress:
+    """Returns progress bars that show only on a terminal, and vanish when they are done."""
+    return Progress(console=err, disable=not err.is_terminal, transient=True)
+
+
+def print_json(value: object) -> None:
+    """Prints one JSON document."""
+    print(json.dumps(value, indent=2, sort_keys=True))
+
+
+def human_bytes(nbytes: float) -> str:
+    """Formats a size with a binary unit."""
+    for unit in _UNITS:
+        if nbytes < 1024 or unit == _UNITS[-1]:
+            return f"{nbytes:.0f} {unit}" if unit == "B" else f"{nbytes:.1f} {unit}"
+        nbytes /= 1024
+    raise AssertionError("the last unit takes every size")
+
+
+def human_time(unix_ms: int) -> str:
+    """Formats a date and time in UTC."""
+    return datetime.fromtimestamp(unix_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S")
+
+
+def percent(part: float, whole: float) -> str:
+    """Formats `part` as a percentage of `whole`; a dash if `whole` is zero."""
+    return f"{100 * part / whole:.1f} %" if whole else "-"
+
+
+def counted(count: int, noun: str) -> str:
+    """Formats a count with its noun: "1 space", "2 spaces"."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"

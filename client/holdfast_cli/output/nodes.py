@@ -1,0 +1,131 @@
+"""Table rows and JSON values for metadata nodes and data nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from rich.text import Text
+
+from holdfast_cli.output.console import human_bytes, percent, styled
+from holdfast_cli.output.durable_capacity import DURABLE_COLUMNS, durable_cells
+from holdfast_proto import meta_pb2 as pb
+
+MEMBER_COLUMNS = ("member", "address", "role", "log index", "reachable")
+NODE_COLUMNS = (
+    "node", "state", "address", "host", "groups", "to move", "to rebuild", "used", "of", "blocks",
+    "hit rate", "heartbeat",
+)  # fmt: skip
+_BRIEF_COLUMNS = ("node", "state", "host", "used", "of", "to move", "to rebuild", "durable fill")
+_STATES = {
+    pb.NODE_STATE_UP: ("up", "green"),
+    pb.NODE_STATE_DOWN: ("down", "red"),
+    pb.NODE_STATE_OUT: ("out", "red"),
+    pb.NODE_STATE_DRAINING: ("draining", "yellow"),
+}
+_LOAD_FIELDS = [field.name for field in pb.NodeLoad.DESCRIPTOR.fields if field.message_type is None]
+
+Table = tuple[Sequence[str], list[tuple[object, ...]]]
+"""Column names and rows."""
+
+
+def member_rows(members: Sequence[pb.MemberStatus]) -> list[tuple[object, ...]]:
+    """Returns the cells of `MEMBER_COLUMNS`."""
+    return [
+        (
+            member.id,
+            member.address,
+            styled(_role(member), "" if member.reachable else "red"),
+            member.match_index,
+            "yes" if member.reachable else styled("no", "red"),
+        )
+        for member in members
+    ]
+
+
+def member_values(member: pb.MemberStatus) -> dict[str, Any]:
+    """Returns a metadata node as JSON values."""
+    return {
+        "id": member.id,
+        "address": member.address,
+        "role": _role(member),
+        "leader": member.leader,
+        "learner": member.learner,
+        "match_index": member.match_index,
+        "reachable": member.reachable,
+    }
+
+
+def _role(member: pb.MemberStatus) -> str:
+    if not member.reachable:
+        return "unreachable"
+    return "leader" if member.leader else "learner" if member.learner else "follower"
+
+
+def node_rows(nodes: Sequence[pb.NodeInfo]) -> list[tuple[object, ...]]:
+    """Returns the cells of `NODE_COLUMNS`."""
+    return [
+        (
+            node.id,
+            _state(node),
+            f"tls://{node.tcp_address}" if node.tls else node.tcp_address,
+            node.host,
+            node.groups,
+            node.groups_to_move,
+            *_load_cells(node),
+        )
+        for node in nodes
+    ]
+
+
+def node_table(found: pb.StatusReply | pb.ListNodesReply) -> Table:
+    """Returns the data nodes' table, with durable capacity if there are durable spaces."""
+    rows = node_rows(found.nodes)
+    if not found.durable_spaces:
+        return NODE_COLUMNS, rows
+    wider = [(*row, *durable_cells(node)) for row, node in zip(rows, found.nodes, strict=True)]
+    return (*NODE_COLUMNS, *DURABLE_COLUMNS), wider
+
+
+def brief_node_table(found: pb.StatusReply) -> Table:
+    """Returns the most important columns of `node_table`, for a terminal of 80 columns."""
+    columns, rows = node_table(found)
+    kept = [columns.index(name) for name in _BRIEF_COLUMNS if name in columns]
+    return [columns[at] for at in kept], [tuple(row[at] for at in kept) for row in rows]
+
+
+def node_values(node: pb.NodeInfo) -> dict[str, Any]:
+    """Returns a data node as JSON values."""
+    return {
+        "id": node.id,
+        "state": _state(node).plain,
+        "address": node.tcp_address,
+        "tls": node.tls,
+        "host": node.host,
+        "rack": node.rack,
+        "weight": node.weight,
+        "groups": node.groups,
+        "groups_to_move": node.groups_to_move,
+        "durable_full": node.durable_full,
+        "heartbeat_age_ms": node.heartbeat_age_ms,
+        "load": {name: getattr(node.load, name) for name in _LOAD_FIELDS},
+    }
+
+
+def _state(node: pb.NodeInfo) -> Text:
+    return styled(*_STATES.get(node.state, ("unknown", "red")))
+
+
+def _load_cells(node: pb.NodeInfo) -> tuple[object, ...]:
+    """The cells that come from heartbeats; dashes if the metadata node has received none."""
+    if not node.HasField("load"):
+        return ("-",) * 6
+    load = node.load
+    return (
+        load.chunks_to_rebuild,
+        human_bytes(load.used_bytes),
+        human_bytes(load.capacity_bytes),
+        load.blocks,
+        percent(load.hits, load.hits + load.misses),
+        f"{node.heartbeat_age_ms / 1000:.1f} s ago",
+    )

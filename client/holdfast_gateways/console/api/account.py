@@ -1,0 +1,61 @@
+"""The session's identity, and a tenant's access keys."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from holdfast import AccessRule, AdminClient
+from holdfast.errors import HoldfastError, InvalidArgument
+from holdfast_gateways.console.api.call import Call, plain
+from holdfast_gateways.console.sessions import Role, Session
+
+
+def identity(of: Session) -> dict[str, Any]:
+    """Returns who is logged in."""
+    return {"role": of.role.value, "tenant": of.tenant, "access_key": of.access_key}
+
+
+def session(call: Call) -> object:
+    """Returns who is logged in, unless the cluster refuses the key by now."""
+    try:
+        if isinstance(call.client, AdminClient):
+            call.client.status()
+        elif call.session.role is Role.TENANT:
+            call.client.describe_tenant()
+        else:
+            call.client.keys.list()
+    except HoldfastError as error:
+        if not error.retryable:
+            raise
+    return identity(call.session)
+
+
+def list_keys(call: Call) -> object:
+    """Returns the access keys, without secrets."""
+    return plain(call.cluster.keys.list())
+
+
+def create_key(call: Call) -> object:
+    """Creates an access key, and returns it with its secret."""
+    arguments = call.arguments
+    actions = arguments.lines("actions")
+    names = {name: arguments.lines(name) for name in ("volumes", "prefixes", "spaces", "topics")}
+    further = [AccessRule.parse(text) for text in arguments.lines("rules") or ()]
+    if actions is None and (not further or any(names.values())):
+        raise InvalidArgument("choose at least one action")
+    if further and actions and not any(names.values()):
+        raise InvalidArgument(
+            "the chosen actions would cover everything, beside the further rules: name what they "
+            "are for, or choose none"
+        )
+    key = call.cluster.keys.create(
+        rules=[AccessRule(actions, **names), *further] if actions else further,
+        expires_in=arguments.seconds("expires_in") if arguments.text("expires_in") else None,
+        description=arguments.text("description"),
+    )
+    return plain(key)
+
+
+def revoke_key(call: Call) -> None:
+    """Revokes an access key."""
+    call.cluster.keys.revoke(call.arguments.text("id"))

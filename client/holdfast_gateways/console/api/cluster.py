@@ -1,0 +1,56 @@
+"""The operator's view of the cluster: health, nodes and traffic."""
+
+from __future__ import annotations
+
+import time
+
+from holdfast import AdminClient
+from holdfast.errors import HoldfastError, Unsupported
+from holdfast_gateways.console.api.call import Call, plain
+from holdfast_gateways.console.api.health import findings, state_of
+from holdfast_proto import activity_pb2
+from holdfast_proto import meta_pb2 as pb
+
+_ATTEMPTS = 3
+_RETRY_S = 0.4
+
+
+def describe(call: Call) -> object:
+    """Returns the status. It has no traffic while there is no leader."""
+    status = _confirmed_status(call.admin)
+    values = plain(status)
+    for node, shown in zip(status.nodes, values["nodes"], strict=True):
+        shown["state"] = state_of(node)
+        if not node.HasField("load") or shown["state"] in ("down", "out"):
+            shown["load"] = None
+    activity = _activity(call.admin) if status.leader_id else None
+    return values | {"findings": plain(findings(status)), "activity": plain(activity)}
+
+
+def _confirmed_status(admin: AdminClient) -> pb.StatusReply:
+    """Raft's leader briefly marks every peer as inactive at each quorum check."""
+    for _ in range(_ATTEMPTS - 1):
+        status = admin.status()
+        if all(member.reachable for member in status.members):
+            return status
+        time.sleep(_RETRY_S)
+    return admin.status()
+
+
+def _activity(admin: AdminClient) -> activity_pb2.ActivityReply | None:
+    try:
+        return admin.activity(history_after_ms=0)
+    except HoldfastError as error:
+        if error.retryable or isinstance(error, Unsupported):  # An election, or an upgrade.
+            return None
+        raise
+
+
+def drain(call: Call) -> None:
+    """Moves a node's blocks to other nodes."""
+    call.admin.drain_node(call.arguments.number("node"))
+
+
+def undrain(call: Call) -> None:
+    """Ends a drain."""
+    call.admin.undrain_node(call.arguments.number("node"))

@@ -1,0 +1,96 @@
+"""A tenant's volumes, with their files and snapshots."""
+
+from __future__ import annotations
+
+import codecs
+
+from holdfast import Volume
+from holdfast.errors import IsADirectory, PermissionDenied
+from holdfast_gateways.console.api.call import Call, plain
+
+_ENTRIES = 200
+_PREVIEW_BYTES = 64 << 10
+_BYTE_ORDER_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+
+
+def _volume(call: Call) -> Volume:
+    return call.cluster.volume(call.arguments.text("volume"))
+
+
+def list_all(call: Call) -> object:
+    """Returns the volumes that the key covers."""
+    return plain(call.cluster.describe_volumes())
+
+
+def create(call: Call) -> None:
+    """Creates a volume."""
+    name, quota_bytes = call.arguments.text("name").strip(), call.arguments.size("quota_bytes")
+    call.cluster.volume(name, create=True, exist_ok=False, quota_bytes=quota_bytes or None)
+
+
+def describe(call: Call) -> object:
+    """Returns a volume or snapshot, and one page of the entries that start with `prefix`."""
+    volume, arguments = _volume(call), call.arguments
+    live = call.cluster.volume(volume.name.partition("@")[0]) if volume.is_snapshot else volume
+    values = {"info": volume.info(), "snapshots": live.snapshots()}
+    try:
+        page = volume.list_page(
+            arguments.text("prefix"), token=arguments.text("token") or None, limit=_ENTRIES
+        )
+    except PermissionDenied as error:  # The page then offers the prefixes of the key.
+        return plain(values | {"denied": error.message})
+    entries = [
+        {"path": it.path, "kind": it.kind, "size": it.size, "mtime": it.mtime, "target": it.target}
+        for it in page.entries
+    ]
+    return plain(values | {"entries": entries, "next": page.next_token})
+
+
+def preview(call: Call) -> object:
+    """Returns a file's attributes, and its beginning if that is text."""
+    volume, path = _volume(call), call.arguments.text("path")
+    values = {"entry": volume.stat(path)}
+    try:
+        data = volume.get(path, length=_PREVIEW_BYTES + 1)
+    except PermissionDenied as error:
+        return plain(values | {"denied": error.message})
+    is_cut = len(data) > _PREVIEW_BYTES
+    return plain(values | {"text": _as_text(data[:_PREVIEW_BYTES], is_cut), "is_cut": is_cut})
+
+
+def _as_text(data: bytes, is_cut: bool) -> str | None:
+    encoding = "utf-16" if data.startswith(_BYTE_ORDER_MARKS) else "utf-8-sig"
+    try:
+        text = codecs.getincrementaldecoder(encoding)().decode(data, final=not is_cut)
+    except UnicodeError:
+        return None
+    return None if "\0" in text else text
+
+
+def download_link(call: Call) -> object:
+    """Returns a link for the browser, which cannot send the CSRF token when it downloads."""
+    volume, path = _volume(call), call.arguments.text("path")
+    if volume.stat(path).is_dir:
+        raise IsADirectory(f"{path!r} is a directory: download it with `holdfast cp -r`")
+    token = call.sessions.make_link(call.session, {"volume": volume.name, "path": path})
+    return {"url": f"download/{token}"}
+
+
+def snapshot(call: Call) -> None:
+    """Takes a snapshot."""
+    _volume(call).snapshot(call.arguments.text("name").strip())
+
+
+def delete_snapshot(call: Call) -> None:
+    """Deletes a snapshot."""
+    _volume(call).delete_snapshot(call.arguments.text("name"))
+
+
+def rollback(call: Call) -> None:
+    """Returns a volume to a snapshot."""
+    _volume(call).rollback(call.arguments.text("name"))
+
+
+def clone(call: Call) -> None:
+    """Creates a writable clone of a volume or snapshot."""
+    _volume(call).clone(call.arguments.text("name").strip())

@@ -1,0 +1,228 @@
+"""The operations on open files."""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from threading import Lock
+from time import monotonic
+
+from holdfast import FileStat, PinnedFile
+from holdfast_gateways.fuse import protocol
+from holdfast_gateways.fuse.mounted import MountedVolume
+from holdfast_gateways.fuse.open_file import OpenFile
+from holdfast_gateways.fuse.protocol import failure
+from holdfast_gateways.fuse.tree import Node
+from holdfast_native import FuseRequest
+
+_COMMIT_BYTES = 16 << 20
+"""A file's changes are committed in the background once they have this size."""
+_DIRTY_BYTES_MAX = 256 << 20
+"""Of all files. Beyond it, a write waits for the commit of the largest one."""
+_DIRTY_S_MAX = 2.0
+_WRITERS = 8
+
+
+@dataclass(slots=True)
+class _Handle:
+    file: OpenFile
+    is_writer: bool
+    generation: int
+    """Of the content when it was opened."""
+    failures: int
+    """The file's failed commits that need not be reported."""
+
+
+class Files:
+    """The open files of a mount, and their handles."""
+
+    def __init__(self, mount: MountedVolume) -> None:
+        self._mount = mount
+        self._lock = Lock()
+        self._files: dict[Node, OpenFile] = {}
+        self._handles: dict[int, _Handle] = {}
+        self._numbers = itertools.count(1)
+        self._written_bytes = 0
+        """Since the memory of all files was last added up."""
+        self._writers = ThreadPoolExecutor(_WRITERS, "holdfast-write-back")
+
+    def find(self, node: Node) -> OpenFile | None:
+        """Returns the state of an inode that is open."""
+        return self._files.get(node)
+
+    # ------------------------------------------------------------------------ opening
+
+    def open(self, request: FuseRequest, node: Node, flags: int) -> tuple[int, int]:
+        """Always asks the cluster, which gives close-to-open consistency."""
+        mount, path = self._mount, self._mount.tree.path(node)
+        is_writer = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
+        if is_writer and path and not path.startswith(mount.volume.permitted_prefixes("write")):
+            raise failure(errno.EACCES)  # The cluster's refusal would only come with the close.
+        pinned, since = mount.retries.take(request, node)
+        try:
+            if pinned is None:
+                since = mount.tree.tick()
+                if node.entry.links > 1:  # the guard may confirm another name than the caller's
+                    mount.feed.catch_up()
+                pinned = mount.resolver.call(node, mount.posix.open, request)
+        except OSError:
+            if not node.is_deleted:  # or else it is reopened through /proc
+                raise
+        opened = self.add_handle(node, pinned, since, flags)
+        mount.retries.end(request)
+        return opened
+
+    def add_handle(
+        self, node: Node, pinned: PinnedFile[FileStat] | None, since: int, flags: int
+    ) -> tuple[int, int]:
+        """Returns a new handle and its flags. Without `pinned`, the file must be open already."""
+        with self._lock:
+            file = self._files.get(node)
+            if file is None:
+                if pinned is None:
+                    raise failure(errno.ESTALE)
+                file = self._files[node] = OpenFile(self._mount, node, pinned, since)
+                pinned = None
+            self._mount.tree.count_handle(node, 1)
+        if pinned is not None:
+            file.offer(pinned, since)
+        if flags & os.O_TRUNC:
+            file.truncate(0)
+        number, is_writer = next(self._numbers), flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
+        self._handles[number] = _Handle(file, is_writer, node.generation, file.failures)
+        is_cached = node.cached_generation == node.generation
+        return number, protocol.FOPEN_KEEP_CACHE if is_cached else 0
+
+    def _handle(self, number: int) -> _Handle:
+        """The use of a handle shows that its open has ended, and with it the drop of old pages."""
+        handle = self._handles[number]
+        node = handle.file.node
+        node.cached_generation = max(node.cached_generation, handle.generation)
+        return handle
+
+    # ------------------------------------------------------------------------ data
+
+    def read(
+        self, _: FuseRequest, __: Node, number: int, offset: int, length: int
+    ) -> memoryview | bytes | bytearray:
+        """Reads."""
+        return self._handle(number).file.read(offset, length)
+
+    def write(
+        self,
+        _: FuseRequest,
+        __: Node,
+        number: int,
+        offset: int,
+        data: bytes,
+        flags: int,
+        is_from_page_cache: bool,
+    ) -> int:
+        """Buffers the data. It fails while the handle has an unreported failure."""
+        handle = self._handle(number)
+        _check(handle)
+        is_append = bool(flags & os.O_APPEND) and not is_from_page_cache
+        handle.file.write(offset, data, is_append=is_append)
+        self._limit_memory(handle.file, len(data))
+        return len(data)
+
+    def fallocate(
+        self, _: FuseRequest, __: Node, number: int, offset: int, length: int, mode: int
+    ) -> None:
+        """Extends the file, or punches a hole."""
+        zeroing = protocol.FALLOC_PUNCH_HOLE | protocol.FALLOC_ZERO_RANGE
+        if mode & ~(zeroing | protocol.FALLOC_KEEP_SIZE):
+            raise failure(errno.EOPNOTSUPP)
+        file, may_grow = self._handle(number).file, not mode & protocol.FALLOC_KEEP_SIZE
+        file.allocate(offset, offset + length, is_zeroed=bool(mode & zeroing), may_grow=may_grow)
+        self._limit_memory(file, 0)
+
+    def lseek(self, _: FuseRequest, __: Node, number: int, offset: int, whence: int) -> int:
+        """Finds the next data or hole."""
+        ranges, size = self._handle(number).file.data_ranges()
+        if not 0 <= offset < size:
+            raise failure(errno.ENXIO)
+        if whence == os.SEEK_HOLE:
+            for start, end in ranges:
+                offset = end if start <= offset < end else offset
+            return min(offset, size)
+        found = next((max(start, offset) for start, end in ranges if end > offset), size)
+        if found >= size:
+            raise failure(errno.ENXIO)
+        return found
+
+    # ------------------------------------------------------------------------ committing
+
+    def flush(self, number: int) -> None:
+        """Commits for `close`.
+
+        A failure stays reportable, because this may be the close of a copy in a child process.
+        """
+        handle = self._handle(number)
+        if handle.is_writer:
+            handle.file.is_new = False
+            self.commit(number)
+
+    def commit(self, number: int) -> None:
+        """Commits a handle's file, and raises if any of its changes were lost."""
+        handle = self._handles[number]
+        handle.file.commit()
+        _check(handle)
+
+    def fsync(self, _: FuseRequest, __: Node, number: int) -> None:
+        """Commits. As on Linux, a failure is reported once to each handle."""
+        handle = self._handle(number)
+        try:
+            self.commit(number)
+        finally:
+            handle.failures = handle.file.failures
+
+    def release(self, number: int) -> None:
+        """Ends a handle. Writes through a memory map may have come after its `flush`."""
+        handle = self._handles.pop(number)
+        file, node = handle.file, handle.file.node
+        if handle.is_writer:
+            file.is_new = False
+            file.commit()
+        with self._lock:
+            self._mount.tree.count_handle(node, -1)
+            if node.handles:
+                return
+            del self._files[node]
+        file.commit()  # attributes may have been deferred meanwhile
+        file.close()
+
+    def commit_all(self) -> None:
+        """Commits the changes of all files."""
+        for file in list(self._files.values()):
+            file.commit()
+
+    def expire(self) -> None:
+        """Starts the commit of changes that have waited for long. Call it regularly."""
+        now_s = monotonic()
+        for file in list(self._files.values()):
+            if now_s - (file.dirty_since_s or now_s) > _DIRTY_S_MAX and not file.node.is_deleted:
+                file.write_back(self._writers, wait=False)
+
+    def _limit_memory(self, file: OpenFile, written_bytes: int) -> None:
+        if file.pending_bytes >= _COMMIT_BYTES:
+            file.write_back(self._writers, wait=True)
+        self._written_bytes += max(written_bytes, 4096)
+        if self._written_bytes < _COMMIT_BYTES:
+            return
+        self._written_bytes = 0
+        files = sorted(self._files.values(), key=lambda each: each.held_bytes)
+        excess = sum(each.held_bytes for each in files) - _DIRTY_BYTES_MAX
+        while excess > 0 and files:
+            largest = files.pop()
+            excess -= largest.held_bytes
+            largest.write_back(self._writers, wait=True)
+            largest.commit()
+
+
+def _check(handle: _Handle) -> None:
+    if handle.failures != handle.file.failures:
+        raise failure(handle.file.errno)

@@ -1,0 +1,287 @@
+"""`flock` and `fcntl` locks, which the cluster keeps for a session of this mount."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from threading import Event, Lock, Thread
+from typing import Literal
+
+import structlog
+
+from holdfast import FileLock, FileRef, FileStat, LockSession
+from holdfast.errors import Expired, HoldfastError, OutcomeUnknown
+from holdfast_gateways.fuse.files import Files
+from holdfast_gateways.fuse.mounted import MountedVolume
+from holdfast_gateways.fuse.open_file import OpenFile
+from holdfast_gateways.fuse.protocol import DEFERRED, failure
+from holdfast_gateways.fuse.tree import Node
+from holdfast_native import FuseRequest
+
+_LOG = structlog.get_logger("mount")
+_END = 1 << 63
+"""Behind the last byte that the kernel can lock."""
+_WAITERS_MAX = 1024
+_PAUSE_S_MIN, _PAUSE_S_MAX = 0.005, 0.25
+Answer = Callable[[FuseRequest, str, Callable[[], object]], None]
+"""Answers a request for the named operation with the outcome of a function."""
+
+
+@dataclass(slots=True)
+class _Holdings:
+    """The locks that programs on this machine believe to have on one file."""
+
+    session: LockSession
+    ranges: dict[tuple[int, bool], list[tuple[int, int]]] = field(default_factory=dict)
+    """By owner and whether they are from `flock`."""
+    handles: dict[tuple[int, bool], int] = field(default_factory=dict)
+    """The handle through which each of them last locked."""
+
+
+@dataclass(slots=True)
+class _Waiter:
+    node: Node
+    handle: int
+    wake: Event = field(default_factory=Event)
+    is_interrupted: bool = False
+
+
+class Locks:
+    """A lock is a point of consistency, as in NFS: a file's changes are committed before its locks
+    change, and its cached data is checked when a lock is granted.
+
+    Once the session is lost, writes to its files and further locks on them fail with EIO, until
+    the programs have released what they believe to hold.
+    """
+
+    def __init__(self, mount: MountedVolume, files: Files, lease_s: float, answer: Answer) -> None:
+        self._mount = mount
+        self._files = files
+        self._lease_s = lease_s
+        self._answer = answer
+        self._lock = Lock()
+        self._session_lock = Lock()
+        self._session: LockSession | None = None
+        self._held: dict[Node, _Holdings] = {}
+        self._waiters: dict[int, _Waiter] = {}
+        """By request."""
+
+    # ------------------------------------------------------------------------ requests
+
+    def getlk(
+        self, _: FuseRequest, node: Node, owner: int, first: int, last: int, kind: int
+    ) -> tuple[int, int, int, int]:
+        """Returns a lock that is in the way."""
+        wanted = FileLock(_mode(kind), owner, first, last + 1)
+        held = self._ask(node, wanted, test_only=True)[1]
+        if held is None:
+            return first, last, fcntl.F_UNLCK, 0
+        kind = fcntl.F_RDLCK if held.mode == "shared" else fcntl.F_WRLCK
+        return held.start, min(held.end, _END) - 1, kind, held.pid
+
+    def setlk(
+        self,
+        request: FuseRequest,
+        node: Node,
+        handle: int,
+        owner: int,
+        first: int,
+        last: int,
+        kind: int,
+        pid: int,
+        wait: bool,
+    ) -> object:
+        """Changes the locks of a process on a range."""
+        wanted = FileLock(_mode(kind), owner, first, last + 1, False, pid)
+        return self._change(request, _Waiter(node, handle), wanted, kind == fcntl.F_UNLCK, wait)
+
+    def flock(
+        self,
+        request: FuseRequest,
+        node: Node,
+        handle: int,
+        owner: int,
+        kind: int,
+        pid: int,
+        wait: bool,
+    ) -> object:
+        """Changes the lock of an open file description."""
+        wanted = FileLock(_mode(kind), owner, 0, _END, True, pid)
+        return self._change(request, _Waiter(node, handle), wanted, kind == fcntl.F_UNLCK, wait)
+
+    def interrupt(self, request_id: int) -> None:
+        """Ends a wait for a lock, because its program got a signal."""
+        if (waiter := self._waiters.get(request_id)) is not None:
+            waiter.is_interrupted = True
+            waiter.wake.set()
+
+    def release_process(self, node: Node, owner: int) -> None:
+        """Releases the `fcntl` locks of a process that closes a descriptor of the file."""
+        if node in self._held:
+            self._unlock(node, FileLock("shared", owner, 0, _END))
+
+    def release_handle(self, node: Node, handle: int) -> None:
+        """Releases the locks of an open file description: from `flock`, or `F_OFD_SETLK`."""
+        if (holdings := self._held.get(node)) is not None:
+            for (owner, is_flock), used in list(holdings.handles.items()):
+                if used == handle:
+                    self._unlock(node, FileLock("shared", owner, 0, _END, is_flock))
+
+    def close(self) -> None:
+        """Releases all locks."""
+        if self._session is not None:
+            self._session.close()
+
+    # ------------------------------------------------------------------------ acquiring
+
+    def _change(
+        self, request: FuseRequest, waiter: _Waiter, wanted: FileLock, is_unlock: bool, wait: bool
+    ) -> object:
+        """A thread of its own acquires, so that waiters never occupy the threads that serve."""
+        if is_unlock:
+            self._unlock(waiter.node, wanted)
+            return None
+        if len(self._waiters) >= _WAITERS_MAX:
+            raise failure(errno.ENOLCK)
+        self._waiters[request.id] = waiter
+
+        def acquire() -> None:
+            try:
+                self._acquire(waiter, wanted, wait)
+            finally:
+                del self._waiters[request.id]
+
+        operation = "flock" if wanted.is_flock else "setlk"
+        Thread(target=self._answer, args=(request, operation, acquire), daemon=True).start()
+        return DEFERRED
+
+    def _acquire(self, waiter: _Waiter, wanted: FileLock, wait: bool) -> None:
+        node, pause_s = waiter.node, _PAUSE_S_MIN
+        file = self._file(node)
+        file.commit()
+        while True:
+            waiter.wake.clear()
+            if waiter.is_interrupted:
+                raise failure(errno.EINTR)
+            session, conflict, entry = self._ask(node, wanted, test_only=False)
+            if conflict is None:
+                break
+            if not wait:
+                raise failure(errno.EAGAIN)
+            if wanted.is_flock:  # as on Linux, so that two upgrades do not wait for each other
+                self._unlock(node, wanted)
+            waiter.wake.wait(pause_s)
+            pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+        with self._lock:
+            is_first = node not in self._held
+            holdings = self._held.setdefault(node, _Holdings(session))
+            key = wanted.owner, wanted.is_flock
+            others = _without(holdings.ranges.get(key, []), wanted)
+            holdings.ranges[key] = [*others, (wanted.start, wanted.end)]
+            holdings.handles[key] = waiter.handle
+            file.fence = holdings.session
+        try:
+            self._revalidate(file, entry, is_first)
+        except HoldfastError:
+            self._unlock(node, wanted)
+            raise
+        self._wake(node)  # it may have been a downgrade
+
+    def _revalidate(self, file: OpenFile, entry: FileStat | None, is_first: bool) -> None:
+        node = file.node
+        if is_first:  # the lock may guard other files too
+            self._mount.feed.catch_up()
+        if entry is not None and entry.etag != node.etag:
+            file.refresh()
+        if node.cached_generation != (generation := node.generation):
+            self._mount.kernel.drop_pages(node)
+            node.cached_generation = generation
+
+    def _ask(
+        self, node: Node, wanted: FileLock, *, test_only: bool
+    ) -> tuple[LockSession, FileLock | None, FileStat | None]:
+        """Returns the session, a lock that is in the way, and the file unless it is deleted."""
+        for _ in range(2):
+            holdings = self._held.get(node)
+            session = holdings.session if holdings else self._open_session()
+
+            def lock(
+                file: FileRef, session: LockSession = session
+            ) -> tuple[FileLock | None, FileStat | None]:
+                return session.lock(file, wanted, test_only=test_only)
+
+            try:
+                try:
+                    return session, *self._mount.resolver.call_on_open(node, lock)
+                except OSError:  # it has no name, so it is deleted
+                    return session, *lock(FileRef(self._mount.tree.prefix, node.entry.inode))
+            except Expired:
+                self._note_lost(session)
+                if holdings:
+                    break
+            except OutcomeUnknown:
+                self._note_lost(session)  # it may hold a lock that no program would release
+                raise
+        raise failure(errno.EIO)
+
+    def _open_session(self) -> LockSession:
+        with self._session_lock:
+            if self._session is None:
+                mount = self._mount
+                self._session = mount.posix.lock_session(mount.tree.prefix, self._lease_s)
+            return self._session
+
+    def _note_lost(self, session: LockSession) -> None:
+        with self._session_lock:
+            if self._session is not session:
+                return
+            self._session = None
+        _LOG.error("the file locks of this mount are lost, because it was cut off or paused")
+        session.close()
+
+    # ------------------------------------------------------------------------ releasing
+
+    def _unlock(self, node: Node, released: FileLock) -> None:
+        holdings, key = self._held.get(node), (released.owner, released.is_flock)
+        if holdings is None or key not in holdings.ranges:
+            return
+        file = self._file(node)
+        file.commit()
+        try:
+            holdings.session.unlock(node.entry.inode, released)
+        except HoldfastError:  # ending the session is the only other way to release it
+            self._note_lost(holdings.session)
+        with self._lock:
+            if rest := _without(holdings.ranges.pop(key, []), released):
+                holdings.ranges[key] = rest
+            else:
+                holdings.handles.pop(key, None)
+            if not holdings.ranges and self._held.get(node) is holdings:
+                del self._held[node]
+                file.fence = None
+        self._wake(node)
+
+    def _wake(self, node: Node) -> None:
+        for waiter in list(self._waiters.values()):
+            if waiter.node is node:
+                waiter.wake.set()
+
+    def _file(self, node: Node) -> OpenFile:
+        file = self._files.find(node)
+        assert file is not None, "the kernel locks only open files"
+        return file
+
+
+def _mode(kind: int) -> Literal["shared", "exclusive"]:
+    return "exclusive" if kind == fcntl.F_WRLCK else "shared"
+
+
+def _without(ranges: list[tuple[int, int]], lock: FileLock) -> list[tuple[int, int]]:
+    parts = [
+        part
+        for start, end in ranges
+        for part in ((start, min(end, lock.start)), (max(start, lock.end), end))
+    ]
+    return [(start, end) for start, end in parts if start < end]

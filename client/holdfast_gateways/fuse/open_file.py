@@ -1,0 +1,374 @@
+"""A regular file while it is open: one version of it, and the changes that are not committed."""
+
+from __future__ import annotations
+
+import errno
+from concurrent.futures import Executor
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from threading import Lock
+from time import monotonic, time_ns
+from typing import Any
+
+import structlog
+
+from holdfast import FileRef, FileStat, FileWrite, LockSession, PinnedFile
+from holdfast.errors import Expired, HoldfastError, NotFound
+from holdfast_gateways.fuse.content import LocalContent, StoredContent
+from holdfast_gateways.fuse.mounted import MountedVolume
+from holdfast_gateways.fuse.overlay import Overlay
+from holdfast_gateways.fuse.protocol import failure, number_of
+from holdfast_gateways.fuse.resolver import is_stale
+from holdfast_gateways.fuse.tree import Node
+from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
+
+_LOG = structlog.get_logger("mount")
+_STAGED_BYTES_MIN = 1 << 20
+"""A range of this size is uploaded from where it is. Smaller ones are gathered first."""
+
+
+@dataclass(slots=True)
+class _Changes:
+    """What one commit will carry."""
+
+    overlay: Overlay = field(default_factory=Overlay)
+    attributes: dict[str, Any] = field(default_factory=dict)
+    is_append: bool = False
+    """Whether the overlay is one range, which goes wherever the file ends at the commit."""
+    ctime_ns: int = 0
+    """0 while there are no changes."""
+    began_at_s: float = 0.0
+
+
+class OpenFile:
+    """Shared by all handles of an inode. Thread-safe.
+
+    A read sees the content, then the changes that are being committed, then the newer ones.
+    """
+
+    def __init__(
+        self, mount: MountedVolume, node: Node, pinned: PinnedFile[FileStat], since: int
+    ) -> None:
+        self._mount = mount
+        self.node = node
+        self._lock = Lock()
+        self._commit_lock = Lock()
+        """Held while the content is being replaced. Take it before `_lock`."""
+        self._content: StoredContent | LocalContent = StoredContent(pinned, mount.blocks)
+        self._as_of = since
+        self._sending: _Changes | None = None
+        self._pending = _Changes()
+        self.is_new = False
+        """Whether it was created here and has not been flushed, so that attributes can wait."""
+        self.failures = 0
+        """The number of commits that have failed."""
+        self.errno = 0
+        """Why the last of them did."""
+        self.fence: LockSession | None = None
+        """The session of this mount's locks on the file."""
+        self._note(pinned.info, since, is_written=False)
+
+    # ------------------------------------------------------------------------ reading
+
+    def attributes(self) -> FileStat:
+        """Returns the attributes as they will be after a commit."""
+        with self._lock:
+            entry, stored = self.node.entry, self._content.stored_bytes
+            for changes in self._layers():
+                entry = _with_attributes(entry, changes)
+                stored += changes.overlay.data_bytes
+            size = self._size()
+        return entry._replace(size=size, hole_bytes=max(0, size - stored))
+
+    def read(self, start: int, length: int) -> memoryview | bytes | bytearray:
+        """Returns a range, which is cut short at the file's end."""
+        try:
+            return self._read(start, length)
+        except Expired:  # this process was paused, and what it had pinned is collected
+            self.refresh(is_expired=True)
+            return self._read(start, length)
+
+    def _read(self, start: int, length: int) -> memoryview | bytes | bytearray:
+        with self._lock:
+            content, end = self._content, min(start + length, self._size())
+            overlays = [changes.overlay for changes in self._layers() if changes.overlay]
+        if start >= end:
+            return b""
+        if not overlays:
+            return content.read(start, end)
+        buffer = bytearray(end - start)
+        with self._lock:
+            is_covered = any(overlay.covers(start, end) for overlay in overlays)
+        if not is_covered:
+            data = content.read(start, end)
+            buffer[: len(data)] = data
+        with self._lock:
+            for overlay in overlays:
+                overlay.apply(start, buffer)
+        return buffer
+
+    def data_ranges(self) -> tuple[list[tuple[int, int]], int]:
+        """Returns ranges, in order of their starts, outside of which all is zero, and the size."""
+        with self._lock:
+            ranges = self._content.ranges()
+            for changes in self._layers():
+                ranges += [(each.start, each.end) for each in changes.overlay.ranges if each.data]
+            return sorted(ranges), self._size()
+
+    def _layers(self) -> list[_Changes]:
+        return [each for each in (self._sending, self._pending) if each and each.ctime_ns]
+
+    def _size(self) -> int:
+        size = self._content.size
+        for changes in self._layers():
+            size = changes.overlay.size(size)
+        return size
+
+    # ------------------------------------------------------------------------ changing
+
+    @property
+    def pending_bytes(self) -> int:
+        """The cost of the changes that no commit has taken yet."""
+        return self._pending.overlay.nbytes
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of all uncommitted changes."""
+        sending = self._sending
+        return self.pending_bytes + (sending.overlay.nbytes if sending else 0)
+
+    @property
+    def dirty_since_s(self) -> float | None:
+        """The time of the oldest change that no commit has taken yet."""
+        return self._pending.began_at_s or None
+
+    def write(self, offset: int, data: bytes, *, is_append: bool) -> None:
+        """Buffers a write."""
+        with self._lock:
+            start = self._size() if is_append else offset
+            _check_size(start + len(data))
+            changes = self._change(is_append=is_append)
+            changes.overlay.write(start, data)
+        if start != offset:  # the kernel has cached the data at an outdated end
+            self._note_foreign_change()
+
+    def truncate(self, size: int) -> None:
+        """Buffers a change of the size."""
+        _check_size(size)
+        with self._lock:
+            self._change().overlay.truncate(size)
+
+    def allocate(self, start: int, end: int, *, is_zeroed: bool, may_grow: bool) -> None:
+        """Buffers an `fallocate`. No space is reserved, because every write takes new space."""
+        if may_grow:
+            _check_size(end)
+        with self._lock:
+            overlay = self._change().overlay
+            if is_zeroed:
+                overlay.punch(start, min(end, self._size()))
+            if may_grow:
+                overlay.end = max(overlay.end, end)
+
+    def set_attributes(self, attributes: dict[str, Any]) -> None:
+        """Buffers a change of the mode, owner or times."""
+        with self._lock:
+            self._touch().attributes.update(attributes)
+
+    def _touch(self) -> _Changes:
+        changes = self._pending
+        changes.ctime_ns, changes.began_at_s = time_ns(), changes.began_at_s or monotonic()
+        return changes
+
+    def _change(self, *, is_append: bool = False) -> _Changes:
+        changes = self._touch()
+        changes.is_append = is_append and (changes.is_append or not changes.overlay)
+        changes.attributes["mtime_ns"] = changes.ctime_ns
+        return changes
+
+    # ------------------------------------------------------------------------ versions
+
+    def refresh(self, *, is_expired: bool = False) -> None:
+        """Moves on to the present version. A file that is gone keeps the one that it has."""
+        mount = self._mount
+        with self._commit_lock:
+            since = mount.tree.tick()
+            try:
+                pinned = mount.resolver.call_on_open(self.node, mount.posix.open)
+            except OSError as error:
+                if not is_stale(error):
+                    raise
+                self.node.is_fresh = mount.tree.disturbed_at < since
+                return
+            self._adopt(pinned, since, is_expired=is_expired)
+
+    def offer(self, pinned: PinnedFile[FileStat], since: int) -> None:
+        """Moves on to a version that was opened at the tick `since`, unless it has a later one."""
+        with self._commit_lock:
+            if since > self._as_of:
+                self._adopt(pinned, since)
+            else:
+                pinned.close()
+
+    def _adopt(
+        self,
+        pinned: PinnedFile[FileStat],
+        since: int,
+        *,
+        is_written: bool = False,
+        is_expired: bool = False,
+    ) -> None:
+        is_same = not (is_written or is_expired) and pinned.info.etag == self.node.etag
+        content = self._content if is_same else StoredContent(pinned, self._mount.blocks)
+        with self._lock:
+            old, self._content, self._sending = self._content, content, None
+            self._as_of = self._mount.tree.tick() if is_written else since
+            if self._pending.is_append:
+                overlay = self._pending.overlay
+                overlay.shift(content.size - overlay.ranges[0].start)
+            self._note(pinned.info, since, is_written=is_written)
+        (pinned if is_same else old).close()
+
+    def _note(self, entry: FileStat, since: int, *, is_written: bool) -> None:
+        node, before = self.node, self.node.entry
+        self._mount.tree.record(node, entry, since, is_written=is_written)
+        if node.etag != (entry.previous_etag if is_written else entry.etag):
+            node.generation += 1
+            if node.etag or entry != before:
+                self._mount.kernel.drop_attributes(node)
+        elif entry != before and not is_written:
+            self._mount.kernel.drop_attributes(node)
+        node.etag = entry.etag
+
+    def _note_foreign_change(self) -> None:
+        self.node.generation += 1
+        self._mount.kernel.drop_attributes(self.node)
+
+    def close(self) -> None:
+        """Lets go of the content."""
+        self._content.close()
+
+    # ------------------------------------------------------------------------ committing
+
+    def commit(self) -> None:
+        """Returns once all changes are durable, or lost, which `failures` then counts.
+
+        The changes of an unlinked file stay where they are.
+        """
+        if self._sending is not None or self._pending.ctime_ns:
+            with self._commit_lock:
+                if not self.node.is_deleted and (changes := self._take()):
+                    self._send(changes)
+
+    def write_back(self, executor: Executor, *, wait: bool) -> None:
+        """Starts a commit. One that is running is waited for, or else nothing is started."""
+        if not self._commit_lock.acquire(blocking=wait):
+            return
+        changes = self._take()
+
+        def send() -> None:
+            try:
+                if changes is not None:
+                    self._send(changes)
+            finally:
+                self._commit_lock.release()
+
+        executor.submit(send)
+
+    def _take(self) -> _Changes | None:
+        with self._lock:
+            if not self._pending.ctime_ns:
+                return None
+            self._sending = changes = self._pending
+            self._pending = _Changes()
+            return changes
+
+    def _send(self, changes: _Changes) -> None:
+        try:
+            try:
+                with ExitStack() as staged:
+                    self._store(changes, staged)
+            except OSError:
+                if not self.node.is_deleted:
+                    raise
+                self._keep_locally(changes)
+        except Exception as error:
+            is_expected = isinstance(error, OSError | HoldfastError)
+            _LOG.error(
+                "changes to a file are lost",
+                path=self.node.entry.path,
+                error=str(error),
+                exc_info=not is_expected,
+            )
+            with self._lock:
+                self._sending, self._pending = None, _Changes()
+                self.errno, self.failures = number_of(error), self.failures + 1
+            self.node.is_fresh = False
+            self._note_foreign_change()
+
+    def _store(self, changes: _Changes, staged: ExitStack) -> None:
+        mount, node, overlay = self._mount, self.node, changes.overlay
+        if node.is_deleted:
+            raise failure(errno.ESTALE)
+        if not overlay:
+            since = mount.tree.tick()
+            entry = mount.resolver.call_on_open(
+                node, lambda file: mount.posix.set_attributes(file, **changes.attributes)
+            )
+            with self._lock:
+                mount.tree.record(node, entry, since, is_written=True)
+                node.is_fresh &= entry.etag == node.etag
+                self._sending = None
+            return
+        writes, is_applied = self._writes(changes, staged), False
+
+        def update(file: FileRef) -> PinnedFile[FileStat]:
+            nonlocal is_applied
+            if is_applied:
+                return mount.posix.open(file)
+            try:
+                return mount.posix.update(
+                    file,
+                    writes,
+                    kept_bytes=overlay.cut,
+                    size_min=0 if changes.is_append else overlay.end,
+                    session=self.fence,
+                    **changes.attributes,
+                )
+            except NotFound as error:
+                is_applied = "applied" in error.details
+                raise
+
+        since = mount.tree.tick()
+        self._adopt(mount.resolver.call_on_open(node, update), since, is_written=True)
+
+    def _writes(self, changes: _Changes, staged: ExitStack) -> list[FileWrite]:
+        writes = []
+        for each in changes.overlay.ranges:
+            data: Any = each.data
+            if data is not None and len(data) >= _STAGED_BYTES_MIN:
+                data = staged.enter_context(self._mount.posix.stage(self.node.entry.path, data))
+            offset = None if changes.is_append else each.start
+            writes.append(FileWrite(offset, data, each.end - each.start))
+        return writes
+
+    def _keep_locally(self, changes: _Changes) -> None:
+        old = self._content
+        local = old if isinstance(old, LocalContent) else LocalContent(old)
+        local.apply(changes.overlay)
+        with self._lock:
+            self.node.entry = _with_attributes(self.node.entry, changes)
+            self._content, self._sending = local, None
+        if old is not local:
+            old.close()
+
+
+def _with_attributes(entry: FileStat, changes: _Changes) -> FileStat:
+    attributes = {**changes.attributes, "ctime_ns": changes.ctime_ns}
+    if "mode" in attributes:
+        attributes["mode"] |= entry.mode & ~0o7777
+    return entry._replace(**attributes)
+
+
+def _check_size(size: int) -> None:
+    if size > FILE_BYTES_MAX:
+        raise failure(errno.EFBIG)

@@ -1,0 +1,187 @@
+"""The operations of the Iceberg REST API. Each returns the response's JSON, or None for a 204."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from pyiceberg.exceptions import NoSuchTableError, ValidationError
+from pyiceberg.partitioning import UNPARTITIONED_PARTITION_SPEC
+from pyiceberg.table.sorting import UNSORTED_SORT_ORDER
+from pyiceberg.typedef import Identifier
+
+from holdfast import Cluster
+from holdfast.errors import InvalidArgument
+from holdfast_gateways.iceberg import messages
+from holdfast_gateways.iceberg.vending import storage_settings, vended_key
+from holdfast_gateways.tables import TableState, Warehouse
+
+LEVEL_SEPARATOR = "\x1f"
+Json = dict[str, Any]
+_Message = TypeVar("_Message", bound=messages.Message)
+_WITHOUT_RETRIES = re.compile(r"PyIceberg/0\.([0-9]|1[01])\.")
+"""Clients that give up an append at its first conflict."""
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """One authenticated request."""
+
+    cluster: Cluster
+    warehouse: Warehouse
+    namespace: Identifier
+    table: Identifier
+    """With its namespace."""
+    query: Mapping[str, str]
+    body: bytes
+    s3_url: str
+    wants_key: bool
+    is_access_key: bool
+    user_agent: str
+
+    def parsed(self, kind: type[_Message]) -> _Message:
+        """Returns the body. Raises InvalidArgument."""
+        try:
+            return kind.model_validate_json(self.body)
+        except (ValueError, LookupError, TypeError, AttributeError, ValidationError) as error:
+            raise messages.invalid_body(error) from None
+
+
+def _config(call: Call) -> Json:
+    endpoints = [endpoint for endpoint in OPERATIONS if "{prefix}" in endpoint]
+    return {"defaults": {}, "overrides": {"prefix": call.warehouse.name}, "endpoints": endpoints}
+
+
+def _list_namespaces(call: Call) -> Json:
+    parent = call.query.get("parent")
+    levels = tuple(parent.split(LEVEL_SEPARATOR)) if parent else ()
+    return {"namespaces": call.warehouse.list_namespaces(levels)}
+
+
+def _create_namespace(call: Call) -> Json:
+    request = call.parsed(messages.CreateNamespace)
+    call.warehouse.create_namespace(request.namespace, request.properties or {})
+    return {"namespace": request.namespace, "properties": request.properties or {}}
+
+
+def _load_namespace(call: Call) -> Json:
+    properties = call.warehouse.load_namespace_properties(call.namespace)
+    return {"namespace": call.namespace, "properties": properties}
+
+
+def _namespace_exists(call: Call) -> None:
+    call.warehouse.load_namespace_properties(call.namespace)
+
+
+def _drop_namespace(call: Call) -> None:
+    call.warehouse.drop_namespace(call.namespace)
+
+
+def _update_properties(call: Call) -> Json:
+    request = call.parsed(messages.UpdateProperties)
+    removals, updates = request.removals or set(), request.updates or {}
+    if both := removals & updates.keys():
+        raise InvalidArgument(f"the property {min(both)!r} is both updated and removed")
+    return vars(call.warehouse.update_namespace_properties(call.namespace, removals, updates))
+
+
+def _list_tables(call: Call) -> Json:
+    tables = call.warehouse.list_tables(call.namespace)
+    return {"identifiers": [{"namespace": one[:-1], "name": one[-1]} for one in tables]}
+
+
+def _create_table(call: Call) -> Json:
+    request = call.parsed(messages.CreateTable)
+    name = (*call.namespace, request.name)
+    staged = call.warehouse.stage(
+        name,
+        request.table_schema,
+        request.location,
+        request.partition_spec or UNPARTITIONED_PARTITION_SPEC,
+        request.write_order or UNSORTED_SORT_ORDER,
+        request.properties or {},
+    )
+    access = _access(call, name, staged)  # If this fails, no table is left behind.
+    state = staged if request.stage_create else call.warehouse.create(name, staged.metadata)
+    return _described(state) | access
+
+
+def _register_table(call: Call) -> Json:
+    request = call.parsed(messages.RegisterTable)
+    name = (*call.namespace, request.name)
+    state = call.warehouse.register(name, request.metadata_location, bool(request.overwrite))
+    return _described(state) | _access(call, name, state)
+
+
+def _load_table(call: Call) -> Json:
+    state = call.warehouse.state_of(call.table)
+    return _described(state) | _access(call, call.table, state)
+
+
+def _load_credentials(call: Call) -> Json:
+    state = call.warehouse.state_of(call.table)
+    key = vended_key(call.cluster, call.is_access_key, state)
+    return {"storage-credentials": [{"prefix": state.metadata.location, "config": key}]}
+
+
+def _table_exists(call: Call) -> None:
+    if not call.warehouse.table_exists(call.table):
+        raise NoSuchTableError("Table does not exist")
+
+
+def _update_table(call: Call) -> Json:
+    request = call.parsed(messages.CommitTable)
+    retries = not _WITHOUT_RETRIES.match(call.user_agent)
+    return _described(
+        call.warehouse.commit(call.table, request.requirements, request.updates, retries)
+    )
+
+
+def _drop_table(call: Call) -> None:
+    if call.query.get("purgeRequested", "").lower() == "true":
+        call.warehouse.purge_table(call.table)
+    else:
+        call.warehouse.drop_table(call.table)
+
+
+def _rename_table(call: Call) -> None:
+    request = call.parsed(messages.RenameTable)
+    names = ((*one.namespace, one.name) for one in (request.source, request.destination))
+    call.warehouse.rename(*names)
+
+
+def _described(state: TableState) -> Json:
+    location = {"metadata-location": state.metadata_location} if state.metadata_location else {}
+    return location | {"metadata": state.metadata.model_dump(mode="json")}
+
+
+def _access(call: Call, name: Identifier, state: TableState) -> Json:
+    config = storage_settings(call.s3_url, state)
+    if call.wants_key:
+        config |= vended_key(call.cluster, call.is_access_key, state, renewed_as=name)
+    return {"config": config}
+
+
+_NAMESPACE = "/v1/{prefix}/namespaces/{namespace}"
+_TABLE = _NAMESPACE + "/tables/{table}"
+OPERATIONS: dict[str, Callable[[Call], Json | None]] = {
+    "GET /v1/config": _config,
+    "GET /v1/{prefix}/namespaces": _list_namespaces,
+    "POST /v1/{prefix}/namespaces": _create_namespace,
+    f"GET {_NAMESPACE}": _load_namespace,
+    f"HEAD {_NAMESPACE}": _namespace_exists,
+    f"DELETE {_NAMESPACE}": _drop_namespace,
+    f"POST {_NAMESPACE}/properties": _update_properties,
+    f"GET {_NAMESPACE}/tables": _list_tables,
+    f"POST {_NAMESPACE}/tables": _create_table,
+    f"POST {_NAMESPACE}/register": _register_table,
+    f"GET {_TABLE}": _load_table,
+    f"GET {_TABLE}/credentials": _load_credentials,
+    f"HEAD {_TABLE}": _table_exists,
+    f"POST {_TABLE}": _update_table,
+    f"DELETE {_TABLE}": _drop_table,
+    "POST /v1/{prefix}/tables/rename": _rename_table,
+}
+"""By method and path, in the notation in which the catalog advertises them."""

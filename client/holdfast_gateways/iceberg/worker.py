@@ -1,0 +1,42 @@
+"""Runs the catalog's operations in a tenant's worker process, which alone parses its tables."""
+
+from __future__ import annotations
+
+import json
+import re
+from urllib.parse import parse_qsl
+
+from holdfast import Volume
+from holdfast.errors import InvalidArgument, Unauthenticated
+from holdfast_gateways.iceberg.messages import EXPECTED_ERRORS, error_body, status_of
+from holdfast_gateways.iceberg.operations import LEVEL_SEPARATOR, OPERATIONS, Call, Json
+from holdfast_gateways.runtime.client import Client
+from holdfast_gateways.tables import Warehouse
+from holdfast_gateways.tables.maintainer import TablePath, reporting_commits
+from holdfast_kvstore.runtime.request_metrics import OK
+
+
+def handle(client: Client, facts: Json, body: bytes) -> tuple[Json, bytes]:
+    """Returns the status, the code and the tables that have changed, and the response's body."""
+    parts, query = facts["parts"], dict(parse_qsl(facts["query"]))
+    name = parts.get("prefix") or re.sub(r"^\w+://|/$", "", query.get("warehouse", ""))
+    if not name:
+        raise InvalidArgument("set the catalog's property `warehouse` to the name of a volume")
+    namespace = tuple(parts.get("namespace", "").split(LEVEL_SEPARATOR))
+    table = (*namespace, parts.get("table", ""))
+
+    def run(volume: Volume) -> Json | None:
+        where = (client.cluster, Warehouse(volume), namespace, table)
+        return OPERATIONS[facts["endpoint"]](Call(*where, query, body, **facts["caller"]))
+
+    committed: list[TablePath] = []
+    try:
+        with reporting_commits(committed.append):
+            result = client.volumes.run(name, run)
+        status, code = 204 if result is None else 200, OK
+    except Unauthenticated:  # It also ends the key's client.
+        raise
+    except EXPECTED_ERRORS as error:
+        (status, code), result = status_of(error), error_body(error)
+    content = b"" if result is None else json.dumps(result, separators=(",", ":")).encode()
+    return {"status": status, "code": code, "committed": committed}, content

@@ -1,0 +1,228 @@
+"""One client's connection: checks its frames, runs their handlers, and responds in order."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from time import monotonic
+
+import structlog
+from kio.schema.errors import ErrorCode
+
+from holdfast.errors import HoldfastError
+from holdfast_gateways.kafka import codec
+from holdfast_gateways.kafka.apis import APIS, PRODUCE, Api, api_versions
+from holdfast_gateways.kafka.codec import MalformedError, Request, Response
+from holdfast_gateways.kafka.errors import FAILURES
+from holdfast_gateways.kafka.session import Broker, Call, Session
+from holdfast_gateways.kafka.stream import Stream
+from holdfast_gateways.runtime.budget import Reservation
+from holdfast_gateways.runtime.refusals import Refusal
+from holdfast_kvstore.runtime.request_metrics import OK
+
+_HEAD = struct.Struct(">ihhi")
+"""A frame's size, and the API, version and correlation id with which it starts."""
+_LINGER_S = 0.5
+_IDLE_S = 600.0
+_POLL_S = 0.05
+_PIPELINED_MAX = 256
+_ITEMS_MAX = 16_384
+_ITEM_BYTES = 512
+"""What an array item of a request takes in memory, once it is read."""
+_LOG = structlog.get_logger("gateway")
+
+
+@dataclass(slots=True)
+class _Exchange:
+    api: Api
+    version: int
+    correlation_id: int
+    size: int
+    memory: Reservation
+    started_s: float = field(default_factory=monotonic)
+
+
+class Connection(Stream):
+    """Produce requests are pipelined. Any other request waits for those before it, as in Kafka."""
+
+    def __init__(self, broker: Broker, stall_s: float, peer: str) -> None:
+        super().__init__()
+        self.deadline_s = monotonic() + stall_s
+        """For the next request. Until the client has logged in, it is not extended."""
+        self._write_deadline_s = math.inf
+        self._broker = broker
+        self._stall_s = stall_s
+        self._peer = peer
+        self._session = Session(broker, peer.rpartition(":")[0])
+        self._responses: list[asyncio.Task[None]] = []
+        """The requests in progress, in order."""
+        self._reading: asyncio.Task[None] | None = None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no request is being handled."""
+        return not self._responses
+
+    async def serve(self) -> None:
+        """Handles requests until the connection ends."""
+        reading = self._reading = asyncio.create_task(self._read_requests())
+        try:
+            await self.closed.wait()
+            # A producer that wants no acknowledgement may close right after its last request.
+            await asyncio.wait([reading], timeout=_LINGER_S)
+        finally:
+            self.abort()
+            tasks = [reading, *self._responses]
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+    def check_deadline(self, now_s: float) -> None:
+        """Closes the connection if the client has kept it waiting for too long."""
+        if not self.is_idle and self.deadline_s < now_s + self._stall_s:
+            self._allow(self._stall_s)
+        if now_s > min(self._write_deadline_s, self.deadline_s):
+            self.abort()
+
+    def stop(self) -> None:
+        """Closes the connection after the requests in progress."""
+        if self._reading is not None:
+            self._reading.cancel()
+        if self._responses:
+            self._responses[-1].add_done_callback(lambda _: self.transport.close())
+        else:
+            self.abort()
+
+    def abort(self) -> None:
+        """Closes the connection at once."""
+        if self._reading is not None:
+            self._reading.cancel()
+        if not self.closed.is_set():
+            self.transport.abort()
+            self.connection_lost(None)
+
+    @contextmanager
+    def _closing_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except (MalformedError, HoldfastError) as error:
+            _LOG.warning("closing a connection", peer=self._peer, reason=str(error))
+            self._broker.metrics.observe("Connection", type(error).__name__, None)
+            self.abort()
+        except Exception:
+            _LOG.exception("request failed", peer=self._peer)
+            self._broker.metrics.observe("Connection", "Internal", None, is_fault=True)
+            self.abort()
+
+    async def _read_requests(self) -> None:
+        with self._closing_on_error(), suppress(EOFError):
+            while not self._broker.peers.is_introduced():
+                await asyncio.sleep(_POLL_S)
+                self.deadline_s = monotonic() + self._stall_s
+            while not self._session.is_ending:
+                await self._read_request()
+            self.transport.close()
+
+    async def _read_request(self) -> None:
+        self._allow(_IDLE_S)
+        size, key, version, correlation_id = _HEAD.unpack(await self.read(_HEAD.size))
+        self._allow(self._stall_s)
+        api = self._admit(size, key, version)
+        memory = Reservation(self._broker.requests, self._session.caller.tenant)
+        try:
+            await self._dispatch(_Exchange(api, version, correlation_id, size, memory))
+        except BaseException:
+            memory.resize(0)
+            raise
+        if key != PRODUCE or len(self._responses) >= _PIPELINED_MAX:
+            await asyncio.wait([self._responses[0 if key == PRODUCE else -1]])
+
+    def _allow(self, seconds: float) -> None:
+        if self._session.caller.tenant:
+            self.deadline_s = monotonic() + seconds
+
+    def _admit(self, size: int, key: int, version: int) -> Api:
+        """Checks a frame before any memory is allocated for it."""
+        if (api := APIS.get(key)) is None:
+            raise MalformedError(f"API {key} is not supported, or the client does not speak Kafka")
+        caller = self._session.caller
+        if not caller.tenant and not api.is_open:
+            refusal = Refusal(caller.host, action=api.name, reason="the client did not use SASL")
+            self._broker.refusals.add(refusal)
+            raise MalformedError("the client did not log in: set its SASL mechanism to PLAIN")
+        if version not in api.versions and key != codec.API_VERSIONS:
+            raise MalformedError(f"version {version} of {api.name} is not supported")
+        if not _HEAD.size - 4 <= size <= api.bytes_max:
+            raise MalformedError(f"{api.name} has {size} bytes, and at most {api.bytes_max} fit")
+        return api
+
+    async def _dispatch(self, exchange: _Exchange) -> None:
+        """Reads the rest of a frame, and starts its handler."""
+        api, size = exchange.api, exchange.size
+        items_max = min(_ITEMS_MAX, size // 2)
+        if not api.is_open:
+            await exchange.memory.take(size + (items_max + 4) * _ITEM_BYTES)
+        reader = codec.Reader(await self.read(size - _HEAD.size + 4), items_max)
+        if exchange.version in api.versions:
+            client_id, request = reader.read(api.key, exchange.version)
+        else:  # The client then asks again in a version that is listed.
+            client_id, request, exchange.version = "", Request(is_too_new=True), 0
+        exchange.memory.resize(size + (items_max - reader.items_left + 4) * _ITEM_BYTES)
+        if api.key != PRODUCE and self._responses:
+            await asyncio.wait([self._responses[-1]])
+        call = Call(self._session, exchange.version, client_id, api.retriable)
+        previous = self._responses[-1] if self._responses else None
+        task = asyncio.create_task(self._respond(exchange, call, request, previous))
+        self._responses.append(task)
+
+        def finish(_: object) -> None:
+            self._responses.remove(task)
+            exchange.memory.resize(0)
+            call.memory.resize(0)
+
+        task.add_done_callback(finish)
+
+    async def _respond(
+        self, exchange: _Exchange, call: Call, request: Request, previous: asyncio.Task[None] | None
+    ) -> None:
+        with self._closing_on_error():
+            response = await _handle(exchange.api, call, request)
+            if previous is not None and not previous.done():
+                await asyncio.wait([previous])
+            await self._send(exchange, call, response)
+
+    async def _send(self, exchange: _Exchange, call: Call, response: Response | None) -> None:
+        api, size = exchange.api, 0
+        if response is not None:
+            response = {**response, "throttle_time": call.throttle_ms}
+            pieces = codec.encode(api.key, exchange.version, exchange.correlation_id, response)
+            call.memory.resize(size := sum(map(len, pieces)))
+            self._write_deadline_s = monotonic() + self._stall_s
+            await self.write(pieces)
+            self._write_deadline_s = math.inf
+        self._broker.metrics.observe(
+            api.name,
+            call.code.name.upper() if call.code else OK,
+            None if api.waits else monotonic() - exchange.started_s,
+            is_fault=call.is_fault,
+            tenant=call.tenant,
+            received_bytes=exchange.size,
+            sent_bytes=size,
+        )
+
+
+async def _handle(api: Api, call: Call, request: Request) -> Response | None:
+    if hasattr(request, "is_too_new"):
+        return {**await api_versions(call, request), "error_code": ErrorCode.unsupported_version}
+    if not api.is_open and api.key != PRODUCE:  # Batches must reach the flusher in order.
+        await call.memory.take(0)
+    try:
+        return await api.handler(call, request)
+    except FAILURES as error:
+        if not api.has_error_code:
+            raise
+        return call.failed(error)

@@ -1,0 +1,170 @@
+"""A bounded cache of clients, one for each key that callers present."""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from threading import Event, Lock, Thread
+
+from holdfast import Cluster
+from holdfast.errors import HoldfastError, Unauthenticated
+from holdfast_gateways.runtime.claims import is_well_formed, loggable_tenant, with_loggable_id
+from holdfast_gateways.runtime.client import Client
+from holdfast_kvstore.objects.access import ANY_TENANT
+
+IDLE_S_MAX = 300.0
+"""A client that no call has used for this long is closed."""
+_SWEEP_S = 5.0
+
+
+@dataclass(eq=False, slots=True)
+class _Entry:
+    name: tuple[str, str] = field(repr=False)
+    """The tenant and the key."""
+    client: Client
+    users: int = 0
+    used_at_s: float = 0.0
+
+
+class ClientCache:
+    """Keeps up to `clients_max` clients, plus those that calls are using. Thread-safe.
+
+    A client is never closed while a call uses it. A key that fails to authenticate is not kept,
+    and displaces no other.
+
+    Args:
+        connect: Returns a cluster object that has not connected yet, for a tenant and a key.
+        clients_max: The capacity. The least recently used client is closed first.
+        monotonic_s: The clock.
+    """
+
+    def __init__(
+        self,
+        connect: Callable[[str, str], Cluster],
+        clients_max: int,
+        monotonic_s: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._connect = connect
+        self._clients_max = clients_max
+        self._monotonic_s = monotonic_s
+        self._lock = Lock()
+        self._entries: OrderedDict[tuple[str, str], _Entry] = OrderedDict()
+        """The clients that have authenticated, the least recently used one first."""
+        self._connecting: dict[tuple[str, str], _Entry] = {}
+        self._closed = Event()
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    @contextmanager
+    def lease(self, tenant: str, key: str) -> Iterator[Client]:
+        """Yields the authenticated client of a key. An empty `tenant` is found by the key.
+
+        Raises Unauthenticated, InvalidArgument, and the errors of connecting to the cluster.
+        """
+        if not is_well_formed(key):
+            raise Unauthenticated(
+                "the bearer token is malformed: pass a tenant's API key or an access key's token"
+            )
+        name = "" if tenant == ANY_TENANT else tenant
+        is_quotable = loggable_tenant(tenant) == name
+        entry = self._acquire((name, with_loggable_id(key)))
+        try:
+            self._authenticate(entry)
+            yield entry.client
+        except Unauthenticated:
+            self._forget(entry)
+            if is_quotable:
+                raise
+            raise Unauthenticated(
+                "the key is not valid, or does not belong to the tenant that was named"
+            ) from None
+        finally:
+            self._release(entry)
+
+    def sweep(self) -> None:
+        """Closes the clients that have been idle for long, and those whose keys were revoked."""
+        oldest_s = self._monotonic_s() - IDLE_S_MAX
+        self._close_unused(lambda entry: entry.used_at_s < oldest_s or _has_failed(entry))
+
+    def sweep_in_background(self) -> None:
+        """Calls `sweep` every few seconds until `close`."""
+
+        def run() -> None:
+            while not self._closed.wait(_SWEEP_S):
+                self.sweep()
+
+        Thread(target=run, name="gateway-sweeper", daemon=True).start()
+
+    def close(self) -> None:
+        """Closes every client: at once, or when its last call ends."""
+        self._closed.set()
+        with self._lock:
+            self._clients_max = 0
+        self._close_unused(lambda entry: True)
+
+    def _acquire(self, name: tuple[str, str]) -> _Entry:
+        with self._lock:
+            entry = self._entries.get(name) or self._connecting.get(name)
+            if entry is None:
+                client = Client(self._connect(*name), self._monotonic_s)
+                entry = self._connecting[name] = _Entry(name, client)
+            entry.users += 1
+            return entry
+
+    def _authenticate(self, entry: _Entry) -> None:
+        try:
+            _ = entry.client.cluster.tenant  # It connects, or raises what has ended the connection.
+        except HoldfastError:
+            self._forget(entry)
+            raise
+        with self._lock:
+            if self._connecting.get(entry.name) is entry:
+                self._entries[entry.name] = self._connecting.pop(entry.name)
+
+    def _forget(self, entry: _Entry) -> None:
+        with self._lock:
+            if self._entries.get(entry.name) is entry:
+                del self._entries[entry.name]
+
+    def _release(self, entry: _Entry) -> None:
+        with self._lock:
+            entry.users -= 1
+            entry.used_at_s = self._monotonic_s()
+            is_kept = self._entries.get(entry.name) is entry
+            is_last = not entry.users
+            if is_kept:
+                self._entries.move_to_end(entry.name)
+            elif is_last and self._connecting.get(entry.name) is entry:
+                del self._connecting[entry.name]
+        if is_last and not is_kept:
+            _close(entry)
+        if len(self._entries) > self._clients_max:
+            self._close_unused(lambda _: len(self._entries) > self._clients_max)
+
+    def _close_unused(self, is_due: Callable[[_Entry], bool]) -> None:
+        with self._lock:
+            due = [
+                self._entries.pop(entry.name)
+                for entry in list(self._entries.values())
+                if not entry.users and is_due(entry)
+            ]
+        for entry in due:
+            _close(entry)
+
+
+def _has_failed(entry: _Entry) -> bool:
+    """Sends nothing: a connected client learns of a revocation when it renews its tickets."""
+    try:
+        _ = entry.client.cluster.tenant
+    except HoldfastError:
+        return True
+    return False
+
+
+def _close(entry: _Entry) -> None:
+    with suppress(HoldfastError):
+        entry.client.cluster.close()

@@ -1,0 +1,157 @@
+"""The Prometheus metrics of a gateway or a mount."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from threading import Lock
+
+import structlog
+from prometheus_client.metrics_core import Metric as Family
+from prometheus_client.registry import Collector
+
+from holdfast.errors import (
+    Busy,
+    ConfigInvalid,
+    Corrupt,
+    DeadlineExceeded,
+    HoldfastError,
+    Internal,
+    OutcomeUnknown,
+    Unavailable,
+)
+from holdfast_kvstore.runtime.metrics import Metric, families
+from holdfast_kvstore.runtime.metrics_server import MetricsServer, is_private
+from holdfast_kvstore.runtime.request_metrics import OTHER, RequestMetrics
+
+PREFIX = "holdfast_gateway_"
+_PER_TENANT = (
+    Metric("tenant_requests", "counter", "Authenticated requests", ("gateway", "tenant")),
+    Metric("tenant_received_bytes", "counter", "Bytes received in them", ("gateway", "tenant")),
+    Metric("tenant_sent_bytes", "counter", "Bytes sent in response", ("gateway", "tenant")),
+)
+METRICS = (
+    Metric("info", "gauge", "Always 1", ("gateway",)),
+    Metric(
+        "requests",
+        "counter",
+        "Finished requests, with the code `ok` or the protocol's name of the error",
+        ("gateway", "operation", "code"),
+    ),
+    Metric(
+        "request_duration_seconds",
+        "histogram",
+        "Time from the arrival of a request to the end of its response",
+        ("gateway", "operation"),
+    ),
+    Metric(
+        "faults", "counter", "Requests that failed through no fault of the caller", ("gateway",)
+    ),
+    *_PER_TENANT,
+)
+"""Every metric of a gateway."""
+TENANTS_MAX = 256
+"""Tenants with series of their own. Later ones are counted together."""
+_LOG = structlog.get_logger("gateway")
+
+
+def is_fault(error: HoldfastError) -> bool:
+    """Whether the gateway or the cluster is to blame for an error, and not the caller."""
+    if isinstance(error, Busy):
+        return False
+    return isinstance(error, Corrupt | DeadlineExceeded | Internal | OutcomeUnknown | Unavailable)
+
+
+@dataclass(frozen=True, slots=True)
+class MetricsEndpoint:
+    """Where metrics are served. Raises ConfigInvalid for an open address beyond loopback."""
+
+    listen: str | None = None
+    """`host:port`; None serves no metrics."""
+    token: str | None = None
+    """ "file:PATH" or "env:NAME" of the bearer token that a scrape must present."""
+
+    def __post_init__(self) -> None:
+        if self.listen is None:
+            if self.token is not None:
+                raise ConfigInvalid("--metrics-token needs --metrics-listen")
+            return
+        try:
+            is_allowed = is_private(self.listen, self.token)
+        except ValueError as error:
+            raise ConfigInvalid(f"the metrics address {error}") from None
+        if not is_allowed:
+            raise ConfigInvalid(
+                f"other machines can reach the metrics address {self.listen}: pass "
+                "--metrics-token, or listen on 127.0.0.1"
+            )
+
+
+class GatewayMetrics(Collector):
+    """Records the requests of the gateway `name`, and serves the metrics. Thread-safe."""
+
+    def __init__(self, name: str, endpoint: MetricsEndpoint) -> None:
+        self._name = name
+        self._endpoint = endpoint
+        self._requests = RequestMetrics(name)
+        self._lock = Lock()
+        self._faults = 0
+        self._tenants: dict[str, list[int]] = {}
+        """The values of `_PER_TENANT`."""
+        self._server: MetricsServer | None = None
+
+    def observe(
+        self,
+        operation: str,
+        code: str,
+        seconds: float | None,
+        *,
+        is_fault: bool = False,
+        tenant: str = "",
+        received_bytes: int = 0,
+        sent_bytes: int = 0,
+    ) -> None:
+        """Records a finished request.
+
+        Args:
+            operation: Its name in the protocol, never text that the caller chose.
+            code: "ok", or the protocol's name of the error.
+            seconds: Its duration; None if it lasts as long as the caller likes.
+            is_fault: Whether the gateway or the cluster is to blame for the error.
+            tenant: The authenticated tenant, if any.
+            received_bytes: The size of the request.
+            sent_bytes: The size of the response.
+        """
+        self._requests.observe(operation, code, seconds)
+        with self._lock:
+            self._faults += is_fault
+            if not tenant:
+                return
+            if tenant not in self._tenants and len(self._tenants) >= TENANTS_MAX:
+                tenant = OTHER
+            counts = self._tenants.setdefault(tenant, [0, 0, 0])
+            counts[0] += 1
+            counts[1] += received_bytes
+            counts[2] += sent_bytes
+
+    def collect(self) -> Iterable[Family]:
+        """Returns the samples of one scrape."""
+        values = self._requests.values()
+        with self._lock:
+            values |= {"info": {(self._name,): 1}, "faults": {(self._name,): self._faults}}
+            for index, metric in enumerate(_PER_TENANT):
+                values[metric.name] = {
+                    (self._name, tenant): counts[index] for tenant, counts in self._tenants.items()
+                }
+        return families(PREFIX, METRICS, values)
+
+    def start(self) -> None:
+        """Serves the metrics if they have an address. Raises ConfigInvalid, FailedPrecondition."""
+        if self._endpoint.listen is not None:
+            self._server = MetricsServer(self._endpoint.listen, self, token=self._endpoint.token)
+            _LOG.info("serving metrics", gateway=self._name, listen=self._server.address)
+
+    def stop(self) -> None:
+        """Stops serving the metrics."""
+        if self._server is not None:
+            self._server.close()

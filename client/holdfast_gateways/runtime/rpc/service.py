@@ -1,0 +1,60 @@
+"""Describes a gRPC service, and what its methods get besides their requests."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from threading import Event
+from typing import Any
+
+import grpc
+from google.protobuf.descriptor import ServiceDescriptor
+
+from holdfast.errors import Closed, Unavailable
+from holdfast_gateways.runtime.client import Client
+from holdfast_kvstore.security.bearer import bearer_token
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """One authenticated call."""
+
+    client: Client
+    context: grpc.ServicerContext
+    stopping: Event
+    key: str = field(repr=False)
+
+    def check_active(self) -> None:
+        """Raises Closed if the call was cancelled, so that long work for it ends."""
+        if not self.context.is_active():
+            raise Closed("the call was cancelled")
+
+    def pause(self, seconds: float) -> None:
+        """Waits in a call that has no end of its own. Raises Unavailable if the gateway stops."""
+        if self.stopping.wait(seconds):
+            raise Unavailable("the gateway is stopping: call again, at this one or another")
+        self.check_active()
+
+
+Methods = dict[str, Callable[[Call, Any], Any]]
+"""Functions by the name of their method. Where the contract has a stream, they take or return an
+iterator of messages. A reply may be serialized already."""
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    """What one gateway serves."""
+
+    protocol: str
+    """The gateway's name in metrics and audit records."""
+    name: str
+    """The service's name on the wire."""
+    contract: ServiceDescriptor
+    methods: Methods
+    message_bytes_max: int
+    untimed: tuple[str, ...] = ()
+    """The methods that last as long as the caller likes."""
+    key_of: Callable[[object], str | None] = bearer_token
+    """Returns the key in an `authorization` header."""
+    is_raw: bool = False
+    """Whether every method takes an iterator of serialized requests, to read when it has room."""

@@ -1,0 +1,199 @@
+"""Accepts connections, and serves them on an event loop in a thread of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from threading import Thread
+from time import monotonic
+from typing import Protocol, cast
+
+import structlog
+import uvloop
+
+from holdfast.errors import Unavailable
+from holdfast_gateways.runtime.config import Listener
+from holdfast_kvstore.security.tls_files import server_context
+from holdfast_kvstore.settings.addresses import split_address
+
+_BACKLOG = 1024
+_HANDSHAKE_S_MAX = 10.0
+_PAUSE_S = 0.05
+_LOG = structlog.get_logger("gateway")
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionLimits:
+    """What clients can hold, and for how long."""
+
+    connections_max: int = 1024
+    """At the limit, a new connection replaces the one that was idle longest, or waits for one."""
+    stall_s: float = 60.0
+    """How long a client may be idle, take for a request's head, or make no progress on a body."""
+    grace_s: float = 5.0
+    """How long requests in progress may continue after `stop`."""
+
+
+class Connection(Protocol):
+    """What the server needs of a connection, which is also an asyncio protocol."""
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it may be closed to make room for another."""
+
+    @property
+    def deadline_s(self) -> float:
+        """Of the idle connections, the one with the earliest deadline is closed first."""
+
+    async def serve(self) -> None:
+        """Handles requests until the connection ends."""
+
+    def check_deadline(self, now_s: float) -> None:
+        """Closes the connection if the client has kept it waiting for too long."""
+
+    def stop(self) -> None:
+        """Closes the connection after the requests in progress."""
+
+    def abort(self) -> None:
+        """Closes the connection at once."""
+
+
+class SocketServer:
+    """Raises ConfigInvalid for the listener's TLS files.
+
+    Args:
+        listener: Where to listen.
+        connect: Returns the connection for a peer's `host:port`.
+        limits: What clients can hold.
+        alpn: The protocols that TLS negotiates, if any.
+    """
+
+    def __init__(
+        self,
+        listener: Listener,
+        connect: Callable[[str], Connection],
+        limits: ConnectionLimits,
+        alpn: tuple[str, ...] = (),
+    ) -> None:
+        self._listener = listener
+        self._connect = connect
+        self._limits = limits
+        self._tls = listener.follow_key_pair(partial(server_context, alpn))
+        self._tasks: set[asyncio.Task[None]] = set()
+        """One for each socket, including those in a TLS handshake."""
+        self._connections: set[Connection] = set()
+        self._stopping = asyncio.Event()
+        self._loop: asyncio.AbstractEventLoop
+        self._thread: Thread
+
+    @property
+    def connections(self) -> int:
+        """The number of open connections."""
+        return len(self._tasks)
+
+    def start(self) -> str:
+        """Starts to serve, and returns the address. Raises Unavailable if it cannot listen."""
+        address = self._listener.address
+        host, port = split_address(address)
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        try:
+            listening = socket.create_server((host, port), family=family, backlog=_BACKLOG)
+        except OSError as error:
+            raise Unavailable(f"cannot listen on {address}: {error.strerror}") from None
+        listening.setblocking(False)
+        self._loop = uvloop.new_event_loop()
+        self._thread = Thread(target=self._run, args=(listening,), name="gateway-loop", daemon=True)
+        self._thread.start()
+        return f"{address.rpartition(':')[0]}:{listening.getsockname()[1]}"
+
+    def stop(self) -> None:
+        """Refuses new requests, and cancels those that outlast the grace period."""
+        if self._thread.is_alive():
+            self._loop.call_soon_threadsafe(self._stopping.set)
+            self._thread.join()
+
+    def _run(self, listening: socket.socket) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            runner.run(self._serve(listening))
+
+    async def _serve(self, listening: socket.socket) -> None:
+        watching = asyncio.create_task(self._watch_deadlines())
+        with listening:
+            accepting = asyncio.create_task(self._accept(listening))
+            await self._stopping.wait()
+            accepting.cancel()
+            await asyncio.wait([accepting])
+        for connection in list(self._connections):
+            connection.stop()
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=self._limits.grace_s)
+        watching.cancel()  # The runner cancels the remaining connections.
+
+    async def _accept(self, listening: socket.socket) -> None:
+        while True:
+            await self._wait_for_client(listening)
+            try:
+                accepted, address = listening.accept()
+            except BlockingIOError:
+                continue
+            except OSError as error:
+                _LOG.warning("cannot accept a connection", reason=error.strerror)
+                await asyncio.sleep(1)
+                continue
+            with contextlib.ExitStack() as cleanup:
+                cleanup.enter_context(accepted)
+                await self._make_room()
+                cleanup.pop_all()
+            task = asyncio.create_task(self._serve_one(accepted, f"{address[0]}:{address[1]}"))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    async def _wait_for_client(self, listening: socket.socket) -> None:
+        """A cancelled `sock_accept` can drop a socket that it has accepted, without closing it."""
+        readable = asyncio.Event()
+        self._loop.add_reader(listening.fileno(), readable.set)
+        try:
+            await readable.wait()
+        finally:
+            self._loop.remove_reader(listening.fileno())
+
+    async def _make_room(self) -> None:
+        while len(self._tasks) >= self._limits.connections_max:
+            if idle := [each for each in self._connections if each.is_idle]:
+                oldest = min(idle, key=lambda each: each.deadline_s)
+                self._connections.remove(oldest)
+                oldest.abort()
+                return
+            await asyncio.wait(self._tasks, timeout=_PAUSE_S, return_when=asyncio.FIRST_COMPLETED)
+
+    async def _serve_one(self, accepted: socket.socket, peer: str) -> None:
+        stall_s = self._limits.stall_s
+        connection = self._connect(peer)
+        protocol = cast("asyncio.Protocol", connection)
+        handshake_s = None if self._tls is None else min(stall_s, _HANDSHAKE_S_MAX)
+        context = None if self._tls is None else self._tls.current()
+        try:
+            accepted.setblocking(False)
+            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            await self._loop.connect_accepted_socket(
+                lambda: protocol, accepted, ssl=context, ssl_handshake_timeout=handshake_s
+            )
+        except OSError:  # The handshake failed, or the client has gone.
+            accepted.close()
+            return
+        self._connections.add(connection)
+        try:
+            await connection.serve()
+        finally:
+            self._connections.discard(connection)
+
+    async def _watch_deadlines(self) -> None:
+        while True:
+            await asyncio.sleep(min(1.0, self._limits.stall_s / 4))
+            now_s = monotonic()
+            for connection in list(self._connections):
+                connection.check_deadline(now_s)

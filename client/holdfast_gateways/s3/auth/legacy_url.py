@@ -1,0 +1,61 @@
+"""Presigned URLs of Signature Version 2, which boto3 still makes by default.
+
+Version 2 does not sign the host or most query parameters. So that a URL permits only the request
+that it was made for, it is accepted only for an object, and with parameters that it signs.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+
+from holdfast_gateways.s3.auth.sigv4 import check_life, mismatch
+from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_gateways.s3.protocol.request import Request, whole_number
+
+PARAMETERS = ("AWSAccessKeyId", "Expires", "Signature")
+SIGNED_HEADERS = ("content-md5", "content-type")
+_SIGNED_PARAMETERS = ("partNumber", "tagging", "uploadId", "uploads", "versionId")
+
+
+def refusal(what: str) -> S3Error:
+    """Returns the error for a use of Signature Version 2 that is not supported."""
+    return S3Error(
+        "InvalidRequest",
+        f"Signature Version 2 is not supported {what}: use AWS4-HMAC-SHA256, in boto3 with "
+        "Config(signature_version='s3v4')",
+    )
+
+
+class LegacyUrlSignature:
+    """Implements `Signature`. Raises S3Error."""
+
+    is_presigned = True
+
+    def __init__(self, request: Request, method: str, now_s: float) -> None:
+        self.key_id, expires, self._signature = (request.query.get(it, "") for it in PARAMETERS)
+        expires_at_s = whole_number("Expires", expires)
+        check_life(expires_at_s, expires_at_s - now_s, now_s)
+        if not request.key:
+            raise refusal("for operations on buckets")
+        headers, parameters = dict(request.headers), []
+        for name, value in sorted(request.query.items()):
+            if name in SIGNED_HEADERS or name.lower().startswith("x-amz-"):
+                headers.setdefault(name.lower(), value.encode().decode("latin-1"))
+            elif name in _SIGNED_PARAMETERS or name.startswith("response-"):
+                if "&" in value:  # It could be split into parameters with the same signature.
+                    raise refusal(f"with an ampersand in {name}")
+                parameters.append(f"{name}={value}" if value else name)
+            elif name not in PARAMETERS:
+                raise refusal(f"with the parameter {name}")
+        path = f"/{request.bucket}" * request.is_virtual_host + request.exchange.path
+        lines = [method, *(headers.get(name, "") for name in SIGNED_HEADERS), expires]
+        lines += [f"{it}:{headers[it]}" for it in sorted(headers) if it.startswith("x-amz-")]
+        query = "?" + "&".join(parameters) if parameters else ""
+        self._text = "\n".join([*lines, path]).encode("latin-1") + query.encode()
+
+    def verify(self, secret: str) -> None:
+        """Raises S3Error unless the URL was signed with `secret`."""
+        expected = base64.b64encode(hmac.digest(secret.encode(), self._text, "sha1"))
+        if not hmac.compare_digest(expected, self._signature.encode()):
+            raise mismatch("URL")

@@ -1,0 +1,117 @@
+"""Creates, describes and deletes buckets, and sets their versioning."""
+
+from __future__ import annotations
+
+import re
+from typing import Literal
+
+from holdfast_gateways.runtime.dates import iso_date
+from holdfast_gateways.runtime.http import Response
+from holdfast_gateways.s3.auth import public_access
+from holdfast_gateways.s3.call import Call
+from holdfast_gateways.s3.config import DEFAULT_REGION
+from holdfast_gateways.s3.protocol import xml_reader
+from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
+from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
+from holdfast_gateways.s3.routing import operation
+
+_NEW_NAME = re.compile(
+    r"(?!.*(\.\.|\.-|-\.))(?!([0-9]+\.){3}[0-9]+$)[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]"
+)
+_CONFIGURATION_BYTES_MAX = 64 << 10
+_VERSIONING: dict[str | None, Literal["enabled", "suspended"]] = {
+    "Enabled": "enabled",
+    "Suspended": "suspended",
+}
+
+
+@operation("ListBuckets", "GET /", ["prefix", "max-buckets", "continuation-token", "bucket-region"])
+async def list_buckets(call: Call) -> Response:
+    """Lists the volumes that the key covers."""
+    prefix, after = call.query.get("prefix"), call.query.get("continuation-token", "")
+    volumes = await call.on_client(lambda client: client.cluster.describe_volumes())
+    if (limit := call.request.integer("max-buckets", len(volumes) + 1)) < 1:
+        raise S3Error("InvalidArgument", "max-buckets must be at least 1")
+    if call.query.get("bucket-region", call.region) != call.region:
+        volumes = []
+    found = [it for it in volumes if it.name.startswith(prefix or "") and it.name > after]
+    buckets = [
+        element(
+            "Bucket",
+            fields(Name=it.name, CreationDate=iso_date(it.created_at_ms // 1000)),
+            fields(BucketRegion=call.region),
+        )
+        for it in found[:limit]
+    ]
+    token = found[limit - 1].name if len(found) > limit else None
+    rest = fields(ContinuationToken=token, Prefix=prefix)
+    return document("ListAllMyBucketsResult", call.owner(), element("Buckets", *buckets), rest)
+
+
+@operation(
+    "CreateBucket",
+    "PUT /bucket",
+    headers=["x-amz-acl", "x-amz-bucket-object-lock-enabled", "x-amz-object-ownership"],
+)
+async def create_bucket(call: Call) -> Response:
+    """As in S3's first region, creating one's own bucket again changes only its ACL."""
+    if not _NEW_NAME.fullmatch(call.bucket):
+        raise S3Error(
+            "InvalidBucketName",
+            "the name of a new bucket has 3 to 63 lower-case letters, digits, dots and hyphens, "
+            "and is a valid host name other than an IP address",
+        )
+    if data := await call.body.read_all(_CONFIGURATION_BYTES_MAX):
+        root = xml_reader.parse(data, "CreateBucketConfiguration").allow("LocationConstraint")
+        if root.text_of("LocationConstraint") not in (None, "", call.region):
+            raise S3Error("InvalidLocationConstraint", f"this gateway's region is {call.region}")
+    acl = public_access.requested(call)
+    await call.on_client(
+        lambda it: it.volumes.keep(call.bucket, it.cluster.volume(call.bucket, create=True))
+    )
+    if "x-amz-acl" in call.headers:
+        await call.set_property(public_access.ACL, acl)
+    return Response(200, {"Location": f"/{call.bucket}"})
+
+
+@operation("HeadBucket", "HEAD /bucket")
+async def head_bucket(call: Call) -> Response:
+    """Succeeds if the bucket exists, and the key covers it."""
+    await call.on_volume(lambda volume: volume.info())
+    return Response(200, {"x-amz-bucket-region": call.region})
+
+
+@operation("DeleteBucket", "DELETE /bucket")
+async def delete_bucket(call: Call) -> Response:
+    """Deletes a volume without files, versions and snapshots."""
+    if "@" in call.bucket:
+        raise S3Error("InvalidRequest", "a snapshot is deleted with `holdfast volume delete`")
+    await call.on_client(lambda client: client.cluster.delete_volume(call.bucket))
+    return Response(204)
+
+
+@operation("GetBucketLocation", "GET /bucket location")
+async def get_bucket_location(call: Call) -> Response:
+    """As in S3, the first region has an empty name here."""
+    await call.on_volume(lambda volume: volume.info())
+    return document("LocationConstraint", "" if call.region == DEFAULT_REGION else call.region)
+
+
+@operation("GetBucketVersioning", "GET /bucket versioning")
+async def get_bucket_versioning(call: Call) -> Response:
+    """There is no status until versioning has been set."""
+    state = (await call.on_volume(lambda volume: volume.objects.settings())).versioning
+    status = None if state == "off" else state.title()
+    return document("VersioningConfiguration", fields(Status=status))
+
+
+@operation("PutBucketVersioning", "PUT /bucket versioning")
+async def put_bucket_versioning(call: Call) -> Response:
+    """Versioning applies to the changes of every protocol."""
+    root = (await call.xml("VersioningConfiguration")).allow("Status", "MfaDelete")
+    if root.text_of("MfaDelete") not in (None, "Disabled"):
+        raise not_implemented("MFA delete")
+    if (state := _VERSIONING.get(root.text_of("Status"))) is None:
+        raise xml_reader.malformed("Status must be Enabled or Suspended")
+    await call.on_volume(lambda volume: volume.objects.configure(versioning=state))
+    return Response()

@@ -1,0 +1,114 @@
+"""Declares operations, and finds the one that a request asks for.
+
+Whatever a request says beyond the declaration is refused, so that nothing is silently ignored.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+
+from holdfast_gateways.runtime.http import Response
+from holdfast_gateways.s3.auth import public_access
+from holdfast_gateways.s3.call import Call
+from holdfast_gateways.s3.payload import body, checksums
+from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
+from holdfast_gateways.s3.protocol.request import Request
+
+Handler = Callable[[Call], Awaitable[Response]]
+METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE")
+_STANDARD_HEADERS = frozenset(
+    ["if-match", "if-modified-since", "if-none-match", "if-unmodified-since", "content-range"]
+)
+"""HTTP's own headers that would change what an operation does. Others are for the transport."""
+_ALWAYS = (
+    "x-amz-api-version",
+    "x-amz-content-sha256",
+    "x-amz-date",
+    "x-amz-expected-bucket-owner",
+    "x-amz-request-payer",  # It consents to charges, and there are none.
+    "x-amz-te",  # It offers a transfer encoding.
+    "x-amz-user-agent",
+)
+_VALUES = {
+    "x-amz-acl": (*public_access.PRIVATE, *public_access.PUBLIC),
+    "x-amz-bucket-object-lock-enabled": ("false",),
+    "x-amz-object-ownership": ("BucketOwnerEnforced",),
+    "x-amz-storage-class": ("STANDARD",),
+}
+"""Headers that are supported only with these values."""
+METADATA_PREFIX = "x-amz-meta-"
+"""Among an operation's headers, it stands for all that start with it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Operation:
+    """One operation of S3's API."""
+
+    name: str
+    route: str
+    selectors: frozenset[str]
+    parameters: frozenset[str]
+    headers: frozenset[str]
+    handler: Handler
+
+    def check(self, request: Request) -> None:
+        """Raises NotImplemented for a parameter or header that the operation does not support."""
+        for name in request.query.keys() - self.parameters:
+            raise not_implemented(f"the parameter {name} in {request.method} requests like this")
+        for name, value in request.headers.items():
+            if name in self.headers:
+                if name in _VALUES and value.lower() not in map(str.lower, _VALUES[name]):
+                    raise not_implemented(f"{name}: {value}, only {', '.join(_VALUES[name])}")
+            elif name.startswith(METADATA_PREFIX) and METADATA_PREFIX in self.headers:
+                continue
+            elif name.startswith("x-amz-") or name in _STANDARD_HEADERS:
+                raise not_implemented(f"the header {name} in {self.name}")
+
+
+def operation(
+    name: str, route: str, parameters: Iterable[str] = (), headers: Iterable[str] = ()
+) -> Callable[[Handler], Operation]:
+    """Declares the handler of an operation.
+
+    Args:
+        name: As in S3's API reference.
+        route: The method; "/", "/bucket" or "/bucket/key"; and the query parameters and headers
+            that tell the operation from others there. An example is "GET /bucket/key uploadId".
+        parameters: Further query parameters that it supports.
+        headers: Further headers that it supports. PUT and POST support those of a body.
+    """
+    method, target, *selectors = route.split()
+    # The AWS SDK for Java sends the checksum of a GET's empty body.
+    of_body = body.HEADERS if method in ("PUT", "POST") else checksums.BY_HEADER
+    return lambda handler: Operation(
+        name,
+        f"{method} {target}",
+        frozenset(selectors),
+        frozenset([*selectors, *parameters, "x-id"]),
+        frozenset([*selectors, *headers, *of_body, *_ALWAYS]),
+        handler,
+    )
+
+
+class Router:
+    """The operation with the most selectors that a request has wins."""
+
+    def __init__(self, operations: Iterable[Operation]) -> None:
+        self._routes: dict[str, list[Operation]] = defaultdict(list)
+        for each in sorted(operations, key=lambda each: -len(each.selectors)):
+            self._routes[each.route].append(each)
+
+    def find(self, request: Request) -> Operation:
+        """Returns the request's operation. Raises NotImplemented and MethodNotAllowed."""
+        if request.method not in METHODS:
+            raise S3Error("MethodNotAllowed", f"S3 has no operation with {request.method}")
+        target = "/bucket/key" if request.key else "/bucket" if request.bucket else "/"
+        given = set(request.query)
+        if "x-amz-copy-source" in request.headers:
+            given.add("x-amz-copy-source")
+        for each in self._routes.get(f"{request.method} {target}", ()):
+            if each.selectors <= given:
+                return each
+        raise not_implemented(f"{request.method} {target}?{'&'.join(request.query)}".rstrip("?"))

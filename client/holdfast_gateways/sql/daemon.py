@@ -1,0 +1,176 @@
+"""Assembles the SQL gateway, which authenticates Flight calls and passes them to workers."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from google.protobuf.message import Message
+
+from holdfast.errors import InvalidArgument, PermissionDenied
+from holdfast_gateways.runtime import process
+from holdfast_gateways.runtime.call_slots import CallSlots
+from holdfast_gateways.runtime.config import GatewayConfig, check_advertised
+from holdfast_gateways.runtime.refusals import Refusal
+from holdfast_gateways.runtime.rpc.requests import parsed
+from holdfast_gateways.runtime.rpc.server import RpcServer
+from holdfast_gateways.runtime.rpc.service import Call, Methods, Service
+from holdfast_gateways.sql.announcer import Announcer
+from holdfast_gateways.sql.pool import WorkerPool
+from holdfast_gateways.sql.protocol import Job, QueryLimits
+from holdfast_gateways.sql.relays import Relays
+from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
+from holdfast_kvstore.objects.access import split_token, token_of
+from holdfast_kvstore.security.audit import host_of_peer
+from holdfast_kvstore.security.bearer import AUTHORIZATION, bearer_token
+from holdfast_kvstore.sql import flight
+from holdfast_proto import flight_pb2 as pb
+
+_CONTRACT = pb.DESCRIPTOR.services_by_name["FlightService"]
+_MESSAGE_BYTES_MAX = 64 << 20
+"""A request is read only when its call has a worker, unless it is an action."""
+_ACTIONS_MAX = 8
+"""That are being read, or are large and wait for a worker."""
+_SMALL_ACTION_BYTES = 1 << 20
+_ACTION_WAIT_S = 30.0
+
+
+class SqlGateway:
+    """A Flight SQL server. Raises ConfigInvalid.
+
+    Args:
+        config: The settings that all gateways have.
+        limits: What queries may use.
+        advertise: The `host:port` at which clients reach it; by default the listen address.
+        maintenance: What the maintenance of tables may use; by default a query's memory.
+    """
+
+    def __init__(
+        self,
+        config: GatewayConfig,
+        limits: QueryLimits,
+        advertise: str = "",
+        maintenance: MaintenanceLimits | None = None,
+    ) -> None:
+        check_advertised("sql", config, advertise)
+        self._advertise, self._has_tls = advertise, config.listener.certificate is not None
+        methods: Methods = {
+            "Handshake": _handshake,
+            "GetFlightInfo": partial(self._reply, "GetFlightInfo"),
+            "GetSchema": partial(self._reply, "GetSchema"),
+            "DoGet": lambda call, bodies: self._replies("DoGet", call, _single(bodies)),
+            "DoPut": partial(self._replies, "DoPut"),
+            "DoAction": self._act,
+        }
+        service = Service(
+            "sql",
+            flight.SERVICE,
+            _CONTRACT,
+            methods,
+            _MESSAGE_BYTES_MAX,
+            key_of=_key_of,
+            is_raw=True,
+        )
+        self._server = RpcServer(config, service)
+        maintenance = maintenance or MaintenanceLimits(memory_bytes=limits.memory_bytes)
+        self._maintainer = Maintainer(self._server.upstream, self._server.metrics, maintenance)
+        self._pool = WorkerPool(self._server.upstream, limits, self._maintainer)
+        self._relays = Relays(self._server.upstream)
+        self._actions = CallSlots(_ACTIONS_MAX)
+        self._announcer: Announcer | None = None
+        self.metrics = self._server.metrics
+
+    def start(self) -> str:
+        """Starts to serve, and returns the address. Raises Unavailable if it cannot listen."""
+        self._pool.start()
+        address = self._server.start()
+        self._maintainer.start()
+        try:
+            self._announcer = Announcer(
+                self._server.upstream, self._advertise or address, self._has_tls
+            )
+        except BaseException:
+            self.stop()
+            raise
+        return address
+
+    def stop(self) -> None:
+        """Refuses new calls, and cancels those that outlast the grace period."""
+        if self._announcer is not None:
+            self._announcer.stop()
+        self._server.stop()
+        self._pool.stop()
+        self._maintainer.stop()
+
+    def _reply(self, method: str, call: Call, bodies: Iterator[bytes]) -> bytes:
+        (reply,) = self._replies(method, call, _single(bodies))
+        return reply
+
+    def _act(self, call: Call, bodies: Iterator[bytes]) -> Iterator[bytes]:
+        with ExitStack() as held:
+            held.enter_context(self._actions.hold(call.client.cluster.tenant, _ACTION_WAIT_S))
+            body = next(_single(bodies))
+            if len(body) <= _SMALL_ACTION_BYTES:
+                held.close()
+            # A handle holds all of a statement's state, so there is nothing to close.
+            if parsed(pb.Action, body).type != "ClosePreparedStatement":
+                yield from self._replies("DoAction", call, iter([body]))
+
+    def _replies(self, method: str, call: Call, bodies: Iterator[bytes]) -> Iterator[bytes]:
+        context, token = call.context, self._server.upstream.token
+        headers = {name: str(value) for name, value in context.invocation_metadata()}
+        job = Job(
+            method,
+            call.client.cluster.tenant,
+            call.key,
+            self._relays.client_of(headers, host_of_peer(context.peer())),
+            headers.get(flight.VOLUME_HEADER, ""),
+            headers.get(flight.NAMESPACE_HEADER, "default"),
+            token() if token else "",
+            "grpc-java" in headers.get("user-agent", ""),
+            flight.NO_SCHEMA_HEADER not in headers,
+        )
+        try:
+            scanned_bytes = yield from self._pool.run(job, bodies, context.is_active)
+        except PermissionDenied as error:
+            if action := error.details.get("refused_action"):  # The cluster records the others.
+                key_id, _ = split_token(call.key) or ("", "")
+                refusal = Refusal(job.host, key_id, job.tenant, True, action, error.message)
+                self._server.refusals.add(refusal)
+            raise
+        context.set_trailing_metadata(((flight.SCANNED_TRAILER, str(scanned_bytes)),))
+
+
+def _single(bodies: Iterator[bytes]) -> Iterator[bytes]:
+    if (body := next(bodies, None)) is None:
+        raise InvalidArgument("the call has no request")
+    yield body
+
+
+def _handshake(call: Call, bodies: Iterator[bytes]) -> Iterator[Message]:
+    """Exchanges a user name and password for a bearer token, which is the key itself."""
+    call.context.send_initial_metadata(((AUTHORIZATION, f"Bearer {call.key}"),))
+    yield pb.Empty()
+
+
+def _key_of(header: object) -> str | None:
+    """Also accepts Basic: an access key's id and secret, or any name and a whole key."""
+    scheme, _, encoded = str(header).partition(" ")
+    if scheme.lower() != "basic":
+        return bearer_token(header)
+    try:
+        user, _, password = base64.b64decode(f"{encoded}==").decode().partition(":")
+    except ValueError:
+        return None
+    is_id = user.startswith("HF") and not split_token(password)
+    return token_of(user, password) if is_id else password
+
+
+def serve(
+    config: GatewayConfig, limits: QueryLimits, advertise: str = "", ready_path: Path | None = None
+) -> None:
+    """Runs the gateway until SIGTERM or SIGINT."""
+    process.run("sql", lambda: SqlGateway(config, limits, advertise), ready_path)

@@ -1,0 +1,264 @@
+"""Runs each call in a worker process, which is killed to enforce limits and cancellation.
+
+DataFusion neither counts all its memory nor stops all its work when asked. A worker serves one
+call at a time, and only one tenant in its life. A fork server makes a new one in milliseconds.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, replace
+from itertools import chain
+from multiprocessing.connection import Connection
+from threading import Condition, Event, Lock, Thread
+
+import structlog
+
+from holdfast.errors import Closed, DeadlineExceeded, HoldfastError, Internal, QuotaExceeded
+from holdfast_gateways.runtime.call_slots import CallSlots
+from holdfast_gateways.runtime.config import Upstream
+from holdfast_gateways.runtime.process import (
+    PRELOADED,
+    PROCESSES,
+    private_memory_bytes,
+    start_fork_server,
+)
+from holdfast_gateways.sql import worker_directories
+from holdfast_gateways.sql.protocol import (
+    ATTEMPTS,
+    DONE,
+    MESSAGE,
+    NO_RETRY,
+    RETRY,
+    Job,
+    QueryLimits,
+    receive,
+    send,
+)
+from holdfast_gateways.tables.maintainer import Maintainer
+from holdfast_kvstore.errors import from_wire
+
+PRELOADED.append("holdfast_gateways.sql.worker.main")
+_LOG = structlog.get_logger("gateway")
+_WATCH_S = 0.02
+_SWEEP_S = 2.0
+_EXIT_S = 5.0
+_REUSABLE_PART = 0.7
+"""Of its memory, what a worker may keep between calls: its cache, and what it has freed."""
+_IDLE_S_MAX = 120.0
+_QUEUED_S_MAX = 30.0
+_QUEUE_CHECK_S = 0.1
+_KEPT_BYTES_MAX = 8 << 20
+_MEMORY = {"limit": "memory"}
+
+
+def _work(connection: Connection, upstream: Upstream, limits: QueryLimits) -> None:
+    from holdfast_gateways.sql.worker.main import serve  # The server itself needs no DataFusion.
+
+    serve(connection, upstream, limits)
+
+
+class _Call:
+    """What lasts from one attempt to the next."""
+
+    def __init__(self, requests: Iterator[bytes], is_active: Callable[[], bool]) -> None:
+        self.is_active, self._requests = is_active, requests
+        self.start_s, self.may_retry, self.is_repeatable = 0.0, False, True
+        self._kept: list[bytes] = []
+        self._kept_bytes = 0
+
+    def next_request(self) -> bytes | None:
+        request = next(self._requests, None)
+        self._kept_bytes += len(request or b"")
+        self.is_repeatable &= self._kept_bytes <= _KEPT_BYTES_MAX
+        if request is not None and self.is_repeatable:
+            self._kept.append(request)
+        return request
+
+    def rewind(self) -> bool:
+        """Returns whether the call can start again."""
+        may_retry, self.may_retry = self.may_retry, False
+        self._requests, self._kept, self._kept_bytes = chain(self._kept, self._requests), [], 0
+        return may_retry and self.is_repeatable
+
+
+class _Worker:
+    def __init__(self, tenant: str, upstream: Upstream, limits: QueryLimits) -> None:
+        self.tenant = tenant
+        self.connection, theirs = PROCESSES.Pipe()
+        with theirs:
+            self.process = PROCESSES.Process(
+                target=_work, args=(theirs, upstream, limits), daemon=True
+            )
+            self.process.start()
+        self._inherited_bytes = private_memory_bytes(self.process.pid)
+        self.since_s = time.monotonic()
+        """When it last became idle."""
+        self.killed_for: HoldfastError | None = None
+
+    def memory_bytes(self) -> int:
+        return private_memory_bytes(self.process.pid) - self._inherited_bytes
+
+    def crash(self) -> Internal:
+        """Logs that it has ended by itself, and returns the error for its caller."""
+        self.process.join(1)
+        _LOG.error("a worker ended", tenant=self.tenant, exit_code=self.process.exitcode)
+        return Internal(
+            "the process that ran the statement has ended: an expression may be nested too "
+            "deeply, or the gateway's host may be out of memory"
+        )
+
+    def close(self) -> None:
+        self.process.kill()
+        self.connection.close()
+
+
+class WorkerPool:
+    """Keeps at most `queries_max` busy and as many idle workers. Thread-safe."""
+
+    def __init__(self, upstream: Upstream, limits: QueryLimits, maintainer: Maintainer) -> None:
+        self._upstream = replace(upstream, token=None)
+        self._maintainer = maintainer
+        self._limits = limits
+        self._slots = CallSlots(limits.queries_max)
+        self._changed = Condition()
+        self._starting = Lock()
+        self._idle: list[_Worker] = []
+        self._busy: dict[_Worker, _Call] = {}
+        self._stopping = Event()
+
+    def start(self) -> None:
+        """Starts the fork server and the watchdog."""
+        start_fork_server()
+        Thread(target=self._watch, name="sql-watchdog", daemon=True).start()
+        Thread(target=self._sweep, name="sql-spill-sweeper", daemon=True).start()
+
+    def stop(self) -> None:
+        """Ends the idle workers. Call it when no call is in progress."""
+        self._stopping.set()
+        with self._changed:
+            idle, self._idle = self._idle, []
+        for worker in idle:
+            worker.close()
+            worker.process.join(_EXIT_S)
+        worker_directories.sweep(self._limits.spill_directory)
+
+    def run(
+        self, job: Job, requests: Iterator[bytes], is_active: Callable[[], bool]
+    ) -> Generator[bytes, None, int]:
+        """Yields the replies to a call, and returns the number of bytes scanned."""
+        call = _Call(requests, is_active)
+        while True:
+            try:
+                return (yield from self._attempt(job, call))
+            except QuotaExceeded as error:
+                job = replace(job, attempt=job.attempt + 1)
+                if error.details != _MEMORY or job.attempt == len(ATTEMPTS) or not call.rewind():
+                    raise
+
+    def _attempt(self, job: Job, call: _Call) -> Generator[bytes, None, int]:
+        with self._worker(job, call) as worker:
+            try:
+                send(worker.connection, MESSAGE, json.dumps(asdict(job)).encode())
+                while (frame := receive(worker.connection))[0] != DONE:
+                    if frame[0] in (RETRY, NO_RETRY):
+                        call.may_retry = frame[0] == RETRY
+                    elif frame[0] == MESSAGE:
+                        call.is_repeatable = False
+                        yield frame[1]
+                    elif (request := call.next_request()) is not None:
+                        send(worker.connection, MESSAGE, request)
+                    else:
+                        if not call.is_active():
+                            raise Closed("the call was cancelled")
+                        send(worker.connection, DONE)
+            except (EOFError, OSError):
+                raise worker.killed_for or worker.crash() from None
+        outcome = json.loads(frame[1])
+        for table in outcome["committed"]:
+            self._maintainer.note(job.tenant, job.key, tuple(table))
+        if "error" in outcome:
+            raise from_wire(*outcome["error"])
+        return int(outcome["scanned_bytes"])
+
+    @contextmanager
+    def _worker(self, job: Job, call: _Call) -> Iterator[_Worker]:
+        tenant = job.tenant
+        with self._changed:
+            end_s = time.monotonic() + _QUEUED_S_MAX
+            while not self._changed.wait_for(lambda: self._slots.try_take(tenant), _QUEUE_CHECK_S):
+                if not call.is_active():
+                    raise Closed("the call was cancelled")
+                if time.monotonic() > end_s:
+                    raise self._slots.refusal()
+            idle = [each for each in self._idle if each.tenant == tenant and not job.attempt]
+            worker = next((each for each in reversed(idle) if each.process.is_alive()), None)
+            if worker is not None:
+                self._idle.remove(worker)
+        is_reusable = False
+        try:
+            if worker is None:
+                with self._starting:
+                    worker = _Worker(tenant, self._upstream, self._limits)
+            with self._changed:
+                call.start_s = call.start_s or time.monotonic()
+                self._busy[worker] = call
+            yield worker
+            is_reusable = worker.memory_bytes() < self._limits.memory_bytes * _REUSABLE_PART
+        finally:
+            with self._changed:
+                if worker is not None:
+                    self._busy.pop(worker, None)
+                    worker.since_s = time.monotonic()
+                    if is_reusable and worker.killed_for is None:
+                        self._idle.append(worker)
+                    else:
+                        worker.close()
+                self._slots.give_back(tenant)
+                self._changed.notify_all()
+            if worker is not None and worker.connection.closed:
+                worker.process.join(_EXIT_S)
+                worker_directories.sweep(self._limits.spill_directory)
+
+    def _sweep(self) -> None:
+        while not self._stopping.wait(_SWEEP_S):
+            worker_directories.sweep(self._limits.spill_directory)
+
+    def _watch(self) -> None:
+        while not self._stopping.is_set():
+            with self._changed:
+                self._changed.wait(_WATCH_S if self._busy else 10 * _WATCH_S)
+                for worker, call in self._busy.items():
+                    if worker.killed_for is None and (reason := self._offence(worker, call)):
+                        worker.killed_for = reason
+                        with suppress(OSError):
+                            worker.process.kill()
+                while self._idle and (
+                    len(self._idle) > self._limits.queries_max
+                    or time.monotonic() - self._idle[0].since_s > _IDLE_S_MAX
+                ):
+                    self._idle.pop(0).close()
+
+    def _offence(self, worker: _Worker, call: _Call) -> HoldfastError | None:
+        if not call.is_active():
+            return Closed("the call was cancelled")
+        if time.monotonic() - call.start_s > self._limits.time_s:
+            return DeadlineExceeded(
+                f"the statement ran for longer than the limit of {self._limits.time_s:g} s"
+            )
+        if worker.memory_bytes() > self._limits.memory_bytes:
+            return out_of_memory(self._limits)
+        return None
+
+
+def out_of_memory(limits: QueryLimits, detail: str = "") -> QuotaExceeded:
+    """Returns the error of a statement that exceeds the memory limit."""
+    error = QuotaExceeded(
+        f"the statement needs more memory than the limit of {limits.memory_bytes >> 20} MiB"
+        f"{detail}: filter it, add a LIMIT, or run it on Spark or Daft through the Iceberg catalog"
+    )
+    error.details = dict(_MEMORY)
+    return error

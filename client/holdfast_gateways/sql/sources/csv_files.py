@@ -1,0 +1,246 @@
+"""Reads CSV as people save it. What is ambiguous is an error that names the option to set.
+
+Python's parser is used because it is strict: Arrow's lets a stray quote swallow the next rows.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import chain, dropwhile, filterfalse, islice, repeat
+from typing import Any
+
+import pyarrow as pa
+
+from holdfast.errors import InvalidArgument
+from holdfast_gateways.sql.sources.csv_quotes import QuoteCheck, unescaped
+from holdfast_gateways.sql.sources.csv_types import Evidence, Kind, converted
+from holdfast_gateways.sql.sources.inferred import remembered
+from holdfast_gateways.sql.sources.open_file import OpenFile
+from holdfast_gateways.sql.sources.source import BATCH_ROWS
+from holdfast_gateways.sql.sources.text import TextTable, lines_of, malformed
+
+CSV_OPTIONS = {
+    "delimiter": r'tab|[^"\r\n]',
+    "quote": 'none|"',
+    "escape": r"\\|quoted|all",
+    "header": "true|false",
+    "skip": r"\d{1,9}",
+    "decimal": "[.,]",
+    "dates": "day-first|month-first",
+    "null": ".*",
+    "types": "text",
+}
+"""The values that each option takes."""
+_DELIMITERS = ",;\t|"
+_SAMPLE_LINES = 100
+_STATED_DELIMITER = re.compile(r'"?sep=(.)"?\s*')
+csv.field_size_limit(1 << 30)
+
+
+@dataclass(frozen=True, slots=True)
+class _Inferred:
+    names: list[str]
+    """An empty name marks an empty column, which is left out."""
+    evidence: list[Evidence]
+    delimiter: str
+
+
+def csv_table(files: Sequence[OpenFile], options: Mapping[str, str]) -> TextTable:
+    """Returns the rows of files that have the same columns, in any order."""
+    for name, pattern in CSV_OPTIONS.items():
+        if name in options and not re.fullmatch(pattern, options[name]):
+            raise InvalidArgument(f"the option {name} is {options[name]!r}, not {pattern}")
+    inferred = {file: remembered(_infer, file, options) for file in files}
+    inferred = {file: each for file, each in inferred.items() if each.names}
+    if not inferred:
+        raise InvalidArgument(f"{files[0].url} is empty, so its columns are not known")
+    first = next(iter(inferred))
+    columns = {name: Evidence() for name in inferred[first].names if name}
+    for file, each in inferred.items():
+        if differing := (set(each.names) - {""}) ^ columns.keys():
+            raise InvalidArgument(
+                f"only one of {first.url} and {file.url} has the column {min(differing)!r}"
+            )
+        for name, evidence in zip(each.names, each.evidence, strict=True):
+            if name:
+                columns[name] = columns[name].merged(evidence)
+    _check_doubts(inferred, columns)
+    kinds = {name: evidence.kind for name, evidence in columns.items()}
+    _check_decimal_marks(inferred, kinds)
+
+    def batches(file: OpenFile, wanted: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        for cells in _Parser(file, options).columns() if file in inferred else ():
+            named = dict(zip(inferred[file].names, cells, strict=True))
+            yield pa.record_batch({it: converted(named[it], kinds[it], options) for it in wanted})
+
+    return TextTable(pa.schema([(name, kind.type) for name, kind in kinds.items()]), batches)
+
+
+def _check_doubts(inferred: Mapping[OpenFile, _Inferred], columns: Mapping[str, Evidence]) -> None:
+    """One file can settle what another leaves open, unless their delimiters differ."""
+    is_mixed = len({each.delimiter for each in inferred.values()}) > 1
+    for file, each in inferred.items():
+        for name, evidence in zip(each.names, each.evidence, strict=True):
+            if (
+                name
+                and evidence.doubt
+                and (columns[name].doubt or (is_mixed and columns[name].kind.decimal))
+            ):
+                raise InvalidArgument(f"{file.url}: in column {name!r}, {evidence.doubt}")
+
+
+def _check_decimal_marks(inferred: Mapping[OpenFile, _Inferred], kinds: Mapping[str, Kind]) -> None:
+    """Files with different delimiters have different authors, and each must be clear by itself."""
+    if len({each.delimiter for each in inferred.values()}) == 1:
+        return
+    for file, each in inferred.items():
+        for name, evidence in zip(each.names, each.evidence, strict=True):
+            mark = kinds[name].decimal if name else ""
+            if mark and evidence.kind.decimal not in ("", mark):
+                raise InvalidArgument(
+                    f"{file.url} and other files have different decimal marks in column {name!r}: "
+                    "query them separately"
+                )
+
+
+class _Parser:
+    def __init__(self, file: OpenFile, options: Mapping[str, str]) -> None:
+        self._file = file
+        self._skipped = int(options.get("skip", 0))
+        lines: Iterator[str] = islice(lines_of(file, options), self._skipped, None)
+        self._dialect: dict[str, Any] = {}
+        if options.get("quote") == "none":
+            self._dialect["quoting"] = csv.QUOTE_NONE
+        if "escape" in options:
+            self._dialect["escapechar"] = "\\"
+            lines = unescaped(file, lines, options)
+        sample = list(islice(lines, _SAMPLE_LINES))
+        stated = options.get("delimiter", "").replace("tab", "\t")
+        if sample and (found := _STATED_DELIMITER.fullmatch(sample[0])):
+            stated, sample, self._skipped = stated or found[1], sample[1:], self._skipped + 1
+        self.delimiter = stated or self._sniff(sample)
+        start = next((line for line in sample if line.strip()), "")
+        is_spaced = 0 < start.count(self.delimiter) == start.count(f"{self.delimiter} ")
+        self._record: list[str] = []
+        self._reader = csv.reader(
+            self._recorded(chain(sample, lines)),
+            delimiter=self.delimiter,
+            skipinitialspace=is_spaced,
+            strict=True,
+            **self._dialect,
+        )
+        is_stated = "quote" in options or "escape" in options
+        self._quotes = None if is_stated else QuoteCheck(file, self.delimiter)
+        self._rows = self._parsed_rows()
+        self._read_header(options.get("header") != "false")
+
+    def _read_header(self, is_named: bool) -> None:
+        self.header: list[str] = []
+        blank_count = 0
+        for row in self._rows:
+            if "".join(row).strip() or (not is_named and (len(row) > 1 or row == [""])):
+                self.header = row
+                break
+            blank_count += 1
+        self.header_line = self._skipped + self._reader.line_num
+        if not is_named and self.header:
+            self._rows = chain(repeat([], blank_count), [self.header], self._rows)
+            self.header = [f"column{number + 1}" for number in range(len(self.header))]
+
+    def _sniff(self, sample: list[str]) -> str:
+        """Returns the delimiter that splits the first row, and best fits the following ones."""
+        fits, splits_body = {}, False
+        for delimiter in _DELIMITERS:
+            filled = (line for line in dropwhile(str.isspace, sample) if line.strip(" \r\n"))
+            rows = csv.reader(filled, delimiter=delimiter, skipinitialspace=True, **self._dialect)
+            first, *others = [len(row) for row in rows] or [1]
+            if first > 1:
+                fits[delimiter] = others.count(first)
+            splits_body |= 2 * sum(width > 1 for width in others) > len(others)
+        best = [each for each in fits if fits[each] == max(fits.values())]
+        if len(best) > 1:
+            problem = f"both {best[0]!r} and {best[1]!r} could separate the columns: add"
+        elif not best and splits_body:
+            problem = "the first row has one column, and others have more: add ?skip=LINES or"
+        else:
+            return best[0] if best else "\t" if ".tsv" in self._file.path.lower()[-9:] else ","
+        raise malformed(self._file, self._skipped + 1, f"{problem} ?delimiter= to the URL")
+
+    def _recorded(self, lines: Iterator[str]) -> Iterator[str]:
+        for line in lines:
+            self._record.append(line)
+            yield line
+
+    def _parsed_rows(self) -> Iterator[list[str]]:
+        line = self._skipped + 1
+        try:
+            for row in self._reader:
+                if self._quotes and '"' in self._record[0]:
+                    self._quotes.add(line, self._record, row)
+                line += len(self._record)
+                self._record.clear()
+                yield row
+        except csv.Error as error:
+            problem = (
+                f"a quote is misplaced or not closed ({error}); add ?quote=none to the URL if "
+                "quotes are ordinary text, or ?escape=\\ if backslashes escape them"
+            )
+            raise malformed(self._file, line, problem) from None
+        if self._quotes:
+            self._quotes.finish()
+
+    def _checked(self, row: list[str]) -> list[str]:
+        width = len(self.header)
+        if not row and width == 1:
+            return [""]  # This is how pyarrow and DuckDB write a null in a single column.
+        if len(row) < width and not "".join(self.header[len(row) :]).strip():
+            return row + [""] * (width - len(row))
+        if len(row) == width and row != self.header:
+            return row
+        problem = (
+            "the header is repeated"
+            if len(row) == width
+            else f"the row has {len(row)} fields separated by {self.delimiter!r}, and the first "
+            f"row has {width}; if the file begins with a title, add ?skip=LINES to the URL"
+        )
+        if len(row) != width and self._quotes and self._quotes.has_quotes:
+            problem += ", and if its quotes are ordinary text, ?quote=none"
+        raise malformed(self._file, self._skipped + self._reader.line_num, problem)
+
+    def columns(self) -> Iterator[list[tuple[str, ...]]]:
+        """Yields the cells of some rows at a time, by column."""
+        filled = filterfalse(self._is_blank_line, self._rows)
+        while rows := list(islice(map(self._checked, filled), BATCH_ROWS)):
+            yield list(zip(*rows, strict=True))
+
+    def _is_blank_line(self, row: list[str]) -> bool:
+        """Empty cells are a row of nulls only if there is one for each column."""
+        return max(len(row), 1) != len(self.header) and not "".join(row).strip()
+
+
+def _infer(file: OpenFile, options: Mapping[str, str]) -> _Inferred:
+    parser = _Parser(file, options)
+    names = [name.strip() for name in parser.header]
+
+    def evidence_of(cells: Sequence[str]) -> Evidence:
+        return Evidence.of(cells, parser.delimiter, options)
+
+    found = [Evidence()] * len(names)
+    for columns in parser.columns():
+        found = [old.merged(evidence_of(new)) for old, new in zip(found, columns, strict=True)]
+    for number, (name, evidence) in enumerate(zip(names, found, strict=True)):
+        problem = ""
+        if not name and evidence.has_values:
+            if number or "" in names[1:]:
+                problem = f"column {number + 1} has no name: add ?skip=LINES or ?header=false"
+            names[0] = "column1"  # The index that pandas and R write.
+        elif name and name in names[:number]:
+            problem = f"two columns are named {name!r}: rename one, or add ?header=false&skip=1"
+        elif name and "header" not in options and evidence_of([name]).is_typed:
+            problem = f"{name!r} could be a name or a value: add ?header=true or ?header=false"
+        if problem:
+            raise malformed(file, parser.header_line, problem)
+    return _Inferred(names, found, parser.delimiter)

@@ -1,0 +1,204 @@
+"""Infers the type of a CSV column from all its cells. It is text unless another type loses nothing.
+
+So 007, +4930123 and integers that a double would round all stay as they were written, and
+fractions with more digits than a double holds become decimals.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from holdfast_gateways.sql.sources.digits import Digits
+
+
+class Kind(NamedTuple):
+    """One way to write the values of a type."""
+
+    type: pa.DataType
+    pattern: str
+    decimal: str = ""
+    """The decimal mark. The other one of "." and "," separates thousands."""
+    iso: str = ""
+    """Rearranges the groups of `pattern` into an ISO date."""
+
+
+_SPACES = "\u00a0\u202f"
+"""The no-break spaces that spreadsheets put between thousands."""
+
+
+def _number(decimal: str, thousands: str) -> Kind:
+    # Without a fraction, three separators would also match an IP address.
+    grouped, fraction = rf"[1-9]\d{{0,2}}([{thousands}{_SPACES}]\d{{3}})", rf"[{decimal}]\d+"
+    whole = rf"0|[1-9]\d{{0,14}}|{grouped}{{1,2}}"
+    digits = rf"{whole}|({whole}|{grouped}{{3,4}})?{fraction}"
+    return Kind(
+        pa.float64(), rf"[-\x{{2212}}]?(({digits})([eE][+-]?\d{{1,3}})?|inf)|NaN|nan", decimal
+    )
+
+
+_TIME = r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d{1,6})?)?"
+_POINT, _COMMA = _number(".", ","), _number(",", ".")
+_DAY_FIRST = Kind(pa.date32(), r"(\d\d?)/(\d\d?)/(\d{4})", iso=r"\3-\2-\1")
+_MONTH_FIRST = _DAY_FIRST._replace(iso=r"\3-\1-\2")
+_EXCLUDED = {".": _COMMA, ",": _POINT, "day-first": _MONTH_FIRST, "month-first": _DAY_FIRST}
+"""By the value of the option `decimal` or `dates`."""
+_TEXT = Kind(pa.string(), "")
+_INTEGER = Kind(pa.int64(), r"0|[-\x{2212}]?[1-9]\d{0,18}")
+_LIST = r"^\d+(,(0|[1-9]\d*))?$"
+"""A number with a decimal comma that could as well be a list of ids."""
+_NO_DIGITS = Digits()
+_KINDS = (
+    _INTEGER,
+    _POINT,
+    _COMMA,
+    Kind(pa.bool_(), "(?i:true|false)"),
+    Kind(pa.date32(), r"\d{4}-\d\d-\d\d"),
+    Kind(pa.date32(), r"(\d{4})/(\d\d?)/(\d\d?)", iso=r"\1-\2-\3"),
+    Kind(pa.date32(), r"(\d\d)\.(\d\d)\.(\d{4})", iso=r"\3-\2-\1"),
+    _DAY_FIRST,
+    _MONTH_FIRST,
+    Kind(pa.timestamp("us"), rf"{_TIME}|\d{{4}}-\d\d-\d\d"),
+    Kind(pa.timestamp("us", "UTC"), rf"{_TIME}(Z|[+-]\d\d(:?\d\d)?)"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """What the cells seen so far allow."""
+
+    kinds: tuple[Kind, ...] = _KINDS
+    has_values: bool = False
+    ambiguous: str = ""
+    """A number such as 1,234, whose value depends on the decimal mark."""
+    listed: str = ""
+    """A cell such as 1,2, in a file whose delimiter does not suggest decimal commas."""
+    is_list: bool = True
+    """Whether all cells could be lists of ids."""
+    point_digits: Digits = _NO_DIGITS
+    comma_digits: Digits = _NO_DIGITS
+    """The digits of the numbers, if they have a decimal point and if they have a decimal comma."""
+
+    @classmethod
+    def of(cls, cells: Sequence[str], delimiter: str, options: Mapping[str, str]) -> Evidence:
+        """Returns what some cells allow."""
+        values = _trimmed(cells, options).drop_null()
+        if not len(values):
+            return cls()
+        excluded = [_EXCLUDED.get(options.get(name, "")) for name in ("decimal", "dates")]
+        allowed = [kind for kind in _KINDS if kind not in excluded and "types" not in options]
+        kinds = tuple(kind for kind in allowed if _fits(values, kind))
+        ambiguous = listed = ""
+        if _POINT in kinds and _COMMA in kinds:
+            # Where commas separate the columns, 1.234 has a decimal point.
+            ambiguous = _first_with(values, "," if delimiter == "," else "[.,]")
+        is_list = _COMMA in kinds and pc.all(pc.match_substring_regex(values, _LIST)).as_py()
+        if is_list and delimiter != ";" and "decimal" not in options:
+            listed = _first_with(values, ",")
+        point, comma = (_digits(values, kind, kinds) for kind in (_POINT, _COMMA))
+        return cls(kinds, True, ambiguous, listed, is_list, point, comma)
+
+    @property
+    def is_typed(self) -> bool:
+        """Whether the cells are more than text."""
+        return self.has_values and bool(self.kinds)
+
+    def merged(self, other: Evidence) -> Evidence:
+        """Returns what the cells of both allow."""
+        return Evidence(
+            tuple(kind for kind in self.kinds if kind in other.kinds),
+            self.has_values or other.has_values,
+            self.ambiguous or other.ambiguous,
+            self.listed or other.listed,
+            self.is_list and other.is_list,
+            self.point_digits.merged(other.point_digits),
+            self.comma_digits.merged(other.comma_digits),
+        )
+
+    @property
+    def doubt(self) -> str:
+        """Says which two readings remain, if two do."""
+        if self.ambiguous and _POINT in self.kinds and _COMMA in self.kinds:
+            return (
+                f"{self.ambiguous} could have a decimal mark or a thousands separator: add "
+                "?decimal=. or ?decimal=, to the URL, or ?types=text if it is a list"
+            )
+        if self.listed and self.is_list:
+            return (
+                f"{self.listed} could be a number or a list: add ?decimal=, to the URL for "
+                "numbers, or ?decimal=. for text"
+            )
+        if self.has_values and _DAY_FIRST in self.kinds and _MONTH_FIRST in self.kinds:
+            return (
+                "the dates could begin with the day or the month: add ?dates=day-first or "
+                "?dates=month-first to the URL"
+            )
+        return ""
+
+    @property
+    def kind(self) -> Kind:
+        """The narrowest kind."""
+        kind = self.kinds[0] if self.is_typed else _TEXT
+        if not kind.decimal:
+            return kind
+        exact = (self.point_digits if kind == _POINT else self.comma_digits).type
+        return _TEXT if exact == pa.string() else kind._replace(type=exact)
+
+
+def _first_with(values: pa.Array, pattern: str) -> str:
+    found = values.filter(pc.match_substring_regex(values, pattern))
+    return str(found[0]) if len(found) else ""
+
+
+def _digits(values: pa.Array, kind: Kind, possible: Sequence[Kind]) -> Digits:
+    if kind not in possible:
+        return _NO_DIGITS
+    if _INTEGER in possible:
+        return Digits(whole=pc.max(pc.utf8_length(values)).as_py())
+    return Digits.of(_normalized(values, kind).to_pylist())
+
+
+def _fits(values: pa.Array, kind: Kind) -> bool:
+    for some in (values[:1], values):
+        if not pc.all(pc.match_substring_regex(some, f"^({kind.pattern})$")).as_py():
+            return False
+    try:
+        _normalized(values, kind).cast(kind.type)
+    except pa.ArrowInvalid:  # Such as February 30.
+        return False
+    return True
+
+
+def _trimmed(cells: Sequence[str], options: Mapping[str, str]) -> pa.Array:
+    values = pc.utf8_trim_whitespace(pa.array(cells, pa.string()))
+    return pc.if_else(pc.is_in(values, pa.array(["", options.get("null", "")])), None, values)
+
+
+def _normalized(values: pa.Array, kind: Kind) -> pa.Array:
+    if kind.iso:
+        values = pc.replace_substring_regex(values, kind.pattern, kind.iso)
+        values = pc.replace_substring_regex(values, r"-(\d)\b", r"-0\1")
+    elif kind.decimal or kind.type == pa.int64():
+        values = pc.replace_substring(values, "\u2212", "-")
+    if kind.decimal:
+        thousands = "," if kind.decimal == "." else "."
+        values = pc.replace_substring_regex(values, f"[{thousands}{_SPACES}]", "")
+        values = pc.replace_substring(values, ",", ".")
+    return values
+
+
+def converted(cells: Sequence[str], kind: Kind, options: Mapping[str, str]) -> pa.Array:
+    """Returns the values of cells. Text keeps its spaces, and other blank cells are null."""
+    values = _trimmed(cells, options)
+    if kind == _TEXT:
+        texts = pa.array(cells, pa.string())
+        return pc.if_else(pc.and_not(values.is_null(), pc.utf8_is_space(texts)), None, texts)
+    values = _normalized(values, kind)
+    if pa.types.is_decimal(kind.type):
+        return pa.array([text and Decimal(text) for text in values.to_pylist()], kind.type)
+    return values.cast(kind.type)

@@ -1,0 +1,78 @@
+"""Sets up DataFusion in a worker process. Decision 34 has the reasons for its settings."""
+
+from __future__ import annotations
+
+import os
+
+import datafusion
+import structlog
+from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
+
+import holdfast_native
+from holdfast_gateways.sql import worker_directories
+from holdfast_gateways.sql.protocol import ATTEMPTS, QueryLimits
+from holdfast_gateways.sql.sources.cache import LruCache
+from holdfast_gateways.sql.sources.input_files import BUCKET, InputFiles
+
+_SETTINGS = {
+    "execution.parquet.coerce_int96": "us",
+    "execution.parquet.metadata_size_hint": str(64 << 10),
+    "sql_parser.enable_subquery_sort_elimination": "false",
+}
+_SPILLING_SETTINGS = {
+    "optimizer.prefer_hash_join": "false",
+    "execution.target_partitions": "2",
+    "execution.spill_compression": "lz4_frame",
+    "execution.sort_spill_reservation_bytes": str(4 << 20),
+    "sql_parser.map_string_types_to_utf8view": "false",
+}
+"""A hash join cannot spill, and a merge join is planned only for several partitions."""
+_MERGED_FILES_MAX = 8
+"""Without a limit, the merge of one sort takes the memory that another one still needs."""
+_LOG = structlog.get_logger("gateway")
+
+
+class Engine:
+    """Makes sessions that can read only the files that a call has opened. One to a process."""
+
+    def __init__(self, limits: QueryLimits) -> None:
+        self.limits, self.can_spill = limits, limits.spill_bytes > 0
+        self.chunks: LruCache[bytes] = LruCache(0)
+        try:
+            root = worker_directories.root_on_disk(limits.spill_directory)
+            directory = worker_directories.claim(root)
+        except OSError as error:
+            _LOG.warning("statements cannot spill to disk: check --spill-dir", reason=str(error))
+            self.can_spill = False
+            directory = worker_directories.claim(worker_directories.IN_MEMORY)
+        self.files = InputFiles(directory / "input")
+        (spill := directory / "spill").mkdir()
+        # A session goes back to this default whenever one of its limits is set.
+        os.environ["TMPDIR"] = str(spill)
+        holdfast_native.intercept_engine_files(
+            datafusion._internal.__file__, str(directory), self.files.read, limits.spill_bytes
+        )
+
+    def begin(self, attempt: int) -> None:
+        """Prepares for a call. One that has run out of memory before gets only a small cache."""
+        self.chunks.bytes_max = int(self.limits.memory_bytes * ATTEMPTS[attempt].cache_part)
+
+    def session(self, config: SessionConfig | None = None, attempt: int = 0) -> SessionContext:
+        """Returns a session that is fast, or for a later attempt one that spills."""
+        config = (config or SessionConfig()).with_batch_size(ATTEMPTS[attempt].batch_rows)
+        spills = attempt > 0 and self.can_spill
+        for name, value in (_SETTINGS | _SPILLING_SETTINGS if spills else _SETTINGS).items():
+            config = config.set(f"datafusion.{name}", value)
+        if ATTEMPTS[attempt].sorts_in_place:
+            config = config.set("datafusion.execution.sort_in_place_threshold_bytes", str(1 << 30))
+        pool_bytes = int(self.limits.memory_bytes * ATTEMPTS[attempt].pool_part)
+        runtime = RuntimeEnvBuilder()
+        if spills:
+            context = SessionContext(config, runtime.with_fair_spill_pool(pool_bytes))
+            context.sql(f"SET datafusion.runtime.max_spill_merge_fan_in = {_MERGED_FILES_MAX}")
+        else:
+            runtime = runtime.with_disk_manager_disabled().with_greedy_memory_pool(pool_bytes)
+            context = SessionContext(config, runtime)
+        context.deregister_object_store("file://")
+        context.register_object_store("s3://", self.files.store, BUCKET)
+        return context

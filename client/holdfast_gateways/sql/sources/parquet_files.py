@@ -1,0 +1,185 @@
+"""Reads Parquet files whose columns may differ, as one table."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+from datafusion import DataFrame, functions, lit
+
+from holdfast.errors import ConditionFailed, InvalidArgument
+from holdfast_gateways.sql.sources.footers import footer_of
+from holdfast_gateways.sql.sources.hive import Partitions, Texts
+from holdfast_gateways.sql.sources.inferred import once_for
+from holdfast_gateways.sql.sources.open_file import OpenFile
+from holdfast_gateways.sql.sources.parquet_types import is_castable, may_lose, widened
+from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.sources.source import (
+    BATCH_ROWS,
+    Bound,
+    Divisible,
+    Share,
+    Source,
+    plain_type,
+)
+
+
+def parquet_source(
+    scope: Scope, files: Sequence[OpenFile], texts: Texts, share: Share | None
+) -> Source:
+    """Returns the rows of the files. A share has the types that all files together have."""
+    for number, file in enumerate(files):
+        if share and file.etag != share.files[number][1]:
+            raise ConditionFailed(f"{file.url} has changed since the query began: run it again")
+        if not file.size:  # DataFusion would skip it.
+            raise InvalidArgument(f"{file.url} is empty, so it is not a Parquet file")
+    if share:
+        stored, added = map(_decoded, share.version.split())
+        partitions = Partitions(files, texts, added)
+    else:
+        stored = once_for(files, ("parquet", texts), lambda: _merged_schema(scope, files, texts))
+        partitions = Partitions.inferred(files, texts, stored)
+    schema = pa.schema([*stored, *partitions.schema])
+
+    def frame(bounds: Sequence[Bound]) -> DataFrame:
+        if not (values := partitions.within(bounds)):
+            return scope.context.from_arrow(schema.empty_table())
+        rows = scope.read_parquet(list(values), stored)
+        return _with_partitions(rows, values, partitions.schema) if partitions.schema else rows
+
+    def divided(bounds: Sequence[Bound]) -> Divisible:
+        parts = (base64.b64encode(it.serialize()).decode() for it in (stored, partitions.schema))
+        return " ".join(parts), {(it.path, it.etag): it.size for it in partitions.within(bounds)}
+
+    return Source(schema, frame, bool(partitions.schema), divided)
+
+
+def _decoded(text: str | bytes) -> pa.Schema:
+    return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text)))
+
+
+def _with_partitions(
+    frame: DataFrame, values: Mapping[OpenFile, Mapping[str, pa.Scalar]], added: pa.Schema
+) -> DataFrame:
+    """Looks up each row's values by its file, which `InputFiles` names DIRECTORY/NUMBER.parquet.
+
+    A union with a scan for each partition would hold a row group of every one in memory at once.
+    """
+    name = functions.split_part(functions.input_file_name(), lit("/"), lit(-1))
+    number = functions.split_part(name, lit("."), lit(1)).cast(pa.int64()) + lit(1)
+    for field in added:
+        by_file = pa.scalar([each[field.name] for each in values.values()], pa.list_(field.type))
+        frame = frame.with_column(field.name, functions.array_element(lit(by_file), number))
+    return frame
+
+
+@contextmanager
+def _opened(file: OpenFile) -> Iterator[pq.ParquetFile]:
+    try:
+        # Nanoseconds would not reach the year 9999, which Spark's INT96 times often have.
+        metadata = footer_of(file).metadata()
+        yield pq.ParquetFile(file.stream(), metadata=metadata, coerce_int96_timestamp_unit="us")
+    except (pa.ArrowException, OSError, UnicodeError) as error:
+        raise InvalidArgument(f"{file.url} is not a valid Parquet file: {error}") from None
+
+
+def _schema_of(file: OpenFile) -> pa.Schema:
+    with _opened(file) as parquet:
+        fields = {field.name: field.type for field in parquet.schema_arrow}
+        if len(fields) < len(parquet.schema_arrow):
+            raise InvalidArgument(f"{file.url} has two columns with the same name")
+        written = (parquet.metadata.metadata or {}).get(b"ARROW:schema")
+        if written and any(column.physical_type == "INT96" for column in parquet.schema):
+            for field in _decoded(written):  # pyarrow leaves out the time zones of INT96.
+                if "tz=" in str(field.type) and "tz=" not in str(fields.get(field.name, "tz=")):
+                    fields[field.name] = plain_type(field.type, _in_microseconds)
+        for column in parquet.schema:
+            is_interval = column.converted_type == "INTERVAL" and column.path in fields
+            if is_interval and not _has_months(parquet, column.path):
+                fields[column.path] = pa.month_day_nano_interval()
+        return pa.schema(fields)
+
+
+def _has_months(parquet: pq.ParquetFile, name: str) -> bool:
+    """DataFusion would drop an interval's months. It refuses a column that is left as bytes."""
+    batches = parquet.iter_batches(BATCH_ROWS, columns=[name], use_threads=False)
+    return any(it and any(it[:4]) for batch in batches for it in batch[name].to_pylist())
+
+
+def _in_microseconds(kind: pa.DataType) -> pa.DataType:
+    return pa.timestamp("us", kind.tz) if pa.types.is_timestamp(kind) else kind
+
+
+def _merged_schema(scope: Scope, files: Sequence[OpenFile], texts: Texts) -> pa.Schema:
+    examples: dict[bytes, pa.Schema] = {}  # Files with the same schema share one copy.
+
+    def shared_schema(file: OpenFile) -> pa.Schema:
+        schema = _schema_of(file)
+        return examples.setdefault(bytes(schema.serialize()), schema)
+
+    found = scope.in_threads(shared_schema, files)
+    wide: dict[str, pa.DataType] = {}
+    widest: dict[str, OpenFile] = {}
+    unseen = {id(schema) for schema in found}
+    for schema, file in zip(found, files, strict=True):
+        if id(schema) not in unseen:
+            continue
+        unseen.remove(id(schema))
+        for field in schema:
+            before = wide.get(field.name)
+            try:
+                wide[field.name] = widened(before or pa.null(), plain_type(field.type))
+            except (TypeError, pa.ArrowException):
+                raise InvalidArgument(
+                    f"the column {field.name!r} is {field.type} in {file.url}, but {before} in "
+                    f"{widest[field.name].url}, and no type holds both: query them separately"
+                ) from None
+            if wide[field.name] != before:
+                widest[field.name] = file
+    for schema, file, values in zip(found, files, texts, strict=True):
+        if lacking := (values.keys() & wide.keys()).difference(schema.names if values else ()):
+            raise InvalidArgument(
+                f"{min(lacking)!r} is a column of {widest[min(lacking)].url}, but only a "
+                f"directory of {file.url}: query them separately, or add ?partitions=none"
+            )
+    if len(examples) > 1:
+        scope.in_threads(lambda pair: _check_fit(*pair, wide), zip(files, found, strict=True))
+    return pa.schema(wide)
+
+
+def _check_fit(file: OpenFile, schema: pa.Schema, wide: Mapping[str, pa.DataType]) -> None:
+    """DataFusion would round a large integer, and name no file for a time that overflows."""
+    for field in schema:
+        if field.type == (kind := wide[field.name]):
+            continue
+        problem = "" if is_castable(field.type, kind) else "fields are missing"
+        if not problem and may_lose(plain_type(field.type), kind):
+            with _opened(file) as parquet:
+                for values in _extremes_or_values(parquet, field.name):
+                    try:
+                        values.cast(kind)
+                    except pa.ArrowInvalid as error:
+                        problem = str(error)
+                        break
+        if problem:
+            raise InvalidArgument(
+                f"the column {field.name!r} of {file.url} does not fit {kind}, which other files "
+                f"need: query it separately ({problem})"
+            )
+
+
+def _extremes_or_values(parquet: pq.ParquetFile, name: str) -> Iterator[pa.Array]:
+    """Reads only the row groups whose footer does not give the range of a column."""
+    kind = parquet.schema_arrow.field(name).type
+    leaves = [n for n, it in enumerate(parquet.schema) if it.path == name]
+    for group in range(parquet.num_row_groups):
+        chunk = parquet.metadata.row_group(group).column(leaves[0]) if leaves else None
+        known = chunk.statistics if chunk and chunk.physical_type == "INT64" else None
+        if known and known.has_min_max and kind.num_fields == 0:
+            yield pa.array([known.min_raw, known.max_raw], pa.int64()).view(kind)
+        else:
+            batches = parquet.iter_batches(BATCH_ROWS, [group], [name], use_threads=False)
+            yield from (batch[name] for batch in batches)

@@ -1,0 +1,177 @@
+"""The cluster's own data as tables: files, the audit log, topics and vector searches."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import fields
+from typing import Any
+
+import pyarrow as pa
+
+from holdfast import AuditRecord
+from holdfast.errors import InvalidArgument
+from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.sources.source import Bound, Source, batches_of, streamed
+from holdfast_kvstore.objects.access import split_token
+from holdfast_kvstore.security.audit import Category
+
+Rows = Iterable[dict[str, Any]]
+_TEXT, _INTEGER = pa.string(), pa.int64()
+_TIME_MS, _TIME_NS = pa.timestamp("ms", "UTC"), pa.timestamp("ns", "UTC")
+FILES = pa.schema(
+    [
+        *((name, _TEXT) for name in ("volume", "path", "kind")),
+        ("size", _INTEGER),
+        *((name, _TIME_NS) for name in ("mtime", "ctime", "atime")),
+        ("etag", _TEXT),
+        *((name, _INTEGER) for name in ("mode", "uid", "gid", "links", "inode")),
+        ("target", _TEXT),
+        ("metadata", pa.map_(_TEXT, _TEXT)),
+    ]
+)
+_AUDIT_COLUMNS = {field.name.removesuffix("_ms"): field for field in fields(AuditRecord)}
+AUDIT = pa.schema(
+    (name, _TIME_MS if name != field.name else _INTEGER if field.type == "int" else _TEXT)
+    for name, field in _AUDIT_COLUMNS.items()
+)
+TOPIC = pa.schema(
+    [
+        ("partition", pa.int32()),
+        ("offset", _INTEGER),
+        ("timestamp", _TIME_MS),
+        ("key", pa.binary()),
+        ("value", pa.binary()),
+        ("headers", pa.list_(pa.struct([("key", _TEXT), ("value", pa.binary())]))),
+    ]
+)
+_NEIGHBORS = pa.schema([("key", _TEXT), ("distance", pa.float64()), ("metadata", _TEXT)])
+
+
+def row_source(scope: Scope, schema: pa.Schema, rows: Callable[[Sequence[Bound]], Rows]) -> Source:
+    """Returns a table whose rows are listed again for each scan."""
+
+    def batches(bounds: Sequence[Bound]) -> Iterator[pa.RecordBatch]:
+        for batch in batches_of(schema, rows(bounds)):
+            scope.count(batch.nbytes)
+            yield batch
+
+    return Source(schema, lambda bounds: streamed(scope, schema, lambda _: batches(bounds)))
+
+
+def _values(bounds: Sequence[Bound], column: str, *operators: str) -> list[Any]:
+    return [it.value for it in bounds if it.column == column and it.operator in operators]
+
+
+def allowed(bounds: Sequence[Bound], column: str, value: object) -> bool:
+    """Returns whether rows with this value may be wanted."""
+    return all(value in values for values in _values(bounds, column, "in"))
+
+
+def _only(bounds: Sequence[Bound], column: str) -> Any:
+    return next((min(each) for each in _values(bounds, column, "in") if len(each) == 1), None)
+
+
+def file_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
+    """Yields every file that the key may list."""
+    wanted = _only(bounds, "path") or max(_values(bounds, "path", "prefix"), key=len, default="")
+    key = scope.cluster.keys.list()[0] if split_token(scope.job.key) else None
+    for volume in scope.cluster.volumes():
+        if not allowed(bounds, "volume", volume):
+            continue
+        own = (key and key.prefixes) or ("",)
+        if key and len(key.rules) > 1:
+            own = scope.volume(volume).permitted_prefixes("list")
+        prefixes = {max(it, wanted) for it in own if it[: len(wanted)] == wanted[: len(it)]}
+        for prefix in sorted(it for it in prefixes if not it.startswith(tuple(prefixes - {it}))):
+            for entry in scope.volume(volume).list(prefix, recursive=True):
+                if not entry.is_dir:
+                    times = {it: getattr(entry, f"{it}_ns") for it in ("mtime", "ctime", "atime")}
+                    row = {name: getattr(entry, name, None) for name in FILES.names}
+                    yield row | times | {"volume": volume}
+
+
+def audit_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
+    """Yields the tenant's audit records, if the key may read them."""
+    since = max(_values(bounds, "time", ">", ">="), default=None)
+    until = min(_values(bounds, "time", "<", "<="), default=None)
+    category = _only(bounds, "category")
+    for record in scope.cluster.audit.records(
+        key=_only(bounds, "key"),
+        actor=_only(bounds, "actor"),
+        volume=_only(bounds, "volume"),
+        category=category if category in tuple(Category) else None,
+        since_ms=max(0, int(since.timestamp()) * 1000) if since else None,
+        until_ms=max(1, int(until.timestamp()) * 1000 + 1000) if until else None,
+    ):
+        row = {name: getattr(record, field.name) for name, field in _AUDIT_COLUMNS.items()}
+        yield row | {name: row[name] or None for name in ("first_seen", "last_seen")}
+
+
+def topic_source(scope: Scope, name: str) -> Source:
+    """Returns the records that a topic has now."""
+    topic = scope.cluster.topic(name)
+    ranges = topic.describe().ranges
+
+    def rows(bounds: Sequence[Bound]) -> Rows:
+        listed = _values(bounds, "offset", "in")
+        lowest = [*_values(bounds, "offset", ">", ">="), *map(min, listed)]
+        highest = [*_values(bounds, "offset", "<", "<="), *map(max, listed)]
+        for each in ranges:
+            start = max([each.start_offset, *lowest])
+            end = min([each.end_offset - 1, *highest]) + 1
+            if start < end and allowed(bounds, "partition", each.partition):
+                for record in topic.read(each.partition, start, end):
+                    yield record._asdict() | {"timestamp": record.timestamp_ms}
+
+    return row_source(scope, TOPIC, rows)
+
+
+def no_neighbors(scope: Scope) -> Source:
+    """Stands for a search whose parameters are not bound yet."""
+    return row_source(scope, _NEIGHBORS, lambda _: ())
+
+
+def vector_search(scope: Scope, *arguments: Any) -> Source:
+    """Returns the nearest vectors: `vector_search(volume, index, vector, top_k, filter)`."""
+    if not 3 <= len(arguments) <= 5:
+        raise InvalidArgument("write vector_search('VOLUME', 'INDEX', [1, 0], TOP_K, 'FILTER')")
+    defaults: list[Any] = [None, None, None, 10, None]
+    volume, name, vector, top_k, condition = list(arguments) + defaults[len(arguments) :]
+    try:
+        vector, condition = (
+            json.loads(it) if isinstance(it, str) else it for it in (vector, condition)
+        )
+    except ValueError as error:
+        raise InvalidArgument(f"a vector or filter given as text must be JSON: {error}") from None
+    index = scope.cluster.vector_index(volume, name)
+
+    def rows(bounds: Sequence[Bound]) -> Rows:
+        for found in index.query(vector, top_k=top_k, filter=condition):
+            metadata = json.dumps(found.metadata, ensure_ascii=False)
+            yield {"key": found.key, "distance": found.distance, "metadata": metadata}
+
+    return row_source(scope, _NEIGHBORS, rows)
+
+
+def uuid_text(values: pa.Array) -> pa.Array:
+    """Returns UUIDs in their usual form."""
+    return pa.array([it and str(uuid.UUID(bytes=it)) for it in values.to_pylist()], pa.string())
+
+
+def json_get(documents: pa.Array, paths: pa.Array) -> pa.Array:
+    """The SQL function that returns a field such as 'user.tags.0' as text, or else null."""
+
+    def get(document: str | None, path: str | None) -> str | None:
+        if document is None or path is None:
+            return None
+        try:
+            value = json.loads(document)
+            for step in path.split("."):
+                value = value[int(step) if isinstance(value, list) else step]
+        except (ValueError, LookupError, TypeError, RecursionError):
+            return None
+        return value if isinstance(value, str | None) else json.dumps(value, ensure_ascii=False)
+
+    return pa.array(map(get, documents.to_pylist(), paths.to_pylist()), _TEXT)

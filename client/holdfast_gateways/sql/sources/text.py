@@ -1,0 +1,91 @@
+"""Decodes text files."""
+
+from __future__ import annotations
+
+import codecs
+import gzip
+import io
+import re
+import zlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import IO, NamedTuple, cast
+
+import pyarrow as pa
+
+from holdfast.errors import InvalidArgument
+from holdfast_gateways.sql.sources.open_file import OpenFile
+
+_MARKS = (
+    (codecs.BOM_UTF32_LE, "utf-32"),
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+    (codecs.BOM_UTF8, "utf-8"),
+)
+_UNDECODED = re.compile("[\x00\udc80-\udcff]")
+_GZIP = b"\x1f\x8b"
+_ZSTD = (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18")
+"""The starts of a frame, and of the skippable frame that pzstd writes first."""
+
+
+class TextTable(NamedTuple):
+    """The rows of some text files."""
+
+    schema: pa.Schema
+    batches: Callable[[OpenFile, Sequence[str]], Iterator[pa.RecordBatch]]
+    """Yields the named columns of one file. At least one must be named."""
+
+
+def malformed(file: OpenFile, line: int, problem: str) -> InvalidArgument:
+    """Returns the error for one line of a file."""
+    return InvalidArgument(f"{file.url}, line {line}: {problem}")
+
+
+def lines_of(file: OpenFile, options: Mapping[str, str], length_max: int = -1) -> Iterator[str]:
+    """Yields the lines with their endings, and those longer than `length_max` in pieces.
+
+    An 8-bit encoding is never guessed.
+    """
+    number, is_start = 1, True
+    try:
+        encoding = _encoding(_decompressed(file, 4096).read(4), options)
+        text = io.TextIOWrapper(_decompressed(file), encoding, "surrogateescape", newline="")
+        for line in iter(partial(text.readline, length_max), ""):
+            if not line.isascii() or "\0" in line:
+                if _UNDECODED.search(line):
+                    raise malformed(
+                        file,
+                        number,
+                        f"the text is not {encoding.upper()}: add the file's encoding to the URL, "
+                        "such as ?encoding=windows-1252",
+                    )
+                if is_start:  # Joined files have several byte order marks.
+                    line = line.removeprefix("\ufeff")  # noqa: PLW2901
+            if line not in ("", "\x1a"):  # The end-of-file mark of DOS.
+                yield line
+            is_start = line.endswith(("\n", "\r"))
+            number += is_start
+    except (UnicodeError, OSError, EOFError, zlib.error) as error:
+        raise malformed(file, number, f"cannot decode the file: {error}") from None
+    except LookupError:
+        raise InvalidArgument(f"{options['encoding']!r} is not a text encoding") from None
+
+
+def _decompressed(file: OpenFile, buffer_bytes: int = 1 << 20) -> IO[bytes]:
+    stream = file.stream(buffer_bytes)
+    start = stream.peek(4)
+    if start.startswith(_GZIP):
+        return cast("IO[bytes]", gzip.GzipFile(fileobj=stream))
+    if start.startswith(_ZSTD):
+        return io.BufferedReader(pa.CompressedInputStream(stream, "zstd"))
+    return stream
+
+
+def _encoding(start: bytes, options: Mapping[str, str]) -> str:
+    for mark, encoding in _MARKS:
+        if start.startswith(mark):
+            return encoding
+    zeros = tuple(byte == 0 for byte in start)
+    unmarked: dict[object, str] = {(False, True) * 2: "utf-16-le", (True, False) * 2: "utf-16-be"}
+    return options.get("encoding") or unmarked.get(zeros, "utf-8")

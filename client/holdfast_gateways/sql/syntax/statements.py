@@ -1,0 +1,289 @@
+"""Recognizes the statements that change something. DataFusion parses queries and expressions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
+from typing import Literal
+
+from holdfast.errors import InvalidArgument, Unsupported
+from holdfast_gateways.sql.sources.catalog import DEFAULT, Name
+from holdfast_gateways.sql.sources.files import SCHEME
+from holdfast_gateways.sql.sources.scope import refusal
+from holdfast_gateways.sql.syntax.casts import with_working_casts
+from holdfast_gateways.sql.syntax.clauses import refuse_ignored_clauses
+from holdfast_gateways.sql.syntax.time_travel import Version, without_versions
+from holdfast_gateways.sql.syntax.tokens import NAME, PARAMETER, Tokens, quoted, tokens_of
+
+TARGET, FILE, ROW = "#target", "#file", "#row"
+"""In the query of a DELETE or UPDATE: the table, and its columns for the position of a row."""
+_TEXT_BYTES_MAX = 1 << 20
+_PARAMETERS_MAX = 10_000
+_FORBIDDEN = "SET|RESET|CREATE (UNBOUNDED )?EXTERNAL"
+_TRANSACTIONS = ("BEGIN", "START", "COMMIT", "ROLLBACK", "SAVEPOINT", "END")
+Kind = Literal[
+    "query",
+    "insert",
+    "overwrite",
+    "delete",
+    "update",
+    "copy",
+    "create",
+    "create_as",
+    "drop",
+    "set_properties",
+    "optimize",
+    "create_schema",
+    "drop_schema",
+]
+
+
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """One statement."""
+
+    kind: Kind
+    """ "query", or the name of what `changes.run_change` does."""
+    sql: str = ""
+    """What DataFusion gets, with parameters such as `$1`."""
+    target: Name = Name("", "", "")  # noqa: RUF009
+    clauses: frozenset[str] = frozenset()
+    """Of "optional" (IF EXISTS, IF NOT EXISTS), "replace" and "purge"."""
+    partitioning: tuple[str, ...] | None = None
+    """The items of PARTITIONED BY."""
+    options: Mapping[str, str] = field(default_factory=dict)
+    """A table's properties, or the "url" and "format" of COPY."""
+    versions: tuple[Version, ...] = ()
+    parameter_count: int = 0
+
+
+@lru_cache(2)
+def parse(text: str) -> Statement:
+    """Returns the statement. It is DataFusion that keeps a query from changing anything."""
+    if len(text) > _TEXT_BYTES_MAX:
+        raise InvalidArgument("the statement is longer than 1 MiB: use parameters or bulk ingest")
+    sql, parameter_count = _normalized(tokens_of(text.removeprefix("\ufeff")))
+    statement = _Parser(tokens_of(sql)).statement()
+    if statement.sql and statement.kind != "create":
+        sql, versions = without_versions(tokens_of(statement.sql))
+        refuse_ignored_clauses(tokens_of(sql))
+        statement = replace(statement, sql=with_working_casts(tokens_of(sql)), versions=versions)
+    return replace(statement, parameter_count=parameter_count)
+
+
+def _normalized(tokens: Tokens) -> tuple[str, int]:
+    """Blanks out comments and numbers each `?`. Also returns the number of parameters."""
+    end = len(tokens)
+    while tokens.word(end - 1) == ";":
+        end -= 1
+    if ";" in tokens.words[:end]:
+        raise InvalidArgument("the text holds several statements: send one at a time")
+    places = [at for at, word in enumerate(tokens.words) if word == PARAMETER]
+    unnumbered = [at for at in places if tokens.texts[at] == "?"]
+    edits = {at: f"${number}" for number, at in enumerate(unnumbered, 1)}
+    highest = max((int(edits.get(at, tokens.texts[at])[1:9]) for at in places), default=0)
+    if highest > _PARAMETERS_MAX:
+        raise InvalidArgument(f"a statement can have at most {_PARAMETERS_MAX} parameters")
+    return tokens.text(0, end, edits), highest
+
+
+class _Parser:
+    def __init__(self, tokens: Tokens) -> None:
+        self._tokens, self._at = tokens, 0
+        self._clauses: set[str] = set()
+
+    def statement(self) -> Statement:
+        forms: dict[str, Callable[[], Statement]] = {
+            "SHOW TABLES": lambda: Statement("query", "SELECT * FROM information_schema.tables"),
+            "INSERT INTO": lambda: self._insert("insert"),
+            "INSERT OVERWRITE": lambda: self._insert("overwrite"),
+            "DELETE FROM": self._delete,
+            "UPDATE": self._update,
+            "COPY": self._copy,
+            "CREATE TABLE": self._create,
+            "CREATE OR REPLACE TABLE": lambda: self._create("replace"),
+            "DROP TABLE": self._drop,
+            "ALTER TABLE": self._alter,
+            "OPTIMIZE": self._optimize,
+            "CREATE SCHEMA": lambda: self._schema("create_schema", "IF NOT EXISTS"),
+            "CREATE NAMESPACE": lambda: self._schema("create_schema", "IF NOT EXISTS"),
+            "DROP SCHEMA": lambda: self._schema("drop_schema", "IF EXISTS"),
+            "DROP NAMESPACE": lambda: self._schema("drop_schema", "IF EXISTS"),
+        }
+        for start, form in forms.items():
+            if self._accept(start):
+                statement = form()
+                if self._at < len(self._tokens):
+                    raise self._unexpected()
+                return replace(statement, clauses=frozenset(self._clauses))
+        first = self._tokens.word(0)
+        if 0 in self._tokens.find(_FORBIDDEN):
+            words = ["CREATE", "EXTERNAL"] if first == "CREATE" else [first]
+            message = f"{' '.join(words)} is not allowed: write results with CREATE TABLE AS"
+            raise refusal("".join(words).title(), message)
+        if first == "SHOW":
+            raise Unsupported("use SHOW TABLES, DESCRIBE TABLE_NAME or information_schema.columns")
+        if first in _TRANSACTIONS:
+            raise Unsupported(f"{first} is not supported: each statement is committed by itself")
+        if first in ("ALTER", "CREATE", "DELETE", "DROP", "INSERT", "MERGE", "TRUNCATE"):
+            self._at = min(1, len(self._tokens) - 1)
+            raise self._unexpected()
+        return Statement("query", self._tokens.sql)
+
+    # ------------------------------------------------------------------------ statements
+
+    def _insert(self, kind: Kind) -> Statement:
+        if kind == "overwrite":
+            _ = self._accept("TABLE") or self._accept("INTO")
+        start, target = self._at, self._name()
+        self._at = start
+        return Statement(kind, f"INSERT INTO {self._rest()}", target)
+
+    def _delete(self) -> Statement:
+        target, source = self._aliased("WHERE")
+        sql = f"SELECT {quoted(FILE)}, {quoted(ROW)} FROM {source}{self._condition()}"
+        return Statement("delete", sql, target)
+
+    def _update(self) -> Statement:
+        tokens, (target, source) = self._tokens, self._aliased("SET")
+        self._expect("SET")
+        start = self._at
+        ends = (it for it in tokens.outermost(start, len(tokens)) if tokens.words[it] == "WHERE")
+        self._at = next(ends, len(tokens))
+        edits, assignments = {}, tokens.items(start, self._at)
+        for item in assignments:
+            if len(item) < 3 or tokens.words[item[1]] != "=" or "#" in tokens.name(item[0]):
+                raise InvalidArgument("write UPDATE TABLE_NAME SET COLUMN_NAME = VALUE, ...")
+            edits[item[0]] = quoted(tokens.name(item[0]))  # DataFusion would not fold its case.
+        if len(set(edits.values())) < len(assignments):
+            raise InvalidArgument("UPDATE sets a column twice")
+        sql = f"UPDATE {source} SET {tokens.text(start, self._at, edits)}{self._condition()}"
+        return Statement("update", sql, target)
+
+    def _copy(self) -> Statement:
+        start = self._at
+        if self._tokens.word(start) == "(":
+            sql = self._tokens.text(start + 1, self._brackets().stop)
+        else:
+            self._name()
+            sql = f"SELECT * FROM {self._tokens.text(start, self._at)}"
+        url = self._tokens.string(self._at + 1) or ""
+        if not self._accept("TO '") or not url.startswith(SCHEME):
+            raise refusal("Copy", f"COPY is allowed only TO '{SCHEME}VOLUME/PATH'")
+        options = {"url": url}
+        if self._accept("STORED AS"):
+            options["format"] = self._part()
+        elif self._accept("( FORMAT"):
+            options["format"] = self._part()
+            self._expect(")")
+        return Statement("copy", sql, options=options)
+
+    def _create(self, *clauses: str) -> Statement:
+        self._clauses.update(clauses)
+        self._note("IF NOT EXISTS", "optional")
+        tokens, target = self._tokens, self._name()
+        columns = self._brackets() if tokens.word(self._at) == "(" else None
+        self._accept("USING ICEBERG")
+        statement = Statement("create", "", target)
+        if self._accept("PARTITIONED BY"):
+            items = tokens.items((found := self._brackets()).start, found.stop)
+            texts = tuple(tokens.text(it.start, it.stop) for it in items)
+            statement = replace(statement, partitioning=texts)
+        if self._accept("TBLPROPERTIES"):
+            statement = replace(statement, options=self._properties())
+        if columns is not None:
+            return replace(statement, sql=tokens.text(columns.start, columns.stop))
+        self._expect("AS")
+        return replace(statement, kind="create_as", sql=self._rest())
+
+    def _drop(self) -> Statement:
+        self._note("IF EXISTS", "optional")
+        target = self._name()
+        self._note("PURGE", "purge")
+        return Statement("drop", target=target)
+
+    def _alter(self) -> Statement:
+        target = self._name()
+        self._expect("SET TBLPROPERTIES")
+        return Statement("set_properties", target=target, options=self._properties())
+
+    def _optimize(self) -> Statement:
+        self._accept("TABLE")
+        return Statement("optimize", target=self._name())
+
+    def _schema(self, kind: Kind, condition: str) -> Statement:
+        self._note(condition, "optional")
+        name = self._name()
+        if name.volume != DEFAULT:
+            return Statement(kind, target=name)
+        return Statement(kind, target=Name(name.namespace, name.table, ""))
+
+    # ------------------------------------------------------------------------ their parts
+
+    def _accept(self, words: str) -> bool:
+        wanted = words.split()
+        is_next = self._tokens.words[self._at : self._at + len(wanted)] == wanted
+        self._at += is_next * len(wanted)
+        return is_next
+
+    def _expect(self, words: str) -> None:
+        if not self._accept(words):
+            raise self._unexpected(f", where {words} should be")
+
+    def _note(self, words: str, clause: str) -> None:
+        if self._accept(words):
+            self._clauses.add(clause)
+
+    def _unexpected(self, detail: str = "") -> Exception:
+        tokens = self._tokens
+        if self._at >= len(tokens):
+            return InvalidArgument(f"the {tokens.words[0]} statement ends too early{detail}")
+        return Unsupported(
+            f"this form of {tokens.words[0]} is not supported (at {tokens.texts[self._at][:40]}"
+            f"{detail}): see the SQL guide, or make the change with pyiceberg or Spark"
+        )
+
+    def _part(self) -> str:
+        if not re.fullmatch(NAME, self._tokens.word(self._at)):
+            raise self._unexpected(", where a name should be")
+        self._at += 1
+        return self._tokens.name(self._at - 1)
+
+    def _name(self) -> Name:
+        parts = [self._part()]
+        while len(parts) < 3 and self._accept("."):
+            parts.append(self._part())
+        return Name(*[DEFAULT, DEFAULT, *parts][-3:])
+
+    def _aliased(self, following: str) -> tuple[Name, str]:
+        """Returns the table that a statement changes, and what stands for it in the query."""
+        target = self._name()
+        has_alias = self._accept("AS") or self._tokens.word(self._at) not in (following, "")
+        return target, f"{quoted(TARGET)} AS {quoted(self._part() if has_alias else target.table)}"
+
+    def _condition(self) -> str:
+        """The brackets keep any other clause from following it."""
+        return f" WHERE ({self._rest()})" if self._accept("WHERE") else ""
+
+    def _brackets(self) -> range:
+        self._expect("(")
+        inner = range(self._at, self._tokens.partner[self._at - 1])
+        self._at = inner.stop + 1
+        return inner
+
+    def _properties(self) -> dict[str, str]:
+        tokens, inner, properties = self._tokens, self._brackets(), {}
+        for item in tokens.items(inner.start, inner.stop):
+            name, value = tokens.string(item.start), tokens.string(item.stop - 1)
+            if len(item) != 3 or tokens.words[item[1]] != "=" or not name or value is None:
+                raise InvalidArgument("write TBLPROPERTIES ('NAME' = 'VALUE', ...)")
+            properties[name] = value
+        return properties
+
+    def _rest(self) -> str:
+        if self._at >= len(self._tokens):
+            raise self._unexpected()
+        start, self._at = self._at, len(self._tokens)
+        return self._tokens.text(start, self._at)

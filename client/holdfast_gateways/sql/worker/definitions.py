@@ -1,0 +1,154 @@
+"""The columns and the partitioning that a statement gives to a table."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from itertools import count
+
+import pyarrow as pa
+from datafusion import SQLOptions
+from pyiceberg import transforms
+from pyiceberg.schema import Schema, assign_fresh_schema_ids
+from pyiceberg.table import Transaction
+from pyiceberg.table.update import AddSchemaUpdate, SetCurrentSchemaUpdate
+from pyiceberg.types import UUIDType
+
+from holdfast.errors import InvalidArgument
+from holdfast_gateways.sql.sources.iceberg import arrow_schema
+from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.sources.source import plain_type
+from holdfast_gateways.sql.syntax.tokens import Tokens
+from holdfast_gateways.tables import Warehouse
+
+_UNENFORCED = re.compile(
+    "AS|CHECK|CONSTRAINT|DEFAULT|FOREIGN|PRIMARY|REFERENCES|UNIQUE|COLLATE|GENERATED|ON|"
+    "AUTO_?INCREMENT|IDENTITY|SET|OPTIONS|MATERIALIZED|EPHEMERAL|ALIAS|INVISIBLE|SRID|ASC|DESC|WITH"
+)
+_ALLOWED = "CREATE TABLE takes names, types, NOT NULL and COMMENT"
+_TRANSFORMS = {"YEAR": "year", "MONTH": "month", "DAY": "day", "DATE": "day", "HOUR": "hour"}
+
+
+def declared_schema(scope: Scope, columns: str) -> pa.Schema:
+    """Returns the schema of a list of column definitions, by way of a table in memory."""
+    tokens = Tokens(columns)
+    definitions: list[list[int]] = [[]]
+    depth = 0
+    for at in tokens.outermost(0, len(tokens)):
+        depth += (tokens.words[at] == "<") - (tokens.words[at] == ">")
+        if depth == 0 and tokens.words[at] == ",":
+            definitions.append([])
+        elif depth == 0:
+            definitions[-1].append(at)
+    uuids, comments = {}, {}
+    for name, *rest in filter(None, definitions):
+        for at in rest:
+            word = tokens.words[at]
+            if word == "UUID":
+                uuids[at] = tokens.name(name)
+            elif word == "COMMENT":
+                comments[tokens.name(name)] = {"doc": tokens.string(at + 1) or ""}
+            elif _UNENFORCED.fullmatch(word) and tokens.word(at + 1) != "TIME":
+                raise InvalidArgument(f"{_ALLOWED}, but not {word}")
+    options = SQLOptions().with_allow_dml(False).with_allow_statements(False)
+    declared = tokens.edited(dict.fromkeys(uuids, "BYTEA"))
+    scope.context.sql(f"CREATE TABLE declared ({declared})", options)
+    schema = scope.context.table("declared").schema()
+    if len(schema) != len(definitions):
+        raise InvalidArgument(f"{_ALLOWED}, but no constraint")
+    fields = (it.with_type(pa.binary(16)) if it.name in uuids.values() else it for it in schema)
+    schema = pa.schema(it.with_metadata(comments.get(it.name, {})) for it in fields)
+    return storable_schema(schema, uuids.values())
+
+
+def storable_schema(schema: pa.Schema, uuid_columns: Collection[str]) -> pa.Schema:
+    """Returns the columns in types that Iceberg has. DataFusion knows a UUID only as 16 bytes."""
+    if len(set(schema.names)) < len(schema):
+        raise InvalidArgument("two columns have the same name: rename one with AS")
+    fields = (it.with_type(plain_type(it.type, _storable)) for it in schema)
+    return pa.schema(
+        it.with_type(pa.uuid()) if it.name in uuid_columns and it.type == pa.binary(16) else it
+        for it in fields
+    )
+
+
+def _storable(kind: pa.DataType) -> pa.DataType:
+    if pa.types.is_null(kind):
+        raise InvalidArgument("a column that holds only NULL has no type: CAST it")
+    if pa.types.is_timestamp(kind):
+        return pa.timestamp("us", kind.tz and "UTC")
+    if pa.types.is_time(kind):
+        return pa.time64("us")
+    widened = {pa.uint32(): pa.int64(), pa.float16(): pa.float32(), pa.date64(): pa.date32()}
+    return widened.get(kind, kind)
+
+
+def redefine(
+    transaction: Transaction, schema: pa.Schema, partitioning: Sequence[str] | None
+) -> None:
+    """Gives a table that is being emptied other columns or partitions, unless it has these.
+
+    A column of the same name and type stays, and without `partitioning` so do its partitions.
+    """
+    old = transaction.table_metadata.schema()
+    new = assign_fresh_schema_ids(Warehouse._convert_schema_if_needed(schema))
+    before, after = arrow_schema(old), arrow_schema(new)
+    kept = {it.name for it in before if it in after}
+    gone = [
+        it.name
+        for it in transaction.table_metadata.spec().fields
+        if partitioning or (before != after and old.find_column_name(it.source_id) not in kept)
+    ]
+    if gone and before != after and transaction.table_metadata.format_version == 1:
+        raise InvalidArgument("in format version 1, a partition's column must stay: DROP the table")
+    if gone:
+        with transaction.update_spec() as spec:
+            for name in gone:
+                spec.remove_field(name)
+    if before != after:
+        _set_columns(transaction, new, kept)
+    if partitioning:
+        with transaction.update_spec() as spec:
+            for item in partitioning:
+                column, transform = _partition_field(Tokens(item))
+                if column not in transaction.table_metadata.schema().column_names:
+                    raise InvalidArgument(f"PARTITIONED BY names {column!r}, which is no column")
+                kind = transaction.table_metadata.schema().find_type(column)
+                if kind == UUIDType() and transform == transforms.IdentityTransform():
+                    raise InvalidArgument(f"partition by the UUID {column} as bucket(N, {column})")
+                spec.add_field(column, transform)
+
+
+def _set_columns(transaction: Transaction, new: Schema, kept: Collection[str]) -> None:
+    metadata = transaction.table_metadata
+    ids = count(metadata.last_column_id + 1)
+    fresh = assign_fresh_schema_ids(new, lambda: next(ids))
+    old = {field.name: field for field in metadata.schema().fields if field.name in kept}
+    fields = [
+        old.get(it.name, it).model_copy(update={"required": it.required}) for it in fresh.fields
+    ]
+    schema = Schema(*fields, schema_id=max(it.schema_id for it in metadata.schemas) + 1)
+    added = AddSchemaUpdate.model_validate({"schema": schema})
+    transaction._apply((added, SetCurrentSchemaUpdate.model_validate({"schema-id": -1})))
+
+
+def _partition_field(tokens: Tokens) -> tuple[str, transforms.Transform[object, object]]:
+    match tokens.words:
+        case [_]:
+            at, transform = 0, "identity"
+        case [name, "(", _, ")"] if name.removesuffix("S") in _TRANSFORMS:
+            at, transform = 2, _TRANSFORMS[name.removesuffix("S")]
+        case ["BUCKET" | "TRUNCATE" as name, "(", first, ",", second, ")"] if "0" in (
+            first,
+            second,
+        ):
+            at, size = (4, tokens.texts[2]) if first == "0" else (2, tokens.texts[4])
+            if not size.isdecimal() or not 0 < int(size) < 2**31:
+                raise InvalidArgument(f"{tokens.sql} needs a whole number above 0")
+            transform = f"{name.lower()}[{size}]"
+        case _:
+            raise InvalidArgument(
+                f"PARTITIONED BY cannot take {tokens.sql!r}, only COLUMN, year(COLUMN), month, "
+                "day, hour, bucket(N, COLUMN) and truncate(N, COLUMN)"
+            )
+    return tokens.name(at), transforms.parse_transform(transform)

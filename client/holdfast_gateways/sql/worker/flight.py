@@ -1,0 +1,265 @@
+"""The calls of Flight SQL."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import chain, islice
+from typing import Any
+
+import pyarrow as pa
+from google.protobuf.message import Message
+
+from holdfast.errors import InvalidArgument, Unsupported
+from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, table_name
+from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.sources.source import Share, plain_schema
+from holdfast_gateways.sql.syntax.statements import Statement, parse
+from holdfast_gateways.sql.worker import tickets
+from holdfast_gateways.sql.worker.browsing import BROWSING
+from holdfast_gateways.sql.worker.changes import ingest, run_change
+from holdfast_gateways.sql.worker.query import Query
+from holdfast_gateways.sql.worker.row_changes import Target
+from holdfast_kvstore.runtime.randomness import RANDOM
+from holdfast_kvstore.settings.addresses import is_loopback
+from holdfast_kvstore.sql import flight
+from holdfast_proto import flight_pb2 as pb
+
+Request = dict[str, Any]
+"""The content of a ticket or handle: "sql", "volume", "namespace" and "parameters"."""
+_WITH_TEXT = (
+    "CommandStatementQuery",
+    "CommandStatementUpdate",
+    "ActionCreatePreparedStatementRequest",
+)
+_WITH_HANDLE = ("CommandPreparedStatementQuery", "CommandPreparedStatementUpdate")
+_INGEST = "CommandStatementIngest"
+COMMANDS = (*_WITH_TEXT, *_WITH_HANDLE, _INGEST, *BROWSING)
+"""All that are supported."""
+_COUNT = pa.schema([("count", pa.int64())])
+_HANDLE = "prepared statement"
+_SPREAD_FILES_MAX = 10_000
+"""More would not fit into one message."""
+
+
+class FlightCall:
+    """One call. Its requests end only if the upload is complete."""
+
+    def __init__(self, scope: Scope) -> None:
+        self._scope, self._key = scope, scope.job.key
+        self._unrecorded = ""
+        """The call's statement, until the audit log has been told of it."""
+
+    def run(self, requests: Iterator[bytes]) -> Iterator[Message]:
+        """Yields the replies."""
+        try:
+            yield from self._run(requests)
+        except Exception:
+            if self._unrecorded:  # Even an error can tell the caller something about a table.
+                self._record("Plan", self._unrecorded)
+            raise
+
+    def _record(self, action: str, text: str) -> None:
+        """Precedes each execution, also of a ticket, because a caller can seal its own."""
+        self._unrecorded, job = "", self._scope.job
+        if not job.attempt:
+            audit = self._scope.cluster.audit
+            audit.record_statement(action, text, volume=job.volume, namespace=job.namespace)
+
+    def _run(self, requests: Iterator[bytes]) -> Iterator[Message]:
+        match self._scope.job.method:
+            case "GetFlightInfo":
+                yield self._info(pb.FlightDescriptor.FromString(next(requests)))
+            case "GetSchema":
+                yield self._schema(pb.FlightDescriptor.FromString(next(requests)))
+            case "DoGet":
+                yield from self._get(pb.Ticket.FromString(next(requests)).ticket)
+            case "DoPut":
+                result = self._put(map(pb.FlightData.FromString, requests))
+                yield pb.PutResult(app_metadata=result.SerializeToString())
+            case _:
+                yield self._prepare(pb.Action.FromString(next(requests)))
+
+    def _request(self, name: str, body: bytes) -> Request:
+        if name in _WITH_HANDLE:
+            handle = pb.CommandPreparedStatementQuery.FromString(body).prepared_statement_handle
+            return self._adopt(tickets.unseal(self._key, _HANDLE, handle))
+        if name not in _WITH_TEXT:
+            raise Unsupported(f"the command {name[:80]!r} is not supported")
+        job, sql = self._scope.job, pb.CommandStatementQuery.FromString(body).query
+        self._unrecorded = sql
+        return {"sql": sql, "volume": job.volume, "namespace": job.namespace, "parameters": ""}
+
+    def _adopt(self, request: Request) -> Request:
+        """Makes short names mean what they meant when the statement was first seen."""
+        job = self._scope.job
+        self._scope.job = replace(job, volume=request["volume"], namespace=request["namespace"])
+        self._unrecorded = request["sql"]
+        return request
+
+    def _query(self, request: Request) -> Query:
+        values, *more = tickets.decode_parameters(request["parameters"])
+        if more:
+            raise InvalidArgument("a query takes one row of parameters")
+        share = Share(*request["share"]) if "share" in request else None
+        return Query(self._scope, parse(request["sql"]), share).bind(values)
+
+    def _change(self, request: Request) -> int:
+        if (statement := parse(request["sql"])).kind == "query":
+            raise InvalidArgument("the statement is a query, and was sent as an update")
+        self._record("Update", request["sql"])
+        return run_change(self._scope, statement, tickets.decode_parameters(request["parameters"]))
+
+    def _endpoint(self, content: Request, *locations: str) -> pb.FlightEndpoint:
+        ticket = tickets.seal(self._key, "ticket", content, self._scope.limits.ticket_life_s)
+        uris = [pb.Location(uri=uri) for uri in locations]
+        return pb.FlightEndpoint(ticket=pb.Ticket(ticket=ticket), location=uris)
+
+    def _info(self, descriptor: pb.FlightDescriptor) -> pb.FlightInfo:
+        name, body = flight.unpack(descriptor.cmd)
+        if name in BROWSING:
+            schema = BROWSING[name](self._scope, body).schema
+            endpoints = [self._endpoint({"browse": name, "body": body.hex()})]
+        elif parse((request := self._request(name, body))["sql"]).kind == "query":
+            query = self._query(request)
+            schema = query.schema() if self._scope.job.wants_schema else pa.schema([])
+            endpoints = self._spread(request, query)
+        else:  # It runs now, because a client may fetch its result twice or not at all.
+            schema, endpoints = _COUNT, [self._endpoint({"count": self._change(request)})]
+        return pb.FlightInfo(
+            schema=_serialized(schema),
+            flight_descriptor=descriptor,
+            endpoint=endpoints,
+            total_records=-1,
+            total_bytes=-1,
+        )
+
+    def _spread(self, request: Request, query: Query) -> list[pb.FlightEndpoint]:
+        """Divides a scan's files among the gateways. Each endpoint names the others as spares."""
+        is_local = is_loopback(self._scope.job.host)  # One without TLS listens on loopback.
+        gateways = [it for it in self._scope.cluster.gateways("sql") if it.tls or is_local]
+        version, sizes = (len(gateways) > 1 and query.divisible()) or ("", {})
+        if not 1 < len(sizes) <= _SPREAD_FILES_MAX:
+            return [self._endpoint(request)]
+        uris = [flight.url_of(it.address, it.tls) for it in gateways]
+        RANDOM.shuffle(uris)
+        files, count = sorted(sizes, key=sizes.__getitem__), min(len(uris), len(sizes))
+        return [
+            self._endpoint(
+                request | {"share": (version, files[number::count])},
+                *(uris[number:] + uris[:number])[:3],
+            )
+            for number in range(count)
+        ]
+
+    def _schema(self, descriptor: pb.FlightDescriptor) -> pb.SchemaResult:
+        name, body = flight.unpack(descriptor.cmd)
+        if name in BROWSING:
+            schema = BROWSING[name](self._scope, body).schema
+        else:
+            statement = parse(self._request(name, body)["sql"])
+            schema = Query(self._scope, statement).schema() if statement.kind == "query" else _COUNT
+        return pb.SchemaResult(schema=_serialized(schema))
+
+    def _get(self, ticket: bytes) -> Iterator[pb.FlightData]:
+        content = tickets.unseal(self._key, "ticket", ticket)
+        if "sql" in content:
+            self._record("Query", self._adopt(content)["sql"])
+            query = self._query(content)
+            schema = query.schema()
+            batches = query.batches(schema)
+            # A client reports an error best if it comes before the schema.
+            return flight.encode(schema, chain(list(islice(batches, 1)), batches))
+        if "count" in content:
+            table = pa.table([[content["count"]]], _COUNT)
+        else:
+            table = BROWSING[content["browse"]](self._scope, bytes.fromhex(content["body"]))
+        return flight.encode(table.schema, table.to_batches())
+
+    def _prepare(self, action: pb.Action) -> pb.Result:
+        if action.type != "CreatePreparedStatement":
+            raise Unsupported(f"the action {action.type[:80]!r} is not supported")
+        request = self._request(*flight.unpack(action.body))
+        columns, parameters = self._prepared_schemas(parse(request["sql"]))
+        if self._scope.job.is_java:
+            parameters = pa.schema(it.with_type(_in_milliseconds(it.type)) for it in parameters)
+        result = pb.ActionCreatePreparedStatementResult(
+            prepared_statement_handle=tickets.seal(self._key, _HANDLE, request),
+            # JDBC takes a statement without columns for an update.
+            dataset_schema=b"" if columns is None else _serialized(columns),
+            parameter_schema=_serialized(parameters),
+        )
+        return pb.Result(body=flight.pack("ActionCreatePreparedStatementResult", result))
+
+    def _prepared_schemas(self, statement: Statement) -> tuple[pa.Schema | None, pa.Schema]:
+        """Returns the columns of a query, and the parameters. One whose type is open is text."""
+        scope, is_query, target = self._scope, statement.kind == "query", None
+        names = [f"${number + 1}" for number in range(statement.parameter_count)]
+        if statement.kind in ("delete", "update"):
+            name = table_name(scope, statement.target)
+            target = Target(scope, scope.table(name.volume, name.identifier)).source
+        query = Query(scope, statement, target=target)
+        try:
+            types = query.parameter_types() if names else {}
+            columns = query.schema() if is_query else None
+        except Exception as error:  # Some statements can be planned only with their values.
+            if not names or scope.has_failed or "ParserError" in str(error):
+                raise
+            types, columns = {}, pa.schema({"unknown": pa.null()}) if is_query else None
+        return columns, plain_schema(pa.schema((it, types.get(it, pa.string())) for it in names))
+
+    def _put(self, messages: Iterator[pb.FlightData]) -> Message:
+        first = next(messages, pb.FlightData())
+        name, body = flight.unpack(first.flight_descriptor.cmd)
+        schema, batches = _uploaded(chain([first], messages))
+        if name == _INGEST:
+            count = self._ingest(pb.CommandStatementIngest.FromString(body), schema, batches)
+            return pb.DoPutUpdateResult(record_count=count)
+        request, rows = self._request(name, body), pa.Table.from_batches(batches, schema)
+        request["parameters"] = tickets.encode_parameters(rows) if len(schema) else ""
+        if name == "CommandPreparedStatementQuery":
+            handle = tickets.seal(self._key, _HANDLE, request)
+            return pb.CommandPreparedStatementQuery(prepared_statement_handle=handle)
+        is_empty = len(schema) and not rows.num_rows
+        return pb.DoPutUpdateResult(record_count=0 if is_empty else self._change(request))
+
+    def _ingest(
+        self, command: pb.CommandStatementIngest, schema: pa.Schema, batches: Iterator[Any]
+    ) -> int:
+        options = command.table_definition_options
+        if command.temporary or command.transaction_id:
+            raise Unsupported("bulk ingest supports neither temporary tables nor transactions")
+        if not len(schema):
+            raise InvalidArgument("the data to ingest has no columns")
+        written = Name(command.catalog or DEFAULT, command.schema or DEFAULT, command.table)
+        existing = {2: "append", 3: "replace"}.get(options.if_exists, "fail")
+        name, create = table_name(self._scope, written), options.if_not_exist == 1
+        self._record("Ingest", f"table={'.'.join(name)} create={create} if_exists={existing}")
+        return ingest(
+            self._scope, name, pa.RecordBatchReader.from_batches(schema, batches), create, existing
+        )
+
+
+def _uploaded(messages: Iterator[pb.FlightData]) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
+    filled = (message for message in messages if message.data_header)
+    if (first := next(filled, None)) is None:
+        return pa.schema([]), iter(())
+
+    def checked() -> Iterator[pa.RecordBatch]:
+        for batch in reader:
+            batch.validate(full=True)  # Arrow trusts the offsets in a message.
+            yield batch
+
+    reader = flight.decode(chain([first], filled))
+    return reader.schema, checked()
+
+
+def _in_milliseconds(kind: pa.DataType) -> pa.DataType:
+    """Arrow's JDBC driver sends a number of milliseconds, whichever unit it is asked for."""
+    if pa.types.is_timestamp(kind):
+        return pa.timestamp("ms", kind.tz)
+    return pa.time32("ms") if pa.types.is_time(kind) else kind
+
+
+def _serialized(schema: pa.Schema) -> bytes:
+    return bytes(schema.serialize())

@@ -1,0 +1,124 @@
+"""The main loop of a worker process. The fork server imports this module, and so the libraries."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Iterator
+from dataclasses import replace
+from multiprocessing.connection import Connection
+
+import pyarrow as pa
+import structlog
+from google.protobuf.message import DecodeError
+from pyiceberg import exceptions as iceberg
+from pyiceberg.io.pyarrow import UnsupportedPyArrowTypeException
+
+from holdfast import Cluster, errors, on_behalf_of
+from holdfast_gateways.runtime.allocator import keep_freed_memory
+from holdfast_gateways.runtime.client_cache import ClientCache
+from holdfast_gateways.runtime.config import Upstream
+from holdfast_gateways.runtime.process import become_worker
+from holdfast_gateways.sql.pool import out_of_memory
+from holdfast_gateways.sql.protocol import (
+    DONE,
+    MESSAGE,
+    NO_RETRY,
+    PULL,
+    RETRY,
+    Job,
+    QueryLimits,
+    receive,
+    send,
+)
+from holdfast_gateways.sql.sources.engine import Engine
+from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.worker.flight import FlightCall
+from holdfast_gateways.tables.maintainer import TablePath, reporting_commits
+from holdfast_kvstore.errors import to_wire
+
+_CLIENTS_MAX = 8
+_ENGINE_PREFIX = re.compile(r"^(DataFusion error: |Arrow error: |Execution error: )+")
+_DISK_FULL = re.compile(r"\(os error (28|122)\)|used disk space during the spilling")
+_ERRORS: dict[type[Exception], type[errors.HoldfastError]] = {
+    iceberg.NoSuchTableError: errors.NotFound,
+    iceberg.NoSuchNamespaceError: errors.NotFound,
+    iceberg.TableAlreadyExistsError: errors.AlreadyExists,
+    iceberg.NamespaceAlreadyExistsError: errors.AlreadyExists,
+    iceberg.NamespaceNotEmptyError: errors.NotEmpty,
+    iceberg.CommitFailedException: errors.ConditionFailed,
+    iceberg.CommitStateUnknownException: errors.OutcomeUnknown,
+    iceberg.ResolveError: errors.InvalidArgument,
+    iceberg.ValidationError: errors.InvalidArgument,
+    UnsupportedPyArrowTypeException: errors.InvalidArgument,
+    pa.ArrowException: errors.InvalidArgument,
+    DecodeError: errors.InvalidArgument,
+    ValueError: errors.InvalidArgument,
+}
+_LOG = structlog.get_logger("gateway")
+
+
+def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> None:
+    """Serves calls until the gateway ends."""
+    become_worker()
+    keep_freed_memory()
+    engine = Engine(limits)
+
+    def connect(tenant: str, key: str) -> Cluster:
+        token = (lambda: job.gateway_token) if job.gateway_token else None
+        return replace(upstream, token=token).connect(tenant, key)
+
+    def allow_retry(is_allowed: bool) -> None:
+        send(connection, RETRY if is_allowed else NO_RETRY)
+
+    clients = ClientCache(connect, _CLIENTS_MAX)
+    try:
+        while True:
+            job = Job(**json.loads(receive(connection)[1]))
+            outcome: dict[str, object]
+            committed: set[TablePath] = set()
+            try:
+                with (
+                    on_behalf_of(job.host),
+                    reporting_commits(committed.add),
+                    clients.lease(job.tenant, job.key) as client,
+                    Scope(client.cluster, job, engine, allow_retry) as scope,
+                ):
+                    call = FlightCall(scope)
+                    for reply in call.run(_requests(connection)):
+                        send(connection, MESSAGE, reply.SerializeToString())
+                outcome = {"scanned_bytes": scope.scanned_bytes}
+            except Exception as error:
+                outcome = {"error": to_wire(_explained(error, engine))}
+            send(connection, DONE, json.dumps(outcome | {"committed": [*committed]}).encode())
+    except (EOFError, ConnectionError):
+        os._exit(0)
+
+
+def _requests(connection: Connection) -> Iterator[bytes]:
+    while True:
+        send(connection, PULL)
+        kind, payload = receive(connection)
+        if kind == DONE:
+            return
+        yield payload
+
+
+def _explained(error: Exception, engine: Engine) -> errors.HoldfastError:
+    if isinstance(error, errors.HoldfastError):
+        return error
+    message = _ENGINE_PREFIX.sub("", str(error))
+    if _DISK_FULL.search(message):
+        room = f"its room on disk (at most {engine.limits.spill_bytes >> 20} MiB) is used up"
+        return errors.QuotaExceeded(out_of_memory(engine.limits, f", and {room}").message)
+    if isinstance(error, MemoryError) or "Resources exhausted: " in message:
+        why = "a part of it" if engine.can_spill else "this gateway"
+        return out_of_memory(engine.limits, f", and {why} cannot spill to disk")
+    if type(error) is Exception:  # DataFusion has no classes of its own.
+        return errors.InvalidArgument(message)
+    for theirs, ours in _ERRORS.items():
+        if isinstance(error, theirs):
+            return ours(message)
+    _LOG.error("statement failed", exc_info=error)
+    return errors.Internal("internal error in the gateway: see its log, and report the bug")

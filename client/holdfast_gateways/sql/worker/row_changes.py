@@ -1,0 +1,94 @@
+"""DELETE and UPDATE, by copy on write.
+
+The statement runs once, as a query that also yields where each matching row is. The files with such
+rows are then written again without them, and an UPDATE adds the rows that its query yields.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+
+import numpy as np
+import pyarrow as pa
+from datafusion import DataFrame
+from numpy.typing import NDArray
+from pyiceberg.manifest import DataFile
+from pyiceberg.table import FileScanTask, Table
+
+from holdfast.errors import ConditionFailed
+from holdfast_gateways.sql.sources.catalog import Name
+from holdfast_gateways.sql.sources.iceberg import TableReader
+from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.sources.source import Bound, Source, streamed
+from holdfast_gateways.sql.syntax.statements import FILE, ROW, Statement
+from holdfast_gateways.sql.worker.commits import commit
+from holdfast_gateways.sql.worker.query import Query
+from holdfast_gateways.sql.worker.writing import FileWriter
+from holdfast_kvstore.runtime.randomness import RANDOM
+
+_ATTEMPTS_MAX = 10
+
+
+def change_rows(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]) -> int:
+    """Returns the number of matching rows. After a conflict, it runs again on the new version."""
+    for attempt in range(_ATTEMPTS_MAX):
+        scope.tables.clear()
+        table = scope.table(name.volume, name.identifier)
+        target, transaction, count = Target(scope, table), table.transaction(), 0
+        query = Query(scope, statement, target=target.source).bind(values)
+        with FileWriter(scope, transaction) as writer:
+            for batch in query.batches(query.schema()):
+                count += batch.num_rows
+                target.mark(batch[FILE].to_numpy(), batch[ROW].to_numpy())
+                if statement.kind == "update":
+                    writer.write([batch.drop_columns([FILE, ROW])])
+            writer.write(target.unmarked_rows())
+            files = writer.flush()
+        scope.begin_commit()
+        if not count or commit(transaction, files, target.marked_files()):
+            return count
+        writer.discard()
+        time.sleep(RANDOM.uniform(0, 0.05 * 2 ** min(attempt, 5)))
+    raise ConditionFailed("other writers kept changing the table, and nothing was stored")
+
+
+class Target:
+    """A table whose rows come with the number of their file and their position in it."""
+
+    def __init__(self, scope: Scope, table: Table) -> None:
+        self._scope, self._reader = scope, TableReader(scope, table.scan(), table.schema(), None)
+        self._tasks: list[FileScanTask] = []
+        self._marked: dict[int, NDArray[np.bool_]] = {}
+        schema = pa.schema([*self._reader.arrow, (FILE, pa.int64()), (ROW, pa.int64())])
+        self.source = Source(schema, self._frame)
+
+    def _frame(self, bounds: Sequence[Bound]) -> DataFrame:
+        self._tasks = self._reader.tasks(bounds)
+        return streamed(self._scope, self.source.schema, self._numbered)
+
+    def _numbered(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        for number, task in enumerate(self._tasks):
+            start = 0
+            for batch in self._reader.batches([task], names):
+                rows = np.arange(start, start := start + batch.num_rows)
+                files = pa.repeat(number, len(rows))
+                yield batch.append_column(FILE, files).append_column(ROW, pa.array(rows))
+
+    def mark(self, files: NDArray[np.int64], rows: NDArray[np.int64]) -> None:
+        """Notes rows that are to go."""
+        for number in np.unique(files).tolist():
+            if number not in self._marked:
+                self._marked[number] = np.zeros(self._tasks[number].file.record_count, bool)
+            self._marked[number][rows[files == number]] = True
+
+    def marked_files(self) -> list[DataFile]:
+        """Returns the files that have such rows."""
+        return [self._tasks[number].file for number in self._marked]
+
+    def unmarked_rows(self) -> Iterator[pa.RecordBatch]:
+        """Yields the other rows of those files."""
+        for number, marked in sorted(self._marked.items()):
+            tasks, start = [] if marked.all() else [self._tasks[number]], 0
+            for batch in self._reader.batches(tasks, ()):
+                yield batch.filter(~marked[start : (start := start + batch.num_rows)])

@@ -1,0 +1,74 @@
+"""Writes rows into the data files of a table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyiceberg.io.pyarrow import schema_to_pyarrow
+from pyiceberg.manifest import DataFile
+from pyiceberg.table import Transaction
+
+from holdfast.errors import HoldfastError, InvalidArgument
+from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.tables.data_files import write_data_files
+
+_FILE_BYTES = 128 << 20
+"""Rows are gathered in memory up to this size, and then written as a file."""
+
+
+class FileWriter:
+    """Matches columns by name. A `with` block that raises deletes the files: commit after it."""
+
+    def __init__(self, scope: Scope, transaction: Transaction) -> None:
+        self._metadata, self._io = transaction.table_metadata, transaction._table.io
+        self._schema = schema_to_pyarrow(self._metadata.schema(), {}, False)
+        self._file_bytes = min(_FILE_BYTES, scope.limits.memory_bytes // 16)
+        self._held: list[pa.RecordBatch] = []
+        self._held_bytes = 0
+        self._files: list[DataFile] = []
+
+    def __enter__(self) -> FileWriter:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if error is not None:
+            self.discard()
+
+    def write(self, batches: Iterable[pa.RecordBatch]) -> None:
+        """Adds rows."""
+        for batch in batches:
+            if unknown := set(batch.schema.names) - set(self._schema.names):
+                raise InvalidArgument(f"the table has no column {min(unknown)!r}")
+            if batch.num_rows:
+                columns = [_column(batch, field) for field in self._schema]
+                self._held.append(pa.record_batch(columns, self._schema))
+                self._held_bytes += batch.nbytes
+            if self._held_bytes >= self._file_bytes:
+                self.flush()
+
+    def flush(self) -> list[DataFile]:
+        """Writes the rows that it holds, and returns all files so far."""
+        if self._held:
+            rows = pa.Table.from_batches(self._held)
+            self._held, self._held_bytes = [], 0
+            self._files += write_data_files(self._metadata, self._io, rows)
+            pa.default_memory_pool().release_unused()
+        return self._files
+
+    def discard(self) -> None:
+        """Deletes the files."""
+        with suppress(HoldfastError):
+            while self._files:
+                self._io.delete(self._files.pop().file_path)
+
+
+def _column(batch: pa.RecordBatch, field: pa.Field) -> pa.Array:
+    values = batch[field.name] if field.name in batch.schema.names else pa.nulls(batch.num_rows)
+    if values.null_count and not field.nullable:
+        raise InvalidArgument(f"column {field.name!r} is NOT NULL, and a row has no value for it")
+    options = pc.CastOptions(field.type)
+    options.allow_time_truncate = field.type != pa.date32()  # Iceberg has microseconds.
+    return pc.cast(values, options=options)

@@ -1,0 +1,10 @@
+"""Iceberg tables in a volume, for the catalog and the SQL gateway. It needs `holdfast[tables]`.
+
+Every call is made with the caller's own key. docs/reference/formats.md describes the files.
+"""
+
+from holdfast_gateways.tables.file_io import VolumeFileIO
+from holdfast_gateways.tables.maintenance import MaintenanceReport, maintain_table
+from holdfast_gateways.tables.warehouse import TableState, Warehouse
+
+__all__ = ["MaintenanceReport", "TableState", "VolumeFileIO", "Warehouse", "maintain_table"]

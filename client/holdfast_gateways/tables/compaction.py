@@ -1,0 +1,384 @@
+"""Merges small data files and small manifests, in one snapshot of the kind `replace`."""
+
+from __future__ import annotations
+
+import re
+import time
+import uuid
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import chain, islice
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+from pyiceberg import manifest as m
+from pyiceberg.exceptions import CommitStateUnknownException
+from pyiceberg.expressions import AlwaysTrue
+from pyiceberg.io.pyarrow import ArrowScan, schema_to_pyarrow
+from pyiceberg.table import FileScanTask, snapshots
+from pyiceberg.table import update as u
+from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.typedef import Identifier
+
+from holdfast.errors import ConditionFailed, FailedPrecondition, HoldfastError
+from holdfast_gateways.tables import properties
+from holdfast_gateways.tables.data_files import write_data_files
+from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX
+from holdfast_gateways.tables.own_files import OwnFiles, entries_of, manifests_of
+from holdfast_gateways.tables.warehouse import TableState, Warehouse, _without_code
+from holdfast_gateways.tables.yielding import IN_BACKGROUND
+
+_FILES_MIN = 8
+"""Of one partition's small files, or of small manifests, before the background merges them."""
+_DELETED_SHARE_MAX = 0.3
+_GROUP_FILES_MAX = 2000
+_MANIFEST_ENTRIES = 2000
+_TINY_BYTES = 1 << 20
+_PACKED = re.compile(r"/packed-([0-9]+)/")
+"""The folder of files whose rows filled that many bytes of memory. However well they compress,
+rewriting them again would gain nothing."""
+
+
+@dataclass(slots=True)
+class _Changes:
+    """The manifests of the new snapshot, and those that they replace."""
+
+    replaced: set[m.ManifestFile] = field(default_factory=set)
+    written: list[m.ManifestFile] = field(default_factory=list)
+    dropped_deletes: list[m.DataFile] = field(default_factory=list)
+
+
+class Compaction:
+    """One compaction of a table's main branch.
+
+    Args:
+        state: The version to start from.
+        memory_bytes: What the process may use.
+        fully: Merge whatever can be merged, and not only what the background would.
+    """
+
+    def __init__(self, state: TableState, memory_bytes: int, fully: bool) -> None:
+        self._state, self._metadata, self._io = state, state.metadata, OwnFiles(state)
+        self._fully, self._files_min = fully, 2 if fully else _FILES_MIN
+        target_bytes = properties.number(state.metadata, properties.TARGET_FILE_BYTES, 512 << 20)
+        # Writing a partition's rows takes about six times their size.
+        self._buffer_bytes = int(min(target_bytes, memory_bytes // 16))
+        self._small_bytes = min(target_bytes / 2, self._buffer_bytes / 8)
+        self._snapshot_id = state.metadata.new_snapshot_id()
+        self._entries: dict[m.ManifestFile, list[m.ManifestEntry]] = {}
+        self._manifests = self._current_manifests(state)
+        self._deletes = self._live(self._manifests, m.ManifestContent.DELETES)
+        self._deleted: dict[str, Counter[m.DataFile]] = defaultdict(Counter)
+        """For each data file, how many of its positions each delete file names."""
+        self._temporary: list[str] = []
+        self.removed: set[m.DataFile] = set()
+        self.added: list[m.DataFile] = []
+        self.manifests_replaced = 0
+        self.can_rewrite = all(
+            (it.data_file.content, it.data_file.file_format)
+            == (m.DataFileContent.POSITION_DELETES, m.FileFormat.PARQUET)
+            for it in self._deletes
+        )
+        """False if the table has deletes that cannot be applied, such as equality deletes."""
+
+    def groups(self) -> Iterator[list[m.DataFile]]:
+        """Yields the files to merge. Those of one group are of one partition."""
+        if not self.can_rewrite:
+            return
+        self._index_deletes()
+        partitions: dict[str, list[m.DataFile]] = defaultdict(list)
+        entries = self._live(filter(self._is_rewritable, self._manifests), m.ManifestContent.DATA)
+        listed = Counter(it.data_file.file_path for it in entries)
+        entries = [it for it in entries if listed[it.data_file.file_path] == 1]
+        for entry in sorted(entries, key=lambda it: it.sequence_number or 0):
+            file = entry.data_file
+            if file.file_format == m.FileFormat.PARQUET and self._io.owns(file.file_path):
+                partitions[f"{file.spec_id} {file.partition!r}"].append(file)
+        for files in partitions.values():
+            group: list[m.DataFile] = []
+            group_bytes = 0
+            for file in self._worthwhile(files):
+                group.append(file)
+                group_bytes += file.file_size_in_bytes
+                if group_bytes >= self._buffer_bytes or len(group) == _GROUP_FILES_MAX:
+                    yield group
+                    group, group_bytes = [], 0
+            if len(group) > 1 or any(it.file_path in self._deleted for it in group):
+                yield group
+
+    def rewrite(self, group: list[m.DataFile]) -> None:
+        """Writes the live rows of a group to new files. If it raises, the group is left out."""
+        written: list[m.DataFile] = []
+        expected = [file.record_count for file in group]
+        try:
+            for rows, is_full in self._buffers(self._batches(group, expected)):
+                written += write_data_files(
+                    self._writing(group[0].spec_id, is_full), self._io, rows
+                )
+            if (count := sum(file.record_count for file in written)) != sum(expected):
+                raise FailedPrecondition(
+                    f"merging {group[0].file_path} with others gave {count} rows, but the "
+                    f"manifests promise {sum(expected)}"
+                )
+        except Exception:
+            self._delete(file.file_path for file in written)
+            raise
+        for file in written:
+            file.spec_id = group[0].spec_id
+        self.removed.update(group)
+        self.added += written
+
+    def commit(self, warehouse: Warehouse, name: Identifier) -> None:
+        """Commits on top of other writers' commits. Raises ConditionFailed if they conflict."""
+        try:
+            self.manifests_replaced = self._commit(warehouse, name)
+        except CommitStateUnknownException:
+            raise
+        except Exception:
+            self._delete([*self._temporary, *(file.file_path for file in self.added)])
+            raise
+
+    # ------------------------------------------------------------------------ data files
+
+    def _index_deletes(self) -> None:
+        """Reads which files the deletes name, because their statistics may be cut short."""
+        data = self._live(self._manifests, m.ManifestContent.DATA) if self._deletes else []
+        numbers = {it.data_file.file_path: it.sequence_number or 0 for it in data}
+        for entry in self._deletes:
+            for batch in self._read_deletes(entry.data_file, ["file_path"]):
+                for each in pc.value_counts(batch["file_path"]).to_pylist():
+                    if numbers.get(each["values"], float("inf")) <= (entry.sequence_number or 0):
+                        self._deleted[each["values"]][entry.data_file] += each["counts"]
+
+    def _read_deletes(self, file: m.DataFile, columns: list[str]) -> Iterator[pa.RecordBatch]:
+        with self._state.io.new_input(file.file_path).open() as stream:
+            yield from pq.ParquetFile(stream).iter_batches(columns=columns)
+
+    def _worthwhile(self, files: list[m.DataFile]) -> list[m.DataFile]:
+        share = 0 if self._fully else _DELETED_SHARE_MAX
+        holed = {
+            it
+            for it in files
+            if self._deleted.get(it.file_path, Counter()).total() > share * it.record_count
+        }
+        small = sorted(filter(self._is_small, files), key=lambda it: it.file_size_in_bytes)
+        total = sum(it.file_size_in_bytes for it in small)
+        # A file waits until the others can double it, so that a row is rewritten only a few times.
+        while (
+            small and not self._fully and small[-1].file_size_in_bytes > max(total / 2, _TINY_BYTES)
+        ):
+            total -= small.pop().file_size_in_bytes
+        chosen = holed.union(small if len(small) >= self._files_min else ())
+        return [it for it in files if it in chosen]
+
+    def _is_small(self, file: m.DataFile) -> bool:
+        packed = _PACKED.search(file.file_path)
+        is_full = packed is not None and int(packed[1]) * 2 >= self._buffer_bytes
+        return file.file_size_in_bytes < self._small_bytes and not is_full
+
+    def _batches(self, group: list[m.DataFile], expected: list[int]) -> Iterator[pa.RecordBatch]:
+        """Yields the live rows, and subtracts the deleted ones from `expected`."""
+        scan = ArrowScan(self._metadata, self._io, self._metadata.schema(), AlwaysTrue())
+        for at, file in enumerate(group):
+            chunks = [
+                batch.filter(pc.field("file_path") == file.file_path)["pos"]
+                for deletes in self._deleted.get(file.file_path, ())
+                for batch in self._read_deletes(deletes, ["file_path", "pos"])
+            ]
+            positions = pc.unique(pa.chunked_array(chunks, pa.int64()))
+            expected[at] -= len(positions)
+            deleted = {file.file_path: [pa.chunked_array([positions])]} if chunks else {}
+            # The public method would hold all rows of a file in memory.
+            yield from scan._record_batches_from_scan_tasks_and_deletes(
+                [FileScanTask(file)], deleted
+            )
+
+    def _buffers(self, batches: Iterable[pa.RecordBatch]) -> Iterator[tuple[pa.Table, bool]]:
+        """Yields the rows of one file at a time, and whether they fill the buffer."""
+        schema = schema_to_pyarrow(self._metadata.schema(), include_field_ids=False)
+        held, held_bytes = [], 0
+        for batch in batches:
+            held.append(batch.cast(schema))
+            held_bytes += held[-1].nbytes
+            if held_bytes >= self._buffer_bytes:
+                yield pa.Table.from_batches(held), True
+                held, held_bytes = [], 0
+        if held:
+            yield pa.Table.from_batches(held), False
+
+    def _writing(self, spec_id: int, is_full: bool) -> TableMetadata:
+        """Returns metadata with which a buffer becomes one file in the partition that it had."""
+        folder = self._io.location_of(properties.folder_of(self._metadata, self._io, "data"))
+        settings = _without_code(self._metadata).properties | {
+            "write.data.path": f"{folder}/packed-{self._buffer_bytes}" if is_full else folder,
+            "write.format.default": "parquet",
+            properties.TARGET_FILE_BYTES: str(1 << 40),
+        }
+        return self._metadata.model_copy(
+            update={"default_spec_id": spec_id, "properties": settings}
+        )
+
+    # ------------------------------------------------------------------------ manifests
+
+    def _current_manifests(self, state: TableState) -> list[m.ManifestFile]:
+        snapshot = state.metadata.current_snapshot()
+        return manifests_of(snapshot, state.io) if snapshot else []
+
+    def _live(
+        self, manifests: Iterable[m.ManifestFile], content: m.ManifestContent
+    ) -> list[m.ManifestEntry]:
+        chosen = [it for it in manifests if it.content == content]
+        for manifest in chosen:
+            if manifest not in self._entries:
+                io = self._io if self._io.owns(manifest.manifest_path) else self._state.io
+                self._entries[manifest] = entries_of(manifest, io)
+        return [entry for manifest in chosen for entry in self._entries[manifest]]
+
+    def _is_rewritable(self, manifest: m.ManifestFile) -> bool:
+        """The partitions of a spec whose column was dropped cannot be written."""
+        spec = self._metadata.specs().get(manifest.partition_spec_id)
+        return (
+            manifest.content == m.ManifestContent.DATA
+            and self._io.owns(manifest.manifest_path)
+            and spec is not None
+            and {it.source_id for it in spec.fields} <= self._metadata.schema().field_ids
+        )
+
+    def _changes(self, manifests: list[m.ManifestFile]) -> _Changes:
+        """Writes the new manifests. Raises ConditionFailed if a rewritten file has gone."""
+        changes = _Changes()
+        by_spec: dict[int, list[m.ManifestFile]] = defaultdict(list)
+        for manifest in filter(self._is_rewritable, manifests):
+            by_spec[manifest.partition_spec_id].append(manifest)
+        found = []
+        for spec_id, all_of_spec in by_spec.items():
+            files = {it: [e.data_file for e in self._live([it], it.content)] for it in all_of_spec}
+            touched = {it for it in files if not self.removed.isdisjoint(files[it])}
+            small = {it for it in files if len(files[it]) < _MANIFEST_ENTRIES // 2}
+            if touched or len(small) >= self._files_min:
+                merged = [it for it in all_of_spec if it in touched or it in small]
+                changes.replaced.update(merged)
+                entries = self._live(merged, m.ManifestContent.DATA)
+                found += [it.data_file for it in entries if it.data_file in self.removed]
+                changes.written += self._write_manifests(spec_id, entries)
+        if len(found) != len(self.removed) or set(found) != self.removed:
+            raise ConditionFailed("another writer has changed files that were being merged")
+        gone = {file.file_path for file in self.removed}
+        needed = set(chain.from_iterable(self._deleted[it] for it in self._deleted.keys() - gone))
+        for manifest in manifests if self.can_rewrite and self.removed else ():
+            deletes = [it.data_file for it in self._live([manifest], m.ManifestContent.DELETES)]
+            if manifest.content == m.ManifestContent.DELETES and needed.isdisjoint(deletes):
+                changes.replaced.add(manifest)
+                changes.dropped_deletes += deletes
+        return changes
+
+    def _write_manifests(
+        self, spec_id: int, old: list[m.ManifestEntry]
+    ) -> Iterator[m.ManifestFile]:
+        metadata = self._metadata
+        new = [
+            m.ManifestEntry.from_args(data_file=it) for it in self.added if it.spec_id == spec_id
+        ]
+        entries = sorted([*new, *old], key=lambda it: repr(it.data_file.partition))
+        added, spec = set(self.added), metadata.specs()[spec_id]
+        for start in range(0, len(entries), _MANIFEST_ENTRIES):
+            file = self._io.new_output(self._new_location(f"{uuid.uuid4()}-m0.avro"))
+            with m.write_manifest(
+                metadata.format_version, spec, metadata.schema(), file, self._snapshot_id, "deflate"
+            ) as writer:
+                for entry in entries[start : start + _MANIFEST_ENTRIES]:
+                    if entry.data_file in added:
+                        writer.add(entry)
+                    elif entry.data_file in self.removed:
+                        writer.delete(entry)
+                    else:
+                        writer.existing(entry)
+            yield writer.to_manifest_file()
+
+    # ------------------------------------------------------------------------ the commit
+
+    def _commit(self, warehouse: Warehouse, name: Identifier) -> int:
+        """Returns the number of manifests that were replaced."""
+        changes = self._changes(self._manifests)
+        if not changes.replaced:
+            return 0
+        for _ in range(ATTEMPTS_MAX):
+            state = warehouse.state_of(name)
+            manifests = self._current_manifests(state)
+            self._check_compatible(state, manifests)
+            if not changes.replaced.issubset(manifests):
+                self._delete_temporary(0)
+                changes = self._changes(manifests)
+                if not changes.replaced:
+                    return 0
+            kept = [it for it in manifests if it not in changes.replaced]
+            if warehouse.commit_on(name, state, self._updates(state.metadata, changes, kept)):
+                return len(changes.replaced)
+            self._delete_temporary(-1)
+        raise ConditionFailed("too many other writers are committing to the table")
+
+    def _check_compatible(self, state: TableState, manifests: list[m.ManifestFile]) -> None:
+        def layout(it: TableMetadata) -> object:
+            enabled = it.properties.get(properties.MAINTENANCE_ENABLED)
+            return it.table_uuid, it.location, it.format_version, it.current_schema_id, enabled
+
+        if layout(state.metadata) != layout(self._metadata):
+            raise ConditionFailed("another writer has changed the table's definition")
+        ancestors = snapshots.ancestors_of(state.metadata.current_snapshot(), state.metadata)
+        recent = islice(ancestors, len(state.metadata.snapshots))
+        if self._metadata.current_snapshot_id not in {it.snapshot_id for it in recent}:
+            raise ConditionFailed("another writer has rolled the table back, or replaced it")
+        # The new files would escape a new delete, and would lack the rows of one that was undone.
+        now = self._live(manifests, m.ManifestContent.DELETES)
+        if self.removed and {it.data_file for it in now} != {it.data_file for it in self._deletes}:
+            raise ConditionFailed("another writer has deleted rows")
+
+    def _updates(
+        self, base: TableMetadata, changes: _Changes, kept: list[m.ManifestFile]
+    ) -> list[u.TableUpdate]:
+        parent, number = base.current_snapshot(), base.next_sequence_number()
+        assert parent is not None
+        location = self._new_location(f"snap-{self._snapshot_id}-0-{uuid.uuid4()}.avro")
+        file, ids = self._io.new_output(location), (self._snapshot_id, parent.snapshot_id)
+        with m.write_manifest_list(base.format_version, file, *ids, number, "deflate") as writer:
+            writer.add_manifests([*changes.written, *kept])
+        counts = snapshots.UpdateMetrics()
+        for added in self.added:
+            counts.add_file(added)
+        for removed in (*self.removed, *changes.dropped_deletes):
+            counts.remove_file(removed)
+        # pyiceberg adds up the totals of other operations only.
+        summary = snapshots.Summary(snapshots.Operation.OVERWRITE, **counts.to_dict())
+        if parent.summary:
+            summary = snapshots.update_snapshot_summaries(summary, parent.summary)
+        origin = {} if self._fully else {IN_BACKGROUND: "true"}
+        snapshot = {
+            "snapshot-id": self._snapshot_id,
+            "parent-snapshot-id": parent.snapshot_id,
+            "sequence-number": number,
+            "timestamp-ms": max(time.time_ns() // 10**6, parent.timestamp_ms),
+            "manifest-list": location,
+            "summary": {**summary.additional_properties, **origin, "operation": "replace"},
+            "schema-id": base.current_schema_id,
+        }
+        ref = {"ref-name": "main", "type": "branch", "snapshot-id": self._snapshot_id}
+        return [
+            u.AddSnapshotUpdate.model_validate({"snapshot": snapshot}),
+            u.SetSnapshotRefUpdate.model_validate(ref),
+        ]
+
+    def _new_location(self, name: str) -> str:
+        folder = properties.folder_of(self._metadata, self._io, "metadata")
+        self._temporary.append(self._io.location_of(f"{folder}/{name}"))
+        return self._temporary[-1]
+
+    def _delete_temporary(self, start: int) -> None:
+        self._delete(self._temporary[start:])
+        del self._temporary[start:]
+
+    def _delete(self, locations: Iterable[str]) -> None:
+        with suppress(HoldfastError):  # They are orphans then.
+            self._io.volume.batch.delete(map(self._io.path_of, locations), return_exceptions=True)

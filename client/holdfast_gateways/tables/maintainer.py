@@ -1,0 +1,258 @@
+"""Runs the maintenance of Iceberg tables in the background of the catalog and the SQL gateway.
+
+A gateway has no key of its own. A table is maintained with the key that last committed to it, which
+stays in memory while work is pending. Passes run one at a time in a worker process, which serves
+only one tenant in its life, and is killed at the limits.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import multiprocessing
+import os
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import asdict, dataclass, field, replace
+from multiprocessing.connection import Connection
+from threading import Condition, Thread
+from typing import Any
+
+import structlog
+
+from holdfast.errors import HoldfastError
+from holdfast_gateways.runtime.config import Upstream
+from holdfast_gateways.runtime.metrics import GatewayMetrics
+from holdfast_gateways.runtime.process import become_worker, private_memory_bytes
+from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.request_metrics import OK
+
+TablePath = tuple[str, ...]
+"""The volume, the levels of the namespace, and the table."""
+_TABLES_PER_TENANT_MAX = 10_000
+_IDLE_S_MAX = 120.0
+_WATCH_S = 0.05
+_REST_FACTOR = 4
+"""A table waits this many times as long as its last pass took."""
+_RETRIES_MAX = 5
+_LISTENER: ContextVar[Callable[[TablePath], None] | None] = ContextVar("commits", default=None)
+_LOG = structlog.get_logger("gateway")
+
+
+@contextmanager
+def reporting_commits(listener: Callable[[TablePath], None]) -> Iterator[None]:
+    """Calls `listener` for each table to which this thread commits."""
+    token = _LISTENER.set(listener)
+    try:
+        yield
+    finally:
+        _LISTENER.reset(token)
+
+
+def report_commit(table: TablePath) -> None:
+    """Tells the listener of this thread, if it has one."""
+    if listener := _LISTENER.get():
+        listener(table)
+
+
+@dataclass(frozen=True, slots=True)
+class MaintenanceLimits:
+    """What the maintenance of tables may use on one gateway."""
+
+    delay_s: float = 10.0
+    """From a commit to the pass that it causes, and at least between two passes over a table."""
+    memory_bytes: int = 2 << 30
+    time_s: float = 900.0
+    """For one pass."""
+
+
+@dataclass(slots=True)
+class _Task:
+    key: str = field(repr=False)
+    due_s: float
+    rested_s: float = 0.0
+    """No pass starts before this time."""
+    failures: int = 0
+
+
+class Maintainer:
+    """Remembers the tables that need a pass, and takes the tenants in turn. Thread-safe."""
+
+    def __init__(
+        self, upstream: Upstream, metrics: GatewayMetrics, limits: MaintenanceLimits
+    ) -> None:
+        self._upstream, self._metrics, self._limits = replace(upstream, token=None), metrics, limits
+        self._changed = Condition()
+        self._tasks: dict[str, dict[TablePath, _Task]] = {}
+        """By tenant. The one that has waited longest is first."""
+        self._is_stopping = False
+        self._worker: _Worker | None = None
+        self._thread = Thread(target=self._run, name="table-maintainer", daemon=True)
+
+    def start(self) -> None:
+        """Starts to run passes."""
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Kills a pass in progress, which leaves at most some orphaned files."""
+        with self._changed:
+            self._is_stopping = True
+            self._changed.notify()
+        if self._thread.is_alive():
+            self._thread.join()
+
+    def note(self, tenant: str, key: str, table: TablePath) -> None:
+        """Schedules a pass over a table to which `key` has committed."""
+        due_s = time.monotonic() + self._limits.delay_s
+        with self._changed:
+            tasks = self._tasks.setdefault(tenant, {})
+            if table not in tasks and len(tasks) >= _TABLES_PER_TENANT_MAX:
+                del tasks[dropped := max(tasks, key=lambda it: tasks[it].due_s)]
+                self._record(tenant, dropped, _failure("TooManyTables", "too many tables wait"))
+            task = tasks.setdefault(table, _Task(key, math.inf))
+            task.key = key
+            if due_s < task.due_s:
+                task.due_s = due_s
+                self._changed.notify()
+
+    def _run(self) -> None:
+        while due := self._next():
+            tenant, table, task = due
+            started_s = time.monotonic()
+            outcome = self._pass(tenant, task.key, table)
+            if self._is_stopping:
+                break
+            self._record(tenant, table, outcome)
+            now_s, delay_s = time.monotonic(), self._limits.delay_s
+            with self._changed:
+                task.failures = task.failures + 1 if "error" in outcome else 0
+                if 0 < task.failures <= _RETRIES_MAX and outcome["error"] != "Unauthenticated":
+                    outcome["due_in_s"] = delay_s * 4**task.failures
+                task.due_s = min(task.due_s, now_s + outcome.get("due_in_s", math.inf))
+                task.rested_s = now_s + max(
+                    delay_s, _REST_FACTOR * outcome.get("took_s", now_s - started_s)
+                )
+                tasks = self._tasks.pop(tenant)
+                if task.due_s == math.inf:
+                    tasks.pop(table, None)
+                if tasks:
+                    self._tasks[tenant] = tasks
+        self._close_worker()
+
+    def _next(self) -> tuple[str, TablePath, _Task] | None:
+        """Waits until a task is due. Returns None when the gateway stops."""
+        idle_end_s = time.monotonic() + _IDLE_S_MAX
+        with self._changed:
+            while not self._is_stopping:
+                now_s, wait_s = time.monotonic(), _IDLE_S_MAX
+                for tenant, tasks in self._tasks.items():
+                    start_s, table = min(
+                        (max(it.due_s, it.rested_s), at) for at, it in tasks.items()
+                    )
+                    if start_s <= now_s:
+                        tasks[table].due_s = math.inf
+                        return tenant, table, tasks[table]
+                    wait_s = min(wait_s, start_s - now_s)
+                if now_s >= idle_end_s:
+                    self._close_worker()
+                self._changed.wait(wait_s)
+        return None
+
+    def _pass(self, tenant: str, key: str, table: TablePath) -> dict[str, Any]:
+        limits, outcome = self._limits, None
+        try:
+            if self._worker and (
+                self._worker.tenant != tenant or not self._worker.process.is_alive()
+            ):
+                self._close_worker()
+            self._worker = worker = self._worker or _Worker(tenant, self._upstream, limits)
+            worker.connection.send_bytes(json.dumps([key, table]).encode())
+            end_s = time.monotonic() + limits.time_s
+            while outcome is None and not worker.connection.poll(_WATCH_S):
+                if self._is_stopping or time.monotonic() > end_s:
+                    outcome = _failure("DeadlineExceeded", f"it took over {limits.time_s:g} s")
+                elif private_memory_bytes(worker.process.pid) > limits.memory_bytes:
+                    outcome = _failure(
+                        "QuotaExceeded", f"it needs over {limits.memory_bytes >> 20} MiB"
+                    )
+            if outcome is None:
+                outcome = dict(json.loads(worker.connection.recv_bytes()))
+                if private_memory_bytes(worker.process.pid) < limits.memory_bytes // 4:
+                    return outcome
+        except (EOFError, OSError) as error:
+            outcome = _failure("Internal", f"its process has ended or cannot start: {error!r}")
+        self._close_worker()
+        return outcome
+
+    def _close_worker(self) -> None:
+        if self._worker is not None:
+            self._worker.process.kill()
+            self._worker.connection.close()
+            self._worker.process.join(1)
+            self._worker = None
+
+    def _record(self, tenant: str, table: TablePath, outcome: dict[str, Any]) -> None:
+        code = outcome.get("error") or ("Skipped" if outcome.get("skipped") else OK)
+        self._metrics.observe("maintain_table", code, None)
+        facts = {name: it for name, it in outcome.items() if it and not name.endswith("_s")}
+        log = _LOG.bind(tenant=tenant, volume=table[0], table=".".join(table[1:]), **facts)
+        if "error" in outcome:
+            log.warning("the maintenance of a table failed")
+        elif facts:
+            log.info("maintained a table")
+
+
+def _failure(code: str, reason: str) -> dict[str, Any]:
+    return {"error": code, "reason": reason[:1000]}
+
+
+class _Worker:
+    def __init__(self, tenant: str, upstream: Upstream, limits: MaintenanceLimits) -> None:
+        processes = multiprocessing.get_context("spawn")
+        self.tenant = tenant
+        self.connection, theirs = processes.Pipe()
+        with theirs:
+            arguments = (theirs, upstream, tenant, limits)
+            self.process = processes.Process(target=_work, args=arguments, daemon=True)
+            self.process.start()
+
+
+def _work(
+    connection: Connection, upstream: Upstream, tenant: str, limits: MaintenanceLimits
+) -> None:
+    become_worker()
+    # The SQL gateway's server needs neither pyiceberg nor pyarrow.
+    from pyiceberg.exceptions import NoSuchTableError
+
+    from holdfast_gateways.tables import Warehouse, maintain_table
+
+    while True:
+        try:
+            key, (volume, *name) = json.loads(connection.recv_bytes())
+        except (EOFError, OSError):
+            os._exit(0)
+        started_s = time.monotonic()
+        try:
+            with upstream.connect(tenant, key) as cluster:
+                report = maintain_table(
+                    Warehouse(cluster.volume(volume)),
+                    tuple(name),
+                    memory_bytes=limits.memory_bytes,
+                    in_background=True,
+                )
+            outcome = asdict(report)
+        except NoSuchTableError:
+            outcome = {}
+        except HoldfastError as error:
+            outcome = (
+                {}
+                if error.reason is Reason.VOLUME_GONE
+                else _failure(type(error).__name__, error.message)
+            )
+        except Exception as error:
+            outcome = _failure("Internal", f"{type(error).__name__}: {error}")
+        connection.send_bytes(
+            json.dumps(outcome | {"took_s": time.monotonic() - started_s}).encode()
+        )

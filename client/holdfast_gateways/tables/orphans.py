@@ -1,0 +1,176 @@
+"""Deletes the files that no table refers to.
+
+One pass lists the unreferenced files that are older than the table's grace period. After another
+such period, a pass deletes those that are still unreferenced. The first period protects writes in
+progress, and the second protects readers of snapshots that have just expired.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+import zlib
+from collections.abc import Iterator
+from contextlib import suppress
+
+from pyiceberg.exceptions import NoSuchTableError
+from pyiceberg.manifest import ManifestFile
+from pyiceberg.typedef import Identifier
+
+from holdfast import Entry, Volume
+from holdfast.errors import ConditionFailed, NotFound, PermissionDenied
+from holdfast_gateways.tables import properties
+from holdfast_gateways.tables.entries import was_found
+from holdfast_gateways.tables.expiry import now_ms
+from holdfast_gateways.tables.own_files import OwnFiles, entries_of, manifests_of, name_of
+from holdfast_gateways.tables.ownership import REGISTERED, UNREFERENCED
+from holdfast_gateways.tables.warehouse import METADATA_SUFFIXES, TableState, Warehouse
+
+_HEAD_BYTES = 4096
+_TABLE_UUID = re.compile(rb'"table-uuid"\s*:\s*"([^"]*)"')
+
+
+class SharedFilesError(Exception):
+    """Files may belong to another table, so none is deleted."""
+
+
+def remove_orphans(warehouse: Warehouse, name: Identifier) -> tuple[list[Entry], float]:
+    """Returns the deleted files, and the seconds until more may be. Raises SharedFilesError."""
+    state, volume = warehouse.state_of(name), warehouse.volume
+    if not properties.flag(state.metadata, properties.GC_ENABLED, True):
+        return [], math.inf
+    grace_ms = properties.number(state.metadata, properties.ORPHAN_AGE_MS, properties.DAY_MS)
+    marks_path = state.directory + UNREFERENCED
+    marked, marked_ms = _read_marks(state)
+    if (wait_ms := marked_ms + grace_ms - time.time() * 1000) > 0:
+        return [], wait_ms / 1000
+    own = OwnFiles(state)
+    files = [it for it in volume.list(state.directory, recursive=True) if it.is_file]
+    owned = [it for it in files if own.owns(own.location_of(it.path))]
+    if all(it.ctime_ns / 1e6 + grace_ms > time.time() * 1000 for it in owned):
+        return [], grace_ms / 1000
+    cutoff_ms = now_ms(state) - grace_ms
+    if marked_ms > cutoff_ms:
+        return [], (marked_ms - cutoff_ms) / 1000
+    references = _References()
+    references.add(state)
+    unreferenced = [it for it in owned if name_of(it.path) not in references.names]
+    unreferenced_count = len(unreferenced)
+    if any(it.ctime_ns / 1e6 <= cutoff_ms for it in unreferenced):
+        try:
+            _check_unshared(state, files)
+            for other in _sharing_tables(warehouse, name, state):
+                references.add(other)
+            for other in _in_volume_snapshots(volume, name, state):
+                references.add(other)
+        except SharedFilesError:
+            volume.put(marks_path, b"")  # The next look is due after a whole period.
+            raise
+        references.add(warehouse.state_of(name))
+        unreferenced = [it for it in unreferenced if name_of(it.path) not in references.names]
+    old = {name_of(it.path): it for it in unreferenced if it.ctime_ns / 1e6 <= cutoff_ms}
+    due = [old[it] for it in marked & old.keys()]
+    outcomes = volume.batch.delete([it.path for it in due], return_exceptions=True)
+    kept = old.keys() - {
+        name_of(it.path) for it, error in zip(due, outcomes, strict=True) if not error
+    }
+    volume.put(marks_path, "\n".join(kept).encode())
+    deleted = [it for it, outcome in zip(due, outcomes, strict=True) if was_found(outcome)]
+    return deleted, grace_ms / 1000 if unreferenced_count > len(due) else math.inf
+
+
+def _read_marks(state: TableState) -> tuple[set[str], float]:
+    """Returns the names that were found unreferenced, and when that was."""
+    try:
+        with state.io.new_input(
+            state.io.location_of(state.directory + UNREFERENCED)
+        ).open() as file:
+            return set(file.read().decode(errors="replace").split("\n")), file.entry.ctime_ns / 1e6
+    except NotFound:
+        return set(), -math.inf
+
+
+class _References:
+    """The names of the files that tables refer to. Reading raises unless it finds them all."""
+
+    def __init__(self) -> None:
+        self.names: set[str] = set()
+        self._lists: set[str] = set()
+        self._manifests: set[ManifestFile] = set()
+
+    def add(self, state: TableState) -> None:
+        metadata = state.metadata
+        locations = [state.metadata_location, *(it.metadata_file for it in metadata.metadata_log)]
+        locations += [it.statistics_path for it in metadata.statistics]
+        locations += [it.statistics_path for it in metadata.partition_statistics]
+        locations += [it.manifest_list for it in metadata.snapshots]
+        self.names.update(map(name_of, locations))
+        for snapshot in metadata.snapshots:
+            if snapshot.manifest_list in self._lists:
+                continue
+            self._lists.add(snapshot.manifest_list)
+            for manifest in set(manifests_of(snapshot, state.io)) - self._manifests:
+                self._manifests.add(manifest)
+                self.names.add(name_of(manifest.manifest_path))
+                entries = entries_of(manifest, state.io)
+                self.names.update(name_of(it.data_file.file_path) for it in entries)
+
+
+def _check_unshared(state: TableState, files: list[Entry]) -> None:
+    """Finds tables that were dropped, belong to another catalog, or are hidden from this key."""
+    own = OwnFiles(state)
+    for file in files:
+        # The files of a table in a folder of its own, beside `data` and `metadata`, are safe.
+        if file.path.endswith(METADATA_SUFFIXES) and own.is_in_folders(file.path):
+            with suppress(NotFound):
+                head = own.volume.get(file.path, length=_HEAD_BYTES)
+                with suppress(zlib.error):
+                    head = zlib.decompressobj(wbits=31).decompress(head, _HEAD_BYTES)
+                found = _TABLE_UUID.search(head)
+                if not found or found[1].decode("latin-1") != str(state.metadata.table_uuid):
+                    raise SharedFilesError(f"{file.path} is the metadata of another table")
+
+
+def _in_volume_snapshots(
+    volume: Volume, name: Identifier, state: TableState
+) -> Iterator[TableState]:
+    """Yields the table's versions in the volume's snapshots. Engines read their files here."""
+    for record in volume._namespace.volume_records(volume.name):
+        frozen = Warehouse(Volume(volume._namespace, record))
+        with suppress(NoSuchTableError):
+            if (old := frozen.state_of(name)).metadata.table_uuid == state.metadata.table_uuid:
+                yield old
+                continue
+        if frozen.volume.exists(state.directory):  # The table had another name.
+            yield from _sharing_tables(frozen, name, state)
+
+
+def _sharing_tables(
+    warehouse: Warehouse, name: Identifier, state: TableState
+) -> Iterator[TableState]:
+    """Yields those tables that the key can read and that may refer to this one's files."""
+    is_registered = warehouse.volume.exists(state.directory + REGISTERED)
+    if is_registered:
+        try:
+            warehouse.list_namespaces()
+        except PermissionDenied:
+            raise SharedFilesError(
+                "the table was registered, and the key cannot list the volume's other tables"
+            ) from None
+    for other_name in warehouse.visible_tables(name):
+        try:
+            other = warehouse.state_of(other_name)
+        except PermissionDenied:
+            if is_registered:
+                raise
+            continue
+        except NoSuchTableError:
+            raise ConditionFailed("another table was renamed or dropped meanwhile") from None
+        if (
+            other.directory.startswith(state.directory)
+            or state.directory.startswith(other.directory)
+            or other.metadata.table_uuid == state.metadata.table_uuid
+            or properties.may_have_outside_files(other.metadata)
+        ):
+            yield other

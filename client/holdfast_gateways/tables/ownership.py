@@ -1,0 +1,135 @@
+"""Decides which files are a table's own, so that they go when it is purged or moved.
+
+Whoever can write a pointer can name any table's files in it, and the key that purges or moves the
+table may be stronger than that writer's.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pydantic import ValidationError
+from pyiceberg import exceptions as iceberg
+from pyiceberg.typedef import Identifier
+
+from holdfast.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    Unsupported,
+)
+from holdfast_gateways.tables import properties
+from holdfast_gateways.tables.avro import FILE_BYTES_MAX, LocationReader
+from holdfast_gateways.tables.entries import Pointer, pointer_of
+
+if TYPE_CHECKING:
+    from holdfast_gateways.tables.warehouse import TableState, Warehouse
+
+REGISTERED = "metadata/holdfast-registered"
+"""In a location: an empty file which says that several tables may share the location's files."""
+UNREFERENCED = "metadata/holdfast-unreferenced"
+"""In a location: the files that maintenance has found unreferenced, and will delete."""
+UNREADABLE = (
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    Unsupported,
+    iceberg.NoSuchTableError,
+)
+"""What loading a table raises if it is gone, damaged or closed to the key."""
+
+
+class Neighbors:
+    """The other tables that the key can read, around a table's name and around its location."""
+
+    def __init__(self, warehouse: Warehouse, name: Identifier, state: TableState) -> None:
+        self._warehouse, self._state = warehouse, state
+        names = {*warehouse.visible_tables(name)}
+        with suppress(InvalidArgument, iceberg.NoSuchNamespaceError):
+            names |= {*warehouse.visible_tables(tuple(state.directory.rstrip("/").split("/")))}
+        self._names = sorted(names - {name})
+        overlapping = dict(self._states(self._overlapping()))
+        self._shares_directory = any(
+            other.directory.startswith(state.directory) for other in overlapping.values()
+        )
+        table_uuid = state.metadata.table_uuid
+        twins = (it for it, other in overlapping.items() if other.metadata.table_uuid == table_uuid)
+        self.twin = next(twins, None)
+        """A table that is a copy of this one, or its original. Nothing tells which."""
+
+    def own_paths(self) -> set[str]:
+        """Returns the files, or the one directory, that go when the table leaves its location."""
+        state = self._state
+        directory, metadata = state.directory, state.metadata
+        if self.twin is not None or not properties.flag(metadata, properties.GC_ENABLED, True):
+            return set()  # Another table shares the files.
+        if directory.endswith(f"{suffix_of(metadata.table_uuid)}/") and not self._shares_directory:
+            return {directory}
+        # The directory may hold other files. The pointer's writer has shown only that it can write
+        # where the metadata file is.
+        folder = state.io.path_of(state.metadata_location).rpartition("/")[0] + "/"
+        within = directory if folder == f"{directory}metadata/" else folder
+        paths = {path for path in _files_of(state) if path.startswith(within)}
+        return paths | {directory + REGISTERED, directory + UNREFERENCED}
+
+    def use_its_files(self) -> bool:
+        """Returns whether a registered table, or one with added files, names files of the table."""
+        return any(
+            path.startswith(self._state.directory)
+            for _, other in self._states(self._names)
+            if properties.may_have_outside_files(other.metadata)
+            or self._warehouse.volume.exists(other.directory + REGISTERED)
+            for path in _files_of(other)
+        )
+
+    def _overlapping(self) -> Iterator[Identifier]:
+        """Yields those whose location lies in the table's, or around it. It reads only pointers."""
+        pointers, own = [pointer_of(it) for it in self._names], self._state.directory
+        contents = self._warehouse.volume.batch.get(pointers, return_exceptions=True)
+        for name, content in zip(self._names, contents, strict=True):
+            with suppress(ValidationError, *UNREADABLE):
+                if isinstance(content, Exception):
+                    raise content
+                other = f"{Pointer.model_validate_json(content).directory}/"
+                if other.startswith(own) or own.startswith(other):
+                    yield name
+
+    def _states(self, names: Iterable[Identifier]) -> Iterator[tuple[Identifier, TableState]]:
+        for name in names:
+            with suppress(*UNREADABLE):
+                yield name, self._warehouse.state_of(name)
+
+
+def _files_of(state: TableState) -> Iterator[str]:
+    """Yields the paths of the table's files that are in the volume."""
+    metadata, io = state.metadata, state.io
+    locations = {state.metadata_location, *(one.metadata_file for one in metadata.metadata_log)}
+    locations |= {one.statistics_path for one in metadata.statistics}
+    locations |= {one.statistics_path for one in metadata.partition_statistics}
+    reader = LocationReader()
+
+    def named_in(files: set[str]) -> set[str]:
+        named: set[str] = set()
+        for file in files:
+            content = b""
+            with suppress(NotFound, InvalidArgument):
+                content = io.volume.get(io.path_of(file), length=FILE_BYTES_MAX + 1)
+            named |= reader.locations(content)
+        return named
+
+    lists = {snapshot.manifest_list for snapshot in metadata.snapshots}
+    manifests = named_in(lists)
+    locations |= lists | manifests | named_in(manifests)
+    for location in locations:
+        with suppress(InvalidArgument):
+            yield io.path_of(location)
+
+
+def suffix_of(table_uuid: uuid.UUID) -> str:
+    """Ends the name of a directory that the catalog chose, and that only this table uses."""
+    return f"-{table_uuid.hex[:12]}"

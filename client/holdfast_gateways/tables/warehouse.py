@@ -1,0 +1,416 @@
+"""A volume as an Iceberg catalog."""
+
+from __future__ import annotations
+
+import gzip
+import uuid
+import zlib
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import structlog
+from pyiceberg import exceptions as iceberg
+from pyiceberg.io import FileIO
+from pyiceberg.partitioning import UNPARTITIONED_PARTITION_SPEC, PartitionSpec
+from pyiceberg.table import CommitTableResponse, StagedTable, Table, TableProperties
+from pyiceberg.table.metadata import TableMetadata, TableMetadataUtil, new_table_metadata
+from pyiceberg.table.sorting import UNSORTED_SORT_ORDER, SortOrder
+from pyiceberg.table.update import AssertCreate, TableRequirement, TableUpdate
+from pyiceberg.typedef import EMPTY_DICT, Identifier, Properties
+
+from holdfast.errors import (
+    AlreadyExists,
+    ConditionFailed,
+    FailedPrecondition,
+    HoldfastError,
+    InvalidArgument,
+    NotFound,
+    OutcomeUnknown,
+    PermissionDenied,
+    QuotaExceeded,
+    Unsupported,
+)
+from holdfast_gateways.tables import ownership
+from holdfast_gateways.tables import properties as settings
+from holdfast_gateways.tables.entries import (
+    Pointer,
+    directory_of,
+    pointer_of,
+    read_entry,
+    was_found,
+)
+from holdfast_gateways.tables.file_io import VolumeFileIO
+from holdfast_gateways.tables.maintainer import report_commit
+from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX, Namespaces
+from holdfast_gateways.tables.relocation import Relocation
+from holdfast_gateways.tables.updates import check_requirements, updated
+from holdfast_gateways.tables.yielding import past_compactions
+
+METADATA_BYTES_MAX = 16 << 20
+METADATA_SUFFIXES = (".metadata.json", ".metadata.json.gz")
+_NOT_APPLIED = (
+    *ownership.UNREADABLE,
+    ConditionFailed,
+    QuotaExceeded,
+    AlreadyExists,
+)
+_LOG = structlog.get_logger("gateway")
+
+
+@dataclass(frozen=True, slots=True)
+class TableState:
+    """One version of a table."""
+
+    metadata: TableMetadata
+    metadata_location: str
+    """Empty for a table that is only staged."""
+    io: VolumeFileIO
+    etag: str = ""
+    """Of the pointer."""
+
+    @property
+    def directory(self) -> str:
+        """The path of the table's location, with a final "/"."""
+        return self.io.path_of(self.metadata.location.rstrip("/")) + "/"
+
+
+class Warehouse(Namespaces):
+    """A pyiceberg `Catalog` that keeps no state of its own, and acts with the key of `volume`.
+
+    It raises the exceptions of pyiceberg for what Iceberg defines, and otherwise Holdfast's.
+    """
+
+    def state_of(self, name: Identifier) -> TableState:
+        """Returns the current version of a table. Raises NoSuchTableError."""
+        missing = ""
+        for attempts_left in reversed(range(ATTEMPTS_MAX)):
+            found = read_entry(self.volume, pointer_of(name), Pointer) if len(name) > 1 else None
+            if found is None:
+                raise _no_such_table(name)
+            pointer, etag = found
+            try:
+                metadata = self._read_metadata(pointer.metadata)
+                break
+            except NotFound:  # Later commits may have deleted it.
+                if pointer.metadata == missing or not attempts_left:
+                    raise
+                missing = pointer.metadata
+        io = VolumeFileIO(self.volume, pointer.origins)
+        metadata = metadata.model_copy(update={"location": io.location_of(pointer.directory)})
+        return TableState(metadata, io.location_of(pointer.metadata), io, etag)
+
+    def stage(
+        self,
+        name: Identifier,
+        schema: Any,
+        location: str | None = None,
+        partition_spec: PartitionSpec = UNPARTITIONED_PARTITION_SPEC,
+        sort_order: SortOrder = UNSORTED_SORT_ORDER,
+        properties: Properties = EMPTY_DICT,
+    ) -> TableState:
+        """Returns the first version of a table, and stores nothing."""
+        self._marker(name[:-1])
+        if self.table_exists(name):
+            raise _table_exists(name)
+        io, table_uuid = VolumeFileIO(self.volume), uuid.uuid4()
+        default = directory_of(name).removesuffix("/") + ownership.suffix_of(table_uuid)
+        location = io.location_of(io.path_of(location.rstrip("/")) if location else default)
+        schema = self._convert_schema_if_needed(schema)
+        properties = settings.of_new_table(properties, schema)
+        try:
+            metadata = new_table_metadata(
+                schema, partition_spec, sort_order, location, properties, table_uuid
+            )
+        except (ValueError, iceberg.ValidationError) as error:
+            raise InvalidArgument(f"the table's definition is invalid: {error}") from None
+        return TableState(_supported(metadata), "", io)
+
+    def create(self, name: Identifier, metadata: TableMetadata) -> TableState:
+        """Stores the first version of a table. Raises TableAlreadyExistsError."""
+        try:
+            with self._inside(name[:-1]):
+                return self._store(name, None, metadata)
+        except AlreadyExists:
+            raise _table_exists(name) from None
+
+    def commit(
+        self,
+        name: Identifier,
+        required: Sequence[TableRequirement],
+        updates: Sequence[TableUpdate],
+        retries_appends: bool = True,
+    ) -> TableState:
+        """Applies all updates or none. Raises CommitFailedException if a requirement fails.
+
+        Background compactions yield to the commit, unless it is an append that its client retries.
+        """
+        if any(isinstance(one, AssertCreate) for one in required):
+            check_requirements(None, required)
+            with suppress(iceberg.TableAlreadyExistsError):
+                return self.create(name, updated(None, None, updates))
+            raise iceberg.CommitFailedException("Requirement failed: table already exists")
+        for _ in range(ATTEMPTS_MAX):
+            base = self.state_of(name)
+            checked, applied = past_compactions(base.metadata, required, updates, retries_appends)
+            check_requirements(base.metadata, checked)
+            if state := self.commit_on(name, base, applied):
+                return state
+        raise iceberg.CommitFailedException("Too many concurrent commits to the table")
+
+    def commit_on(
+        self, name: Identifier, base: TableState, updates: Sequence[TableUpdate]
+    ) -> TableState | None:
+        """Applies updates if `base` is still the current version, and otherwise returns None."""
+        metadata = updated(base.metadata, base.metadata_location, updates)
+        if metadata == base.metadata:
+            return base
+        try:
+            state = self._store(name, base, metadata)
+        except (ConditionFailed, NotFound):
+            return None
+        if settings.flag(metadata, TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED, False):
+            is_at_home = state.directory.startswith(directory_of(name[:-1]))
+            if is_at_home or ownership.Neighbors(self, name, state).twin is None:
+                self._delete_unlogged(base, state)
+        return state
+
+    def register(self, name: Identifier, location: str, overwrite: bool = False) -> TableState:
+        """Makes an existing metadata file of the volume the current version of a table."""
+        io = VolumeFileIO(self.volume)
+        path = io.path_of(location)
+        metadata = self._read_metadata(path)
+        directory = io.path_of(metadata.location.rstrip("/"))
+        if not path.startswith(f"{directory}/"):
+            raise InvalidArgument(f"{location} is outside its table's location {metadata.location}")
+        pointer = Pointer(metadata=path, directory=directory, origins=io.origins)
+        try:
+            with self._inside(name[:-1]):
+                with suppress(PermissionDenied):
+                    self.volume.put(f"{directory}/{ownership.REGISTERED}", b"")
+                self.volume.put(pointer_of(name), pointer.encode(), if_absent=not overwrite)
+        except AlreadyExists:
+            raise _table_exists(name) from None
+        return TableState(metadata, io.location_of(path), io)
+
+    def rename(self, source: Identifier, target: Identifier) -> None:
+        """Renames a table. If its files lie in its namespace, they follow it to another one."""
+        if not self.table_exists(source):
+            raise _no_such_table(source)
+        if source == target:
+            raise _table_exists(target)
+        with self._inside(target[:-1]):
+            old = None if source[:-1] == target[:-1] else self.state_of(source)
+            if old is not None and old.directory.startswith(directory_of(source[:-1])):
+                self._move(source, target, old)
+            else:
+                self._rename_pointer(source, target)
+        report_commit((self.volume.name, *target))
+
+    def _rename_pointer(self, source: Identifier, target: Identifier) -> None:
+        try:
+            self.volume.rename(pointer_of(source), pointer_of(target), if_absent=True)
+        except NotFound:
+            raise _no_such_table(source) from None
+        except AlreadyExists:
+            raise _table_exists(target) from None
+
+    def _move(self, source: Identifier, target: Identifier, old: TableState) -> None:
+        """Copies a table, and then drops the original unless a commit has changed it meanwhile.
+
+        After a crash between the two steps, both tables exist, and each is whole.
+        """
+        if self.table_exists(target):
+            raise _table_exists(target)
+        others = ownership.Neighbors(self, source, old)
+        if others.twin is not None:
+            raise FailedPrecondition(
+                f"the table cannot be moved, because {'.'.join(others.twin)} is a copy of it, or "
+                "its original, and has the same files: drop one of them first, without a purge"
+            )
+        unique = f"-{uuid.uuid4().hex[:8]}{ownership.suffix_of(old.metadata.table_uuid)}/"
+        directory = directory_of(target).removesuffix("/") + unique
+        obsolete, new = set() if others.use_its_files() else others.own_paths(), None
+        try:
+            metadata = Relocation(old.io, old.directory, directory).run(old.metadata)
+            new = self._store(target, None, metadata, old.io)
+            self.volume.delete(pointer_of(source), if_match=old.etag)
+        except _NOT_APPLIED as error:
+            with suppress(HoldfastError):
+                if new is not None:
+                    self.volume.delete(pointer_of(target), if_match=new.etag)
+                self.volume.delete(directory, recursive=True, missing_ok=True)
+            if isinstance(error, AlreadyExists):
+                raise _table_exists(target) from None
+            if isinstance(error, ConditionFailed) or (new and isinstance(error, NotFound)):
+                raise iceberg.CommitFailedException("The table changed during the move") from None
+            raise
+        self._delete_paths(obsolete)
+
+    # ------------------------------------------------------------------------ pyiceberg's Catalog
+
+    def load_table(self, identifier: str | Identifier) -> Table:
+        name = self.identifier_to_tuple(identifier)
+        return self._table(name, self.state_of(name))
+
+    def table_exists(self, identifier: str | Identifier) -> bool:
+        name = self.identifier_to_tuple(identifier)
+        return len(name) > 1 and self.volume.exists(pointer_of(name))
+
+    def create_table(self, identifier: str | Identifier, *arguments: Any, **options: Any) -> Table:
+        name = self.identifier_to_tuple(identifier)
+        staged = self.stage(name, *arguments, **options)
+        return self._table(name, self.create(name, staged.metadata))
+
+    def _create_staged_table(
+        self, identifier: str | Identifier, *arguments: Any, **options: Any
+    ) -> StagedTable:
+        name = self.identifier_to_tuple(identifier)
+        state = self.stage(name, *arguments, **options)
+        return StagedTable(name, _without_code(state.metadata), "", state.io, self)
+
+    def commit_table(
+        self, table: Table, requirements: Sequence[TableRequirement], updates: Sequence[TableUpdate]
+    ) -> CommitTableResponse:
+        state = self.commit(table.name(), requirements, updates)
+        return CommitTableResponse.model_validate(
+            {
+                "metadata": _without_code(state.metadata),
+                "metadata-location": state.metadata_location,
+            }
+        )
+
+    def register_table(
+        self, identifier: str | Identifier, metadata_location: str, overwrite: bool = False
+    ) -> Table:
+        name = self.identifier_to_tuple(identifier)
+        return self._table(name, self.register(name, metadata_location, overwrite))
+
+    def rename_table(
+        self, from_identifier: str | Identifier, to_identifier: str | Identifier
+    ) -> Table:
+        self.rename(*map(self.identifier_to_tuple, (from_identifier, to_identifier)))
+        return self.load_table(to_identifier)
+
+    def drop_table(self, identifier: str | Identifier) -> None:
+        name = self.identifier_to_tuple(identifier)
+        if not self.table_exists(name):
+            raise _no_such_table(name)
+        self.volume.delete(pointer_of(name), missing_ok=True)
+
+    def purge_table(self, identifier: str | Identifier) -> None:
+        """Drops a table and deletes its files, but none outside its location."""
+        name = self.identifier_to_tuple(identifier)
+        state = self.state_of(name)
+        paths = ownership.Neighbors(self, name, state).own_paths()
+        try:
+            self.volume.delete(pointer_of(name), if_match=state.etag)
+        except (ConditionFailed, NotFound):
+            raise iceberg.CommitFailedException("The table changed during the purge") from None
+        self._delete_paths(paths)
+
+    def _delete_paths(self, paths: set[str]) -> None:
+        is_tree = any(path.endswith("/") for path in paths)
+        for outcome in self.volume.batch.delete(paths, recursive=is_tree, return_exceptions=True):
+            was_found(outcome)
+
+    # ------------------------------------------------------------------------ storage
+
+    def _table(self, name: Identifier, state: TableState) -> Table:
+        return Table(name, _without_code(state.metadata), state.metadata_location, state.io, self)
+
+    def _store(
+        self,
+        name: Identifier,
+        base: TableState | None,
+        new: TableMetadata,
+        io: VolumeFileIO | None = None,
+    ) -> TableState:
+        """Writes a metadata file, and then swaps the pointer, which is the commit."""
+        io = base.io if base else io or VolumeFileIO(self.volume)
+        directory = io.path_of(new.location.rstrip("/"))
+        new = _supported(new).model_copy(update={"location": io.location_of(directory)})
+        number = self._parse_metadata_version(base.metadata_location) + 1 if base else 0
+        folder = settings.folder_of(new, io, "metadata")
+        is_compressed = new.properties.get(settings.METADATA_CODEC, "").lower() == "gzip"
+        path = f"{folder}/{number:05}-{uuid.uuid4()}{'.gz' * is_compressed}.metadata.json"
+        content = new.model_dump_json().encode()
+        new = _parsed(content, "the new metadata")  # A table that cannot be loaded is never stored.
+        self.volume.put(path, gzip.compress(content, 1) if is_compressed else content)
+        pointer = Pointer(metadata=path, directory=directory, origins=io.origins).encode()
+        try:
+            condition = base.etag if base else None
+            entry = self.volume.put(
+                pointer_of(name), pointer, if_absent=not base, if_match=condition
+            )
+        except OutcomeUnknown as error:
+            raise iceberg.CommitStateUnknownException(error.message) from None
+        except HoldfastError:
+            with suppress(HoldfastError):
+                self.volume.delete(path)
+            raise
+        report_commit((self.volume.name, *name))
+        return TableState(new, io.location_of(path), io, entry.etag)
+
+    @staticmethod
+    def _delete_old_metadata(io: FileIO, base: TableMetadata, metadata: TableMetadata) -> None:
+        """Keeps pyiceberg from deleting whatever the log names. The commit has done its work."""
+
+    def _delete_unlogged(self, base: TableState, new: TableState) -> None:
+        """Deletes the metadata files that a commit has dropped from the log. It never raises."""
+        before, after = (
+            {it.metadata_file for it in one.metadata.metadata_log} for one in (base, new)
+        )
+        try:
+            # An engine can write any location into the log.
+            paths = [
+                path
+                for path in map(new.io.path_of, before - after)
+                if path.startswith(new.directory) and path.endswith(METADATA_SUFFIXES)
+            ]
+            for outcome in self.volume.batch.delete(paths, return_exceptions=True):
+                was_found(outcome)
+        except HoldfastError as error:
+            _LOG.warning(
+                "cannot delete old metadata files",
+                table=new.metadata.location,
+                reason=error.message,
+            )
+
+    def _read_metadata(self, path: str) -> TableMetadata:
+        content = self.volume.get(path, length=METADATA_BYTES_MAX + 1)
+        if content.startswith(b"\x1f\x8b"):
+            with suppress(zlib.error):
+                content = zlib.decompressobj(wbits=31).decompress(content, METADATA_BYTES_MAX + 1)
+        return _supported(_parsed(content, path))
+
+
+def _parsed(content: bytes, what: str) -> TableMetadata:
+    if len(content) > METADATA_BYTES_MAX:
+        raise InvalidArgument(f"{what} is larger than {METADATA_BYTES_MAX} bytes: expire snapshots")
+    try:
+        return TableMetadataUtil.parse_raw(content.decode("utf-8-sig"))
+    except (ValueError, LookupError, TypeError, iceberg.ValidationError) as error:
+        raise InvalidArgument(f"{what} is not Iceberg table metadata: {error}"[:1000]) from None
+
+
+def _supported(metadata: TableMetadata) -> TableMetadata:
+    if metadata.format_version > 2:
+        raise Unsupported("the catalog supports Iceberg's format versions 1 and 2, but not 3")
+    return metadata
+
+
+def _without_code(metadata: TableMetadata) -> TableMetadata:
+    """Removes the property that would make pyiceberg import and call a class in this process."""
+    properties = dict(metadata.properties)
+    properties.pop(TableProperties.WRITE_PY_LOCATION_PROVIDER_IMPL, None)
+    return metadata.model_copy(update={"properties": properties})
+
+
+def _no_such_table(name: Identifier) -> Exception:
+    return iceberg.NoSuchTableError(f"Table does not exist: {'.'.join(name)}")
+
+
+def _table_exists(name: Identifier) -> Exception:
+    return iceberg.TableAlreadyExistsError(f"Table already exists: {'.'.join(name)}")

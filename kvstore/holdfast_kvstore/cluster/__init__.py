@@ -1,0 +1,1 @@
+"""The cluster map, and the spaces, redundancy and sites that it describes."""

@@ -1,0 +1,1 @@
+"""Mechanisms that every daemon and client shares."""

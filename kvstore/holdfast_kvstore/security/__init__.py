@@ -1,0 +1,1 @@
+"""Secrets, tickets, tokens, certificates and the audit log's definitions."""

@@ -1,0 +1,1 @@
+"""Reading and checking configuration files and their values."""

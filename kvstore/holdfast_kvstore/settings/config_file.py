@@ -1,0 +1,90 @@
+"""The reader of every TOML file: the daemons' configurations and the client's context file."""
+
+from __future__ import annotations
+
+import logging
+import os
+import tomllib
+from pathlib import Path
+from typing import Any
+
+from holdfast_kvstore.errors import ConfigInvalid
+from holdfast_kvstore.settings.config_size import check_config_size
+from holdfast_kvstore.text import as_utf8, printable
+
+_LOG = logging.getLogger("holdfast")
+
+
+def read_toml(path: Path, what: str = "configuration") -> dict[str, Any]:
+    """Reads a TOML file in any locale, with or without a byte order mark.
+
+    what: what errors call the file. Raises ConfigInvalid.
+    """
+    try:
+        check_config_size(path)
+        data = as_utf8(path.read_bytes())
+        return tomllib.loads(data.decode())
+    except OSError as error:
+        raise ConfigInvalid(f"{what} {path} cannot be read: {error.strerror}") from None
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise ConfigInvalid(
+            f"{what} {path} is not UTF-8 (at line {line}): save it as UTF-8"
+        ) from None
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigInvalid(f"{what} {path} is not TOML: {error}") from None
+
+
+def expand_home(path: str | Path) -> Path:
+    """Expands a leading `~` or `~user`; as in a shell, an unknown user's name stays as it is."""
+    try:
+        return Path(path).expanduser()
+    except RuntimeError:
+        return Path(path)
+
+
+def resolve_path(config_path: Path, text: str) -> Path:
+    """Returns the path that `text` names in a file: `~` is the home directory, and a relative path
+    starts at the file's directory. Raises ConfigInvalid."""
+    if "\0" in text:
+        raise ConfigInvalid(f"{config_path}: path {text!r} contains a NUL character")
+    return config_path.resolve().parent / expand_home(_file_name(text))
+
+
+def resolve_moved_path(
+    config_path: Path, field: str, text: str, former_base: Path, marker: str = ""
+) -> Path:
+    """Like `resolve_path`, but never abandons what exists where earlier releases looked.
+
+    They did not expand `~`, and started a relative path at `former_base`. If only that location is
+    in use, it is returned with a warning. marker: for a data directory, the file that shows that
+    it is in use. Raises ConfigInvalid if there are two such directories.
+    """
+    path = resolve_path(config_path, text)
+    former = (former_base / _file_name(text)).absolute()
+    # Unlike pathlib, os.path treats a path that may not be inspected as missing.
+    exists, real = os.path.exists, os.path.realpath
+    if real(former) == real(path) or not exists(former / marker):
+        return path
+    if not exists(path / marker):
+        message = (
+            f"{config_path}: {field} means {path}, but exists only at {former}, where earlier "
+            "releases looked; using that location. Move it, or write its absolute path"
+        )
+        _LOG.warning("%s", printable(message))
+        return former
+    if marker:
+        raise ConfigInvalid(
+            f"configuration {config_path}: {field} is ambiguous, because both {path} and {former} "
+            "hold data: write the absolute path of the one to use"
+        )
+    return path
+
+
+def _file_name(text: str) -> str:
+    """File names are UTF-8 on disk even where the locale cannot encode them."""
+    try:
+        os.fsencode(text)
+    except UnicodeEncodeError:
+        return os.fsdecode(text.encode())
+    return text

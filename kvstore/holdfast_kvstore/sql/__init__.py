@@ -1,0 +1,1 @@
+"""Definitions that the SQL gateway and its clients share."""

@@ -1,0 +1,309 @@
+"""Runs every call, framed or gRPC: checks its credential, audits it, and counts it.
+
+The tenants' services require a tenant's API key or an access key. The others require a signature
+made with the cluster secret, or else an admin token for `Admin` and `AdminAudit` and a gateway
+token for `Gateway`. A key or token may come as `authorization: Bearer TOKEN`. Health and reflection
+are open, because they reveal nothing about tenants.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Any
+
+import structlog
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.message_factory import GetMessageClass
+
+from holdfast_kvstore.cluster.sites import LINK_TOKEN
+from holdfast_kvstore.cluster.spaces import check_name_length
+from holdfast_kvstore.errors import (
+    HoldfastError,
+    Internal,
+    InvalidArgument,
+    PermissionDenied,
+    Unauthenticated,
+)
+from holdfast_kvstore.metadata.frames import SIGNED_NAME
+from holdfast_kvstore.objects.access import split_token
+from holdfast_kvstore.runtime.request_metrics import OK, RequestMetrics
+from holdfast_kvstore.security.audit import GATEWAY_HEADER, Category
+from holdfast_kvstore.security.bearer import ADMIN_TOKEN, AUTHORIZATION, GATEWAY_TOKEN, bearer_token
+from holdfast_kvstore.security.secret import (
+    SIGNATURE_HEADER,
+    ReplayCache,
+    body_digest,
+    signed_time_s,
+    verify,
+)
+from holdfast_metanode.audit import events as audit
+from holdfast_metanode.audit.call import CALL, AuditCall
+from holdfast_metanode.audit.rules import AuditRule, rule_of
+from holdfast_metanode.audit.text import cleaned
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.connection import Connection
+from holdfast_metanode.services.calls.key_uses import KeyUses
+from holdfast_metanode.services.calls.refusals import claim, count_event
+from holdfast_proto.audit_pb2 import AuditRecord
+
+_LOG = structlog.get_logger("services")
+_TENANT_SERVICES = ("Tenancy", "Namespace", "Sites", "Streams", "Triggers", "TenantAudit")
+_TOKEN_OF_SERVICE = {
+    "Admin": ADMIN_TOKEN,
+    "AdminAudit": ADMIN_TOKEN,
+    "Gateway": GATEWAY_TOKEN,
+    "SiteAdmin": ADMIN_TOKEN,
+    "SiteLink": LINK_TOKEN,
+}
+_CATEGORY_OF_SERVICE = {
+    **dict.fromkeys(_TENANT_SERVICES, Category.ADMIN),
+    "Gateway": Category.AUTHENTICATION,  # Strangers can make a gateway call it.
+    "SiteLink": Category.AUTHENTICATION,
+}
+TENANT = "holdfast-tenant"
+KEY = "holdfast-key"
+
+REQUEST_BYTES_MAX = 1 << 20
+"""Of one request, except for the data of sites and the reports of data nodes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """One method of a service."""
+
+    path: str
+    """Its full name, such as `/holdfast.v1.Namespace/Read`."""
+    service: str
+    name: str
+    operation: str
+    """As metrics name it."""
+    handler: Callable[..., Any]
+    rule: AuditRule | None
+    request_type: type[Message]
+    name_fields: tuple[str, ...]
+    sends_stream: bool
+    receives_stream: bool
+
+    @classmethod
+    def of(cls, method: MethodDescriptor, servicer: object) -> Route:
+        """Returns the route to a servicer's handler of `method`."""
+        handler, service = getattr(servicer, method.name), method.containing_service
+        fields = method.input_type.fields_by_name
+        return cls(
+            f"/{service.full_name}/{method.name}",
+            service.name,
+            method.name,
+            f"{service.name}/{method.name}",
+            handler,
+            rule_of(handler),
+            GetMessageClass(method.input_type),
+            tuple(field for field in ("name", "tenant", "target") if field in fields),
+            method.server_streaming,
+            method.client_streaming,
+        )
+
+    def parse(self, body: bytes) -> Any:
+        """Returns the request. Raises InvalidArgument."""
+        try:
+            request = self.request_type.FromString(body)
+        except DecodeError as error:
+            raise InvalidArgument(f"cannot parse the request: {error}") from None
+        for field in self.name_fields:
+            check_name_length(field, getattr(request, field))
+        return request
+
+
+class Dispatcher:
+    """Its calls take and return serialized messages, and raise only HoldfastError."""
+
+    def __init__(self, member: MemberContext, metrics: RequestMetrics, key_uses: KeyUses) -> None:
+        self._member = member
+        self._metrics = metrics
+        self._key_uses = key_uses
+        self._replays = ReplayCache(monotonic_s=lambda: member.clock.monotonic_ms() // 1000)
+
+    async def call(self, route: Route, body: bytes, connection: Connection) -> bytes:
+        """Runs a unary call."""
+        started_s, code = time.monotonic(), "cancelled"
+        call, target = _begin(connection), None
+        try:
+            self._check(route, call, body)
+            request = route.parse(body)
+            if route.rule is not None and route.rule.applies_to(request):
+                call.act = _act(route, route.rule, request)
+                target = call.act.target
+            reply: bytes = (await route.handler(request, connection)).SerializeToString()
+            if target is not None:
+                actor = _actor(route, call, call.caller())
+                audit.succeeded(actor, route.path, target, connection.peer)
+                if call.act is not None and not call.is_in_command:
+                    self._count(call.record())
+            code = OK
+            return reply
+        except Exception as error:
+            refusal = self._refusal(route, call, error, target)
+            code = refusal.code
+            raise refusal from None
+        finally:
+            self._key_uses.note(call, route.path, body)
+            self._metrics.observe(route.operation, code, time.monotonic() - started_s)
+
+    async def stream(
+        self, route: Route, body: bytes, connection: Connection
+    ) -> AsyncGenerator[bytes]:
+        """Runs a call that has a stream of responses."""
+        call = _begin(connection)
+        try:
+            self._check(route, call, body)
+            async with aclosing(route.handler(route.parse(body), connection)) as replies:
+                async for reply in replies:
+                    yield reply.SerializeToString()
+        except Exception as error:
+            raise self._refusal(route, call, error) from None
+
+    async def receive(
+        self, route: Route, bodies: AsyncIterator[bytes], connection: Connection
+    ) -> bytes:
+        """Runs a call that has a stream of requests."""
+        call = _begin(connection)
+        try:
+            self._check(route, call, None)
+            requests = (route.parse(body) async for body in bodies)
+            reply: bytes = (await route.handler(requests, connection)).SerializeToString()
+        except Exception as error:
+            raise self._refusal(route, call, error) from None
+        return reply
+
+    # ------------------------------------------------------------------------ credentials
+
+    def _check(self, route: Route, call: AuditCall, body: bytes | None) -> None:
+        """Checks the credential. That of a tenant is checked later, by the service."""
+        headers = call.connection.headers
+        if (token := headers.get(GATEWAY_HEADER)) is not None:
+            call.is_from_gateway = self._is_gateway(token, call.connection)
+        is_large = body is not None and len(body) > REQUEST_BYTES_MAX
+        if body and is_large and route.service != "SiteLink" and route.name != "ReportKnowledge":
+            raise InvalidArgument(
+                f"the request to {route.path} has {len(body)} bytes, the limit is "
+                f"{REQUEST_BYTES_MAX}"
+            )
+        if route.service not in _TENANT_SERVICES:
+            call.actor = self._check_token(route, call) or self._check_signature(route, call, body)
+            call.key = call.actor.partition(":")[2]
+            call.connection.is_authenticated = True
+        elif (key := _key_of(call)) is not None:
+            call.credential = (headers.get(TENANT, ""), key)
+        else:
+            raise Unauthenticated(
+                f"the call has no API key in the metadata {KEY} or `authorization: Bearer KEY`"
+            )
+
+    def _check_token(self, route: Route, call: AuditCall) -> str | None:
+        """Returns the holder of the call's token, or None if it needs a signature instead."""
+        headers, member = call.connection.headers, self._member
+        if SIGNATURE_HEADER in headers or (kind := _TOKEN_OF_SERVICE.get(route.service)) is None:
+            return None
+        if (bearer := bearer_token(headers.get(AUTHORIZATION))) is None:
+            raise Unauthenticated(
+                f"the call has no credential in the metadata {SIGNATURE_HEADER} or `authorization: "
+                f"Bearer TOKEN`: `{kind.command}` prints a token"
+            )
+        holder = kind.verify(member.secret, bearer, member.clock.unix_ms() // 1000)
+        return f"{kind.name}-token:{holder}"
+
+    def _check_signature(self, route: Route, call: AuditCall, body: bytes | None) -> str:
+        connection, member = call.connection, self._member
+        if not (signature := connection.headers.get(SIGNATURE_HEADER)):
+            raise Unauthenticated(f"call has no credential in the metadata {SIGNATURE_HEADER}")
+        if signature != connection.signature:
+            name = SIGNED_NAME if connection.is_framed else route.path
+            digest = b"" if connection.is_framed or body is None else body_digest(body)
+            now_s = member.clock.plausible_ms(signed_time_s(signature) * 1000) // 1000
+            verify(member.secret, signature, name, digest, now_s, self._replays)
+            connection.signature = signature
+        return "cluster"
+
+    def _is_gateway(self, token: str, connection: Connection) -> bool:
+        now_s = self._member.clock.unix_ms() // 1000
+        if connection.gateway_token != (token, now_s):
+            try:
+                GATEWAY_TOKEN.verify(self._member.secret, token, now_s)
+            except Unauthenticated:
+                return False
+            connection.gateway_token = (token, now_s)
+        return True
+
+    # ------------------------------------------------------------------------ audit
+
+    def _refusal(
+        self, route: Route, call: AuditCall, error: Exception, target: str | None = None
+    ) -> HoldfastError:
+        """Returns what the caller is told. `target` is None unless the call is audited."""
+        if not isinstance(error, HoldfastError):
+            _LOG.exception("request failed", method=route.path)
+            return Internal(
+                "internal error in the metadata member: see its log, and report the bug"
+            )
+        peer = call.connection.peer
+        if isinstance(error, Unauthenticated | PermissionDenied):
+            record = self._count_refusal(route, call, error)
+            audit.denied(_actor(route, call, record), route.path, peer, record.detail)
+        elif target is not None and not error.retryable:
+            actor = _actor(route, call, self._count_refusal(route, call, error))
+            audit.failed(actor, route.path, target, peer, error.code)
+        return error
+
+    def _count_refusal(self, route: Route, call: AuditCall, error: HoldfastError) -> AuditRecord:
+        """Returns the record, from which all that an unknown caller claims has been removed."""
+        record = call.record()
+        record.action = record.action or route.name
+        record.code, record.detail = error.code, error.message
+        if not record.actor:
+            key_id, _ = split_token(_key_of(call) or "") or ("", "")
+            claim(record, call.connection.headers.get(TENANT, ""), key_id)
+        self._count(record)
+        return record
+
+    def _count(self, record: AuditRecord) -> None:
+        """Queues the record of a call that no command has recorded."""
+        with self._member.machine.view() as view:
+            count_event(self._member.refusals, view, record)
+
+
+def _begin(connection: Connection) -> AuditCall:
+    call = AuditCall(connection)
+    CALL.set(call)
+    return call
+
+
+def _key_of(call: AuditCall) -> str | None:
+    headers = call.connection.headers
+    return headers[KEY] if KEY in headers else bearer_token(headers.get(AUTHORIZATION))
+
+
+def _act(route: Route, rule: AuditRule, request: Any) -> AuditRecord:
+    act = AuditRecord(
+        action=route.name,
+        target=rule.target(request),
+        detail=rule.detail(request),
+        category=_CATEGORY_OF_SERVICE.get(route.service, Category.OPERATOR),
+    )
+    if route.service in ("Namespace", "Sites"):
+        act.volume = cleaned(getattr(request, "name", ""))
+    elif route.service == "Admin":
+        act.tenant = getattr(request, "tenant", "") or getattr(request, "name", "")
+    elif route.service == "SiteAdmin":
+        act.tenant, act.volume = request.tenant, cleaned(getattr(request, "volume", ""))
+    return act
+
+
+def _actor(route: Route, call: AuditCall, record: AuditRecord) -> str:
+    """Returns who the caller is, or claims to be, for a log line."""
+    if route.service not in _TENANT_SERVICES:
+        return call.actor or "cluster"
+    is_access_key = split_token(_key_of(call) or "") is not None
+    return f"key:{record.key}" if is_access_key else f"tenant:{record.tenant}"

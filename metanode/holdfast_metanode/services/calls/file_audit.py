@@ -1,0 +1,69 @@
+"""Audits what the command of a batch does not: reads, and denied operations."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from holdfast_kvstore.errors import PermissionDenied
+from holdfast_kvstore.security.audit import Category
+from holdfast_metanode.audit.call import CALL
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.services.calls.refusals import count_event
+from holdfast_metanode.state.audit.bounds import Bounds
+from holdfast_metanode.state.audit.files import audit_level, file_record
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto import audit_pb2 as audit
+from holdfast_proto import namespace_pb2 as ns
+
+
+def read_records(
+    reader: Reader,
+    volumes: Iterable[ns.VolumeRecord],
+    operations: Sequence[ns.ReadOperation],
+    reply: ns.BatchResults,
+) -> list[audit.AuditRecord]:
+    """Returns the records that must be stored before `reply` is sent.
+
+    It cuts `reply` short if they would be too many for the log's room in the store.
+    """
+    audited = {volume.id: volume for volume in volumes if audit_level(reader, volume) == "all"}
+    if not audited:
+        return []
+    caller, records = CALL.get().caller(), []
+    caller.category = Category.READ
+    bounds, nbytes = Bounds.of(reader), 0
+    for index, (operation, result) in enumerate(zip(operations, reply.results, strict=False)):
+        if bounds and nbytes >= bounds.backlog_bytes // 2:
+            del reply.results[index:]
+            break
+        is_idle_poll = operation.kind == ns.ReadOperation.CHANGES and not result.changes
+        is_denied = result.error.code == PermissionDenied.code
+        if operation.volume in audited and not (is_idle_poll or is_denied):
+            records.append(file_record(caller, audited[operation.volume], operation, result))
+            nbytes += records[-1].ByteSize()
+    return records
+
+
+def count_denied(
+    member: MemberContext,
+    operations: Sequence[ns.ReadOperation] | Sequence[ns.WriteOperation],
+    reply: ns.BatchResults,
+) -> None:
+    """Queues a refusal for each operation of a batch that the caller was not permitted."""
+    denied = [
+        (operations[index], result)
+        for index, result in enumerate(reply.results)
+        if result.HasField("error") and result.error.code == PermissionDenied.code
+    ]
+    if not denied:
+        return
+    caller = CALL.get().caller()
+    with member.machine.view() as view:
+        for operation, result in denied:
+            volume = catalog.volume_of_id(view.reader, operation.volume)
+            if volume is not None and volume.tenant_number != caller.tenant_number:
+                volume = None
+            record = file_record(caller, volume, operation, result)
+            record.detail = result.error.message
+            count_event(member.refusals, view, record)

@@ -1,0 +1,1 @@
+"""The services that data nodes and other metadata nodes call."""

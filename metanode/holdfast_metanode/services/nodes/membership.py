@@ -1,0 +1,243 @@
+"""What data nodes ask: join, heartbeats, moves, the view that they serve by."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+from holdfast_kvstore.cluster.cluster_map import ClusterMap, NodeState
+from holdfast_kvstore.errors import FailedPrecondition, NotFound, WrongCluster
+from holdfast_kvstore.qos.shares import DemandTable
+from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.security.secret import CLOCK_HEADER, SIGNATURE_HEADER, signed_time_s
+from holdfast_kvstore.settings.addresses import TLS_SCHEME
+from holdfast_metanode.audit.rules import audited, not_audited
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.updates import NodeUpdates
+from holdfast_metanode.services.calls.refusals import count_reported
+from holdfast_metanode.services.operators.admin import whole_weight
+from holdfast_metanode.state import levels, recovery
+from holdfast_metanode.state.flash_marks import describe_flash
+from holdfast_metanode.state.view import StateView
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.audit_pb2 import AuditRecord
+from holdfast_proto.meta_pb2_grpc import MembershipServicer
+from holdfast_proto.recovery_pb2 import NodeKnowledge, RecoveryRecord
+
+_PUSH_INTERVAL_S = 0.02
+_TIME_DIGITS_MAX = 15
+
+
+class MembershipService(MembershipServicer):
+    """Heartbeats and joins go to the leader; the view may be watched on any member."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._updates = NodeUpdates()
+        self._demands = DemandTable(4 * member.config.nodes.heartbeat_interval_ms)
+        self._serving = (0, 0)
+        """An epoch, and the number of nodes that serve in it."""
+
+    @audited("id")
+    async def Join(self, request: meta.JoinRequest, context: Any) -> meta.JoinReply:
+        member = self._member
+        member.require_leader()
+        with member.machine.view() as view:
+            cluster = view.cluster()
+            if request.cluster_id == cluster.cluster_id:
+                self._hear_clock(view, request.id, context, request.boot_id)
+            _check_reported(view)
+        cluster_id, level = cluster.cluster_id, cluster.level
+        if request.cluster_id and request.cluster_id != cluster_id:
+            raise WrongCluster(request.cluster_id.hex(), cluster_id.hex())
+        self._check_tls(request.tcp_address)
+        command = records.Command(
+            join_node=records.JoinNode(
+                id=request.id,
+                incarnation=request.incarnation,
+                tcp_address=request.tcp_address,
+                unix_path=request.unix_path,
+                boot_id=request.boot_id,
+                host=request.host,
+                rack=request.rack,
+                weight=whole_weight(request.weight) or 1,
+                capacity_bytes=request.capacity_bytes,
+                # Told again by a heartbeat once the cluster can note it.
+                takes_durable=request.takes_durable and level >= levels.DURABLE,
+            )
+        )
+        result = await member.proposer.propose(command, request.client_id, request.sequence)
+        node_id = result.node.id
+        load = meta.NodeLoad(capacity_bytes=request.capacity_bytes)
+        member.detector.expect(node_id, request.incarnation, load, member.clock.monotonic_ms())
+        reply = meta.JoinReply(
+            id=node_id,
+            cluster_id=cluster_id,
+            heartbeat_interval_ms=member.config.nodes.heartbeat_interval_ms,
+            member_addresses=member.peer_addresses.addresses(),
+            epoch=result.node.epoch,
+        )
+        with member.machine.view() as view:
+            describe_flash(view.reader, request.incarnation, reply)
+        return reply
+
+    def _hear_clock(self, view: StateView, node_id: int, context: Any, boot_id: str = "") -> None:
+        """A node of an earlier release tells its time only by its signature, in whole seconds."""
+        try:
+            node = view.map().node(node_id)
+        except NotFound:
+            return
+        metadata = context.headers
+        told = metadata.get(CLOCK_HEADER, "")
+        if told.isdecimal() and len(told) < _TIME_DIGITS_MAX:
+            unix_ms = int(told)
+        elif context.is_framed:
+            return  # Its signature is as old as its connection.
+        else:
+            unix_ms = signed_time_s(metadata[SIGNATURE_HEADER]) * 1000 + 500
+        self._member.clock.hear(f"data node {node.id}", boot_id or node.boot_id, unix_ms)
+
+    def _check_tls(self, address: str) -> None:
+        has_tls = address.startswith(TLS_SCHEME)
+        if self._member.config.nodes.require_tls and not has_tls:
+            raise FailedPrecondition(
+                "this cluster accepts only data nodes with TLS (nodes.require_tls): add [tls] to "
+                "the data node's configuration"
+            )
+        if has_tls and not self._member.node_ca():
+            raise FailedPrecondition(
+                "the data node has [tls], but clients could not verify it: set nodes.ca_file on "
+                "the metadata nodes"
+            )
+
+    @not_audited
+    async def Heartbeat(self, request: meta.HeartbeatRequest, context: Any) -> meta.HeartbeatReply:
+        member = self._member
+        member.require_leader()
+        with member.machine.view() as view:
+            self._hear_clock(view, request.id, context)
+            _check_reported(view)
+            cluster_map = view.map()
+            count_reported(member.refusals, view, request.refusals, AuditRecord(node=request.id))
+        try:
+            node = cluster_map.node(request.id)
+        except NotFound:
+            return meta.HeartbeatReply(epoch=cluster_map.epoch, unknown=True)
+        known = node.incarnation == request.incarnation and node.state is not NodeState.OUT
+        has_usage = False
+        if known:
+            now_ms = member.clock.monotonic_ms()
+            heard = member.detector.hear(
+                node.id, node.incarnation, request.load, now_ms, omits_usage=request.omits_usage
+            )
+            has_usage = heard.usage is not None
+        is_news = node.takes_durable != request.takes_durable
+        join_again = not known or (is_news and cluster_map.level >= levels.DURABLE)
+        # Shorter than the silence after which a node is marked down, by a margin for clock drift.
+        lease_ms = member.config.nodes.down_after_ms * 3 // 4
+        return meta.HeartbeatReply(
+            epoch=cluster_map.epoch,
+            unknown=join_again,
+            lease_ms=lease_ms,
+            has_usage=has_usage,
+            demands=self._sum_demand(request, cluster_map),
+        )
+
+    def _sum_demand(
+        self, request: meta.HeartbeatRequest, cluster_map: ClusterMap
+    ) -> meta.DemandTotals:
+        if self._serving[0] != cluster_map.epoch:
+            self._serving = (cluster_map.epoch, sum(node.is_asked for node in cluster_map.nodes))
+        now_ms = self._member.clock.monotonic_ms()
+        return self._demands.exchange(request.id, request.demands, self._serving[1], now_ms)
+
+    @audited("id")
+    async def Leave(self, request: meta.LeaveRequest, context: Any) -> meta.LeaveReply:
+        # It stops in order, probably to come back: not asked from now on, groups as they are.
+        self._member.require_leader()
+        command = records.Command(
+            set_node_state=records.SetNodeState(
+                node=request.id,
+                incarnation=request.incarnation,
+                state=meta.NODE_STATE_DOWN,
+            )
+        )
+        detector = self._member.detector
+        heard = detector.heard_from(request.id)
+        if heard is not None and heard.incarnation == request.incarnation:
+            detector.left(request.id)  # before anybody sees it down, and has just heard it
+        await self._member.proposer.propose(command)
+        detector.left(request.id)
+        return meta.LeaveReply()
+
+    @not_audited
+    async def MovesDone(self, request: meta.MovesDoneRequest, context: Any) -> meta.MovesDoneReply:
+        self._member.require_leader()
+        command = records.Command(
+            moves_done=records.MovesDone(
+                node=request.id,
+                incarnation=request.incarnation,
+                epoch=request.epoch,
+                groups=request.groups,
+            )
+        )
+        result = await self._member.proposer.propose(command)
+        return meta.MovesDoneReply(epoch=result.map.epoch)
+
+    @not_audited
+    async def WatchNode(
+        self, request: meta.WatchNodeRequest, context: Any
+    ) -> AsyncIterator[meta.NodeView]:
+        notifier = self._member.notifier
+        await self._member.proposer.read_point()
+        sent = request.known_version
+        while True:
+            with self._member.machine.view() as view:
+                recovery.check_resumed(view.reader)
+                reply = self._updates.reply(view, sent, as_delta=request.accepts_deltas)
+            if reply.version > sent:
+                sent = reply.version
+                yield reply
+                # Bursts of changes go out together.
+                await asyncio.sleep(_PUSH_INTERVAL_S)
+            elif notifier.version >= reply.version:
+                await notifier.changed()
+            else:
+                notifier.refresh()
+
+    @not_audited
+    async def PeerTicket(self, request: meta.PeerTicketRequest, context: Any) -> meta.Ticket:
+        with self._member.machine.view() as view:
+            # After a silence a node needs this ticket for its first heartbeat, and the ticket
+            # may need the node's vote on the time.
+            self._hear_clock(view, request.id, context)
+            node, cluster = view.map().node(request.id), view.cluster()
+        if node.incarnation != request.incarnation:
+            raise FailedPrecondition(
+                f"node {node.id} is at incarnation {node.incarnation}, not {request.incarnation}: "
+                "join again"
+            )
+        return self._member.tickets.for_node(cluster, node.id)
+
+    @not_audited
+    async def ReportKnowledge(self, request: NodeKnowledge, context: Any) -> RecoveryRecord:
+        member = self._member
+        member.require_leader()
+        with member.machine.view() as view:
+            cluster_id, record = view.cluster().cluster_id, recovery.recovery_of(view.reader)
+        if request.cluster_id and request.cluster_id != cluster_id:
+            raise WrongCluster(request.cluster_id.hex(), cluster_id.hex())
+        if record.awaits_nodes:
+            member.reports.add(request, member.clock.monotonic_ms())
+        return record
+
+
+def _check_reported(view: StateView) -> None:
+    if recovery.recovery_of(view.reader).awaits_nodes:
+        raise FailedPrecondition(
+            "the metadata was restored, and the cluster waits for the reports of its data nodes; "
+            "a node of an earlier release must be upgraded to send one",
+            reason=Reason.RESTORED,
+        )

@@ -1,0 +1,150 @@
+"""What metadata members say to each other: Raft messages, checkpoints, entering the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import zlib
+from collections.abc import AsyncIterator
+from typing import Any
+
+from google.protobuf.message import DecodeError
+
+from holdfast_kvstore.errors import (
+    Busy,
+    FailedPrecondition,
+    InvalidArgument,
+    Unavailable,
+    WrongCluster,
+    WrongNode,
+)
+from holdfast_metanode.audit.rules import audited, not_audited
+from holdfast_metanode.cluster.comparison import report_state
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.demand_exchange import sum_demand
+from holdfast_metanode.cluster.membership import add_member
+from holdfast_metanode.raft.requests import CheckpointRead, CheckpointWanted, Received
+from holdfast_metanode.raft.transfer import descriptor_of
+from holdfast_metanode.services.operators.node_info import member_statuses
+from holdfast_native import RaftMessage, RaftMessageError
+from holdfast_proto import meta_pb2 as meta
+from holdfast_proto import recovery_pb2
+from holdfast_proto.meta_pb2_grpc import RaftServicer
+
+_PROGRESS_INTERVAL_MS = 50
+
+
+class RaftService(RaftServicer):
+    """Callers know the cluster's secret."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._own_id = b""
+
+    @not_audited
+    async def Exchange(
+        self, request_iterator: AsyncIterator[meta.RaftBatch], context: Any
+    ) -> meta.RaftDone:
+        # A connection stays with one process, so one batch with both ids settles them.
+        async for batch in request_iterator:
+            own = self._own_id = self._own_id or self._cluster_id()
+            # Before the cluster is bootstrapped its members have no id yet.
+            if own and batch.cluster_id and batch.cluster_id != own:
+                raise WrongCluster(batch.cluster_id.hex(), own.hex())
+            self._check_recipient(batch)
+            self._member.host.submit(Received(batch.messages))
+            if own and batch.cluster_id and batch.messages:
+                context.on_request = self._receive
+        return meta.RaftDone()
+
+    def _receive(self, body: bytes) -> None:
+        try:
+            batch = meta.RaftBatch.FromString(body)
+        except DecodeError as error:
+            raise InvalidArgument(f"cannot parse the batch of raft messages: {error}") from None
+        self._member.host.submit(Received(batch.messages))
+
+    def _check_recipient(self, batch: meta.RaftBatch) -> None:
+        """Ends a stream that is meant for a member that listened here before: then its sender looks
+        elsewhere. Raises WrongNode."""
+        own = self._member.config.member.id
+        with contextlib.suppress(RaftMessageError):  # counted where it is read
+            recipient = RaftMessage.parse(batch.messages[0]).to if batch.messages else own
+            if recipient != own:
+                raise WrongNode(
+                    f"the raft message is for member {recipient}, but this address belongs to "
+                    f"member {own}"
+                )
+
+    def _cluster_id(self) -> bytes:
+        with self._member.machine.view() as view:
+            return view.cluster().cluster_id if view.bootstrapped() else b""
+
+    def _check_cluster(self, cluster_id: bytes) -> None:
+        own = self._cluster_id()
+        if cluster_id and cluster_id != own:
+            raise WrongCluster(cluster_id.hex(), own.hex())
+
+    @not_audited
+    async def OfferCheckpoint(
+        self, request: recovery_pb2.OfferCheckpointRequest, context: Any
+    ) -> recovery_pb2.CheckpointOffer:
+        self._check_cluster(request.cluster_id)
+        member = self._member
+        known = member.host.status.configuration
+        if request.member not in (*known.voters, *known.voters_outgoing, *known.learners):
+            raise FailedPrecondition(f"member {request.member} does not belong to this cluster")
+        newest = member.store.newest_checkpoint()
+        if newest is None or newest.index < request.index_min:
+            member.host.submit(CheckpointWanted(request.index_min))
+            raise Unavailable(f"there is no checkpoint from {request.index_min} on yet: try again")
+        return recovery_pb2.CheckpointOffer(offered=descriptor_of(newest, member.config.member.id))
+
+    @not_audited
+    async def CompareState(
+        self, request: recovery_pb2.StateQuery, context: Any
+    ) -> recovery_pb2.StateReport:
+        return await report_state(self._member, request)
+
+    @not_audited
+    async def FetchSnapshot(
+        self, request: meta.FetchSnapshotRequest, context: Any
+    ) -> AsyncIterator[meta.SnapshotPiece]:
+        self._check_cluster(request.cluster_id)
+        pieces = self._member.store.pieces(request.index, request.offset)
+        newest = self._member.store.newest_checkpoint()
+        term = newest.term if newest and newest.index == request.index else 0
+        offset, report_at_ms = request.offset, 0
+        piece = await asyncio.to_thread(next, pieces, b"")
+        while piece:
+            if (now_ms := self._member.clock.monotonic_ms()) >= report_at_ms:
+                report_at_ms = now_ms + _PROGRESS_INTERVAL_MS
+                with contextlib.suppress(Busy):
+                    self._member.host.submit(CheckpointRead())
+            following = await asyncio.to_thread(next, pieces, b"")
+            yield meta.SnapshotPiece(
+                index=request.index,
+                term=term,
+                offset=offset,
+                bytes=piece,
+                crc32=zlib.crc32(piece),
+                last=not following,
+            )
+            offset += len(piece)
+            piece = following
+
+    @not_audited
+    async def ExchangeDemand(self, request: meta.DemandReport, context: Any) -> meta.DemandTotals:
+        self._member.require_leader()
+        return sum_demand(self._member, request)
+
+    @audited("id")
+    async def JoinMember(self, request: meta.MemberRequest, context: Any) -> meta.JoinMemberReply:
+        if self._cluster_id():
+            # Also where nobody leads: members that moved, most of them at once, are found again.
+            self._member.peer_addresses.configure(request.id, request.address)
+        self._member.require_leader()
+        await add_member(self._member, request)
+        return meta.JoinMemberReply(
+            cluster_id=self._cluster_id(), members=member_statuses(self._member)
+        )

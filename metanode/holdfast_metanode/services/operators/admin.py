@@ -1,0 +1,336 @@
+"""What operators ask: tenants, data nodes, members. Callers know the cluster's secret."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from typing import Any
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.spaces import SpaceSpec
+from holdfast_kvstore.errors import InvalidArgument
+from holdfast_metanode.audit.rules import audited, not_audited
+from holdfast_metanode.auth import api_keys
+from holdfast_metanode.auth.ticket_issuer import NEWEST_SIGNS_AFTER_S
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.membership import add_member, remove_member, transfer_leader
+from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
+from holdfast_metanode.services.operators.activity import read_activity
+from holdfast_metanode.services.operators.node_checks import check_drain, check_durable_rest
+from holdfast_metanode.services.operators.node_info import member_statuses, node_info, node_infos
+from holdfast_metanode.services.survivals import Survivals
+from holdfast_metanode.services.usage import add_space_usage, add_usage, described
+from holdfast_metanode.state.backups import kept_backups
+from holdfast_metanode.state.durable_demand import DurableDemand, DurableDemandCache
+from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.state.view import space_info, tenant_info
+from holdfast_proto import accounts_pb2
+from holdfast_proto import activity_pb2 as activity
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.meta_pb2_grpc import AdminServicer
+
+
+class AdminService(AdminServicer):
+    """Changes go through the leader; lists are read at a confirmed read point on any member."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._survivals = Survivals()
+        self._demand = DurableDemandCache()
+        self._taking_out = asyncio.Lock()
+        """Each check whether a node can be spared sees what the one before it has led to."""
+
+    @not_audited
+    async def Status(self, request: meta.StatusRequest, context: Any) -> meta.StatusReply:
+        # Answers without a leader too: that is when it is needed most.
+        member = self._member
+        role_status = member.host.role_status
+        with member.machine.view() as view:
+            counters, registered = view.counters(), view.members()
+            bootstrapped = view.bootstrapped()
+            cluster = view.cluster() if bootstrapped else records.ClusterRecord()
+            cluster_map = view.map() if bootstrapped else None
+            demand = self._demand.of(view)
+            nodes = node_infos(member, cluster_map, demand) if cluster_map else []
+            survivals = self._survivals.of(view, nodes) if bootstrapped else []
+            recovery, backups = recovery_of(view.reader), kept_backups(view.reader)
+            scan = member.scans.summary(view.reader)
+        levels = [found.level_max for found in registered] or [LEVEL_MAX]
+        return meta.StatusReply(
+            cluster_id=cluster.cluster_id,
+            epoch=cluster_map.epoch if cluster_map else 0,
+            group_count=cluster_map.group_count if cluster_map else 0,
+            leader_id=role_status.leader or 0,
+            term=role_status.term,
+            commit_index=member.host.status.commit,
+            applied_index=role_status.applied,
+            level=cluster.level,
+            level_max=min(levels),
+            members=member_statuses(member),
+            nodes=nodes,
+            tenants=counters.tenants,
+            spaces=counters.spaces,
+            log_syncs=member.host.log_syncs,
+            commands_applied=counters.commands,
+            survivals=survivals,
+            recovery=recovery,
+            backups=backups,
+            problems=member.problems.current(),
+            scan=scan,
+            durable_spaces=counters.durable_spaces,
+            durable_chunk_bytes_max=demand.chunk_bytes_max,
+        )
+
+    @not_audited
+    async def ReadActivity(
+        self, request: activity.ActivityRequest, context: Any
+    ) -> activity.ActivityReply:
+        self._member.require_leader()
+        with self._member.machine.view() as view:
+            number = view.tenant(request.tenant).number if request.tenant else None
+        return read_activity(self._member, request, number)
+
+    # ------------------------------------------------------------------------ tenants
+
+    @audited("name")
+    async def CreateTenant(
+        self, request: meta.CreateTenantRequest, context: Any
+    ) -> meta.CreateTenantReply:
+        key, stored = self._new_key(request.name, request.client_id, request.sequence)
+        command = records.Command(
+            create_tenant=records.CreateTenant(
+                name=request.name, limit_bytes=request.limit_bytes, key=stored
+            )
+        )
+        result = await self._propose(command, request)
+        key = self._stored_key(key, request, result.tenant)
+        return meta.CreateTenantReply(tenant=tenant_info(result.tenant), api_key=key)
+
+    @audited("name")
+    async def RotateKey(self, request: meta.TenantRequest, context: Any) -> meta.CreateTenantReply:
+        key, stored = self._new_key(request.name, request.client_id, request.sequence)
+        command = records.Command(rotate_key=records.RotateKey(name=request.name, key=stored))
+        result = await self._propose(command, request)
+        key = self._stored_key(key, request, result.tenant)
+        return meta.CreateTenantReply(tenant=tenant_info(result.tenant), api_key=key)
+
+    def _new_key(self, tenant: str, client_id: bytes, sequence: int) -> tuple[str, records.KeyHash]:
+        nonce = client_id + sequence.to_bytes(8, "big") if client_id else os.urandom(32)
+        key = api_keys.derive_key(self._member.secret, tenant, nonce)
+        return key, api_keys.hash_key(key, os.urandom(api_keys.SALT_BYTES))
+
+    def _stored_key(self, key: str, request: Any, tenant: records.TenantRecord) -> str:
+        """`key`, or what an earlier try has made of another line of the secret."""
+        nonce = request.client_id + request.sequence.to_bytes(8, "big")
+        secrets = self._member.secret.accepted
+        others = (api_keys.derive_key(each, request.name, nonce) for each in secrets)
+        found = (each for each in (key, *others) if api_keys.matches(each, tenant.keys[0]))
+        return next(found, key)
+
+    @audited("name")
+    async def RevokeOldKeys(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:
+        command = records.Command(revoke_old_keys=records.RevokeOldKeys(name=request.name))
+        result = await self._propose(command, request)
+        return meta.TenantReply(tenant=tenant_info(result.tenant))
+
+    @audited("name")
+    async def SetTenantLimit(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:
+        command = records.Command(
+            set_tenant_limit=records.SetTenantLimit(
+                name=request.name, limit_bytes=request.limit_bytes
+            )
+        )
+        result = await self._propose(command, request)
+        return meta.TenantReply(tenant=tenant_info(result.tenant))
+
+    @audited("name")
+    async def SetVolumeQuota(
+        self, request: meta.VolumeQuotaRequest, context: Any
+    ) -> meta.TenantReply:
+        result = await self._propose(records.Command(set_volume_quota=request), request)
+        with self._member.machine.view() as view:
+            return meta.TenantReply(tenant=described(self._member, view, result.tenant))
+
+    @audited("name")
+    async def UpdateTenant(
+        self, request: accounts_pb2.UpdateTenantRequest, context: Any
+    ) -> meta.TenantReply:
+        result = await self._propose(records.Command(update_tenant=request), request)
+        with self._member.machine.view() as view:
+            return meta.TenantReply(tenant=described(self._member, view, result.tenant))
+
+    @audited("name")
+    async def SetTenantQos(self, request: meta.TenantQosRequest, context: Any) -> meta.TenantReply:
+        result = await self._propose(records.Command(set_tenant_qos=request), request)
+        return meta.TenantReply(tenant=tenant_info(result.tenant))
+
+    @audited("name")
+    async def DeleteTenant(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:
+        operation = records.DeleteTenant(name=request.name, with_data=request.with_data)
+        result = await self._propose(records.Command(delete_tenant=operation), request)
+        return meta.TenantReply(tenant=tenant_info(result.tenant))
+
+    @not_audited
+    async def ListTenants(
+        self, request: meta.ListTenantsRequest, context: Any
+    ) -> meta.ListTenantsReply:
+        await self._member.proposer.read_point()
+        with self._member.machine.view() as view:
+            infos = [described(self._member, view, found) for found in view.tenants()]
+            if infos:
+                add_usage(self._member, view.map(), infos)
+        return meta.ListTenantsReply(tenants=infos)
+
+    @not_audited
+    async def ListTenantSpaces(
+        self, request: meta.TenantSpacesRequest, context: Any
+    ) -> meta.ListSpacesReply:
+        await self._member.proposer.read_point()
+        with self._member.machine.view() as view:
+            spaces = view.spaces_of(view.tenant(request.tenant).number)
+            infos = [space_info(record) for record in spaces]
+        if request.with_usage:
+            add_space_usage(self._member, infos)
+        return meta.ListSpacesReply(spaces=infos)
+
+    @audited("tenant", "name")
+    async def DeleteTenantSpace(
+        self, request: meta.DeleteTenantSpaceRequest, context: Any
+    ) -> meta.DeleteSpaceReply:
+        self._member.require_leader()
+        await self._member.proposer.read_point()
+        with self._member.machine.view() as view:
+            number = view.tenant(request.tenant).number
+        operation = records.DeleteSpace(tenant_number=number, name=request.name)
+        result = await self._propose(records.Command(delete_space=operation), request)
+        return meta.DeleteSpaceReply(number=SpaceSpec.decode(result.space.spec).number)
+
+    # ------------------------------------------------------------------------ data nodes
+
+    @not_audited
+    async def ListNodes(self, request: meta.ListNodesRequest, context: Any) -> meta.ListNodesReply:
+        await self._member.proposer.read_point()
+        with self._member.machine.view() as view:
+            cluster_map, demand, counters = view.map(), self._demand.of(view), view.counters()
+        return meta.ListNodesReply(
+            nodes=node_infos(self._member, cluster_map, demand),
+            epoch=cluster_map.epoch,
+            durable_spaces=counters.durable_spaces,
+            durable_chunk_bytes_max=demand.chunk_bytes_max,
+        )
+
+    @audited("node")
+    async def DrainNode(self, request: meta.NodeRequest, context: Any) -> meta.NodeReply:
+        self._member.require_leader()
+        command = records.Command(drain_node=records.DrainNode(node=request.node))
+        async with self._taking_out:
+            check_drain(self._layout()[0], request.node)
+            await self._check_spared(request.node)
+            return await self._change_node(command, request)
+
+    async def _check_spared(self, node_id: int) -> None:
+        """Raises FailedPrecondition where durable blocks cannot do without this node."""
+        await self._member.proposer.read_point()  # a new leader must see drains under way
+        cluster_map, demand = self._layout()
+        check_durable_rest(cluster_map, node_id, demand.owners_max)
+        if cluster_map.durable and cluster_map.node(node_id).owns:
+            loads = await reported_loads(self._member)
+            # Placement may take seconds for thousands of nodes.
+            await asyncio.to_thread(check_rest_fits, *self._layout(), node_id, loads)
+
+    def _layout(self) -> tuple[ClusterMap, DurableDemand]:
+        with self._member.machine.view() as view:
+            return view.map(), self._demand.of(view)
+
+    @audited("node")
+    async def UndrainNode(self, request: meta.NodeRequest, context: Any) -> meta.NodeReply:
+        command = records.Command(undrain_node=records.UndrainNode(node=request.node))
+        return await self._change_node(command, request)
+
+    @audited("node")
+    async def RemoveNode(self, request: meta.NodeRequest, context: Any) -> meta.NodeReply:
+        command = records.Command(
+            remove_node=records.RemoveNode(node=request.node, force=request.force)
+        )
+        await self._propose(command, request)
+        return meta.NodeReply(node=meta.NodeInfo(id=request.node))
+
+    @audited("node")
+    async def SetNodeWeight(self, request: meta.NodeRequest, context: Any) -> meta.NodeReply:
+        command = records.Command(
+            set_weight=records.SetWeight(node=request.node, weight=whole_weight(request.weight))
+        )
+        if request.weight != 0:
+            return await self._change_node(command, request)
+        self._member.require_leader()
+        async with self._taking_out:
+            await self._check_spared(request.node)
+            return await self._change_node(command, request)
+
+    async def _change_node(
+        self, command: records.Command, request: meta.NodeRequest
+    ) -> meta.NodeReply:
+        await self._propose(command, request)
+        return meta.NodeReply(node=node_info(self._member, *self._layout(), request.node))
+
+    @audited("factor")
+    async def SplitGroups(self, request: meta.SplitGroupsRequest, context: Any) -> meta.MapReply:
+        command = records.Command(split_groups=records.SplitGroups(factor=request.factor))
+        await self._propose(command, request)
+        with self._member.machine.view() as view:
+            return meta.MapReply(epoch=view.epoch(), map=view.map_bytes())
+
+    # ------------------------------------------------------------------------ members
+
+    @audited("id")
+    async def AddMember(self, request: meta.MemberRequest, context: Any) -> meta.MemberReply:
+        self._member.require_leader()
+        await add_member(self._member, request)
+        return meta.MemberReply(members=member_statuses(self._member))
+
+    @audited("id")
+    async def RemoveMember(self, request: meta.MemberRequest, context: Any) -> meta.MemberReply:
+        self._member.require_leader()
+        await remove_member(self._member, request.id)
+        return meta.MemberReply(members=member_statuses(self._member))
+
+    @audited("id")
+    async def TransferLeader(self, request: meta.MemberRequest, context: Any) -> meta.MemberReply:
+        self._member.require_leader()
+        await transfer_leader(self._member, request.id)
+        return meta.MemberReply(members=member_statuses(self._member))
+
+    @audited("level")
+    async def RaiseLevel(self, request: meta.RaiseLevelRequest, context: Any) -> meta.StatusReply:
+        self._member.require_leader()
+        command = records.Command(raise_level=records.RaiseLevel(level=request.level))
+        await self._member.proposer.propose(command)
+        return await self.Status(meta.StatusRequest(), context)
+
+    @audited()
+    async def RotateSigningKey(
+        self, request: meta.RotateSigningKeyRequest, context: Any
+    ) -> meta.RotateSigningKeyReply:
+        pause_s = self._member.tickets.key_pause_s
+        command = records.Command(
+            set_signing_key=records.SetSigningKey(
+                signing_key=Ed25519PrivateKey.generate().private_bytes_raw(), pause_s=pause_s
+            )
+        )
+        await self._propose(command, request)
+        return meta.RotateSigningKeyReply(signs_after_s=NEWEST_SIGNS_AFTER_S, pause_s=pause_s)
+
+    async def _propose(self, command: records.Command, request: Any) -> records.Result:
+        self._member.require_leader()
+        return await self._member.proposer.propose(command, request.client_id, request.sequence)
+
+
+def whole_weight(weight: float) -> int:
+    """A weight as the map counts it. Raises InvalidArgument."""
+    if not (0 <= weight < 2**32 and weight == int(weight)):
+        raise InvalidArgument(f"weight is {weight}, it must be a whole number of 0 to {2**32 - 1}")
+    return int(weight)

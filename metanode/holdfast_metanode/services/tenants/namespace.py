@@ -1,0 +1,345 @@
+"""The `Namespace` service: files, volumes and access keys of the calling tenant."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from holdfast_kvstore.cluster.spaces import SpaceSpec
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument, StorageFull
+from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX, PAGE_MAX
+from holdfast_kvstore.objects.names import check_volume_name
+from holdfast_kvstore.reasons import Reason
+from holdfast_metanode.audit.call import CALL
+from holdfast_metanode.audit.rules import audited, not_audited
+from holdfast_metanode.auth import access_keys
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.commands.files.batch import set_error
+from holdfast_metanode.commands.files.context import STORE_FULL
+from holdfast_metanode.commands.machine import CHANGE_LOG
+from holdfast_metanode.services.calls.callers import (
+    authenticate,
+    authenticate_writer,
+    tenant_number,
+)
+from holdfast_metanode.services.calls.file_audit import count_denied, read_records
+from holdfast_metanode.services.calls.reading import read
+from holdfast_metanode.services.calls.redaction import redact_results, redact_volume
+from holdfast_metanode.services.capacity_checks import reported_loads
+from holdfast_metanode.services.node_versions import require_ticket_rights
+from holdfast_metanode.services.tenants.derived_keys import derived_id, derived_info
+from holdfast_metanode.services.tenants.placement_wait import wait_placed
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.access import Caller, access_key_ids, find_access_key
+from holdfast_metanode.state.audit.files import audit_level
+from holdfast_metanode.state.key_history import last_use
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.layers import stack_of
+from holdfast_metanode.state.namespace.reads import Reads
+from holdfast_metanode.state.namespace.rows import ORPHAN, Rows
+from holdfast_metanode.state.namespace.settings import settings_of
+from holdfast_metanode.state.sites.gate import check_served
+from holdfast_metanode.state.view import StateView
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.audit_pb2 import AuditRecord
+from holdfast_proto.namespace_pb2_grpc import NamespaceServicer
+
+_POINT_READS = (ns.ReadOperation.STAT, ns.ReadOperation.OPEN)
+_KEPT_READS_MAX = 512
+"""So many callers keep their volumes open from one such read to the next, until a write."""
+_WAIT_MS_MAX = 30_000
+_READ_WORK_MAX = 2_000
+_READ_BYTES_MAX = 4 << 20
+"""A batch of reads ends after this much, because Raft's messages share the event loop."""
+
+
+class NamespaceService(NamespaceServicer):
+    """Permissions for changes are checked when their command is applied.
+
+    Batches are audited by operation instead of by call, as the levels of their volumes say.
+    """
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._grace_ms = member.config.volumes.gc_grace_s * 1000
+
+    # ------------------------------------------------------------------------ files
+
+    @not_audited
+    async def Write(self, request: ns.WriteBatch, context: Any) -> ns.BatchResults:
+        _check_batch(len(request.operations))
+        _, caller = await authenticate_writer(self._member)
+        command = records.Command()
+        batch, command.is_only_open = command.write_files, request.is_only_open
+        batch.MergeFromString(self._origin(caller))
+        batch.operations.extend(request.operations)
+        batch.seed = os.urandom(16)
+        if self._member.is_store_full():
+            batch.store_full = True
+        reply = (await self._propose(command, caller, request)).batch
+        if caller.key is not None:
+            redact_results(self._member.machine, caller, request.operations, reply)
+        count_denied(self._member, request.operations, reply)
+        return reply
+
+    def _origin(self, caller: Caller) -> bytes:
+        """Returns the fields of a `WriteFiles` that say who has sent it."""
+        call = CALL.get()
+        connection = call.connection
+        basis = (caller, connection.headers, call.is_from_gateway)
+        if connection.origin[0] != basis:
+            fields = records.WriteFiles(
+                principal=caller.principal, grace_ms=self._grace_ms, caller=call.caller()
+            )
+            connection.origin = (basis, fields.SerializeToString())
+        return connection.origin[1]
+
+    @not_audited
+    async def Read(self, request: ns.ReadBatch, context: Any) -> ns.BatchResults:
+        _check_batch(len(request.operations))
+        member, run = self._member, partial(self._run_reads, request)
+        reply, audited_reads = await read(member, run)
+        if request.wait_ms:
+            end_ms = member.clock.monotonic_ms() + min(request.wait_ms, _WAIT_MS_MAX)
+            log = {(request.operations[0].volume, CHANGE_LOG)}
+            # No other task runs between a read and the start of the wait, so no change is missed.
+            while _has_no_news(request, reply) and (now_ms := member.clock.monotonic_ms()) < end_ms:
+                if not await member.appends.appended(
+                    tenant_number(), log, (end_ms - now_ms) / 1000
+                ):
+                    break
+                reply, audited_reads = await read(member, run, has_read_point=True)
+        if audited_reads:
+            self._member.require_leader()
+            append = records.AppendAudit(records=audited_reads)
+            await self._member.proposer.propose(records.Command(append_audit=append))
+        count_denied(self._member, request.operations, reply)
+        return reply
+
+    def _run_reads(
+        self, request: ns.ReadBatch, view: StateView, caller: Caller
+    ) -> tuple[ns.BatchResults, list[AuditRecord]]:
+        memo, operations, nbytes = self._member.machine.memo, request.operations, 0
+        reply = ns.BatchResults()
+        reply.grace_ms, reply.can_wait, left = self._grace_ms, True, len(operations)
+        if (reads := memo.pop(caller, None)) is None or not reads.reuse():
+            reads = Reads(view.reader, caller, self._member.clock.unix_ms())
+        if left == 1 and operations[0].kind in _POINT_READS and len(memo) < _KEPT_READS_MAX:
+            memo[caller] = reads
+        for operation in operations:
+            result = reply.results.add()
+            try:
+                reads.run(operation, result)
+            except HoldfastError as error:
+                if error.reason is Reason.REPAIRING:
+                    raise  # Clients retry only a call that fails as a whole.
+                set_error(result, error)
+            if left := left - 1:
+                nbytes += result.ByteSize()
+                if nbytes > _READ_BYTES_MAX or reads.work > _READ_WORK_MAX:
+                    break
+        if not reads.is_audited:
+            return reply, []
+        return reply, read_records(view.reader, reads.volumes, operations, reply)
+
+    # ------------------------------------------------------------------------ volumes
+
+    @audited("name")
+    async def CreateVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
+        tenant, _ = await authenticate_writer(self._member)
+        with self._member.machine.view() as view:
+            exists = catalog.find_volume(view.reader, tenant.number, request.name) is not None
+        limits = []
+        if not exists:
+            self._check_store()
+            loads = await reported_loads(self._member)
+            require_ticket_rights(self._member, "a volume")
+            limits = [load.durable_block_bytes_max for load in loads.values()]
+        volume = await self._manage("create_volume", request, min(filter(None, limits), default=0))
+        with self._member.machine.view() as view:
+            widest = SpaceSpec.decode(view.space_of_number(tenant, volume.spaces[-1]).spec)
+        await wait_placed(self._member, widest, f"volume {volume.name!r}", created=True)
+        return volume
+
+    @not_audited
+    async def DescribeVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
+        await self._member.proposer.read_point()
+        with self._member.machine.view() as view:
+            _, caller = authenticate(self._member, view)
+            caller.require_volume(request.name)
+            volume = catalog.get_volume(view.reader, caller.tenant_number, request.name, request.id)
+            check_served(view.reader, volume, self._member.clock.unix_ms())
+            orphans = Rows(view.reader, stack_of(view.reader, volume.layer)).scan(ORPHAN)
+            volume.is_deleting = any(value for _, value in orphans)
+            volume.settings.CopyFrom(settings_of(view.reader, volume))
+            volume.audit = audit_level(view.reader, volume)
+            return redact_volume(caller, volume)
+
+    @not_audited
+    async def ListVolumes(self, request: ns.VolumeQuery, context: Any) -> ns.VolumePage:
+        return await read(self._member, partial(self._list_volumes, request))
+
+    def _list_volumes(
+        self, request: ns.VolumeQuery, view: StateView, caller: Caller
+    ) -> ns.VolumePage:
+        if request.name:
+            check_volume_name("volume", request.name)
+            caller.require_volume(request.name)
+            owner = catalog.get_volume(view.reader, caller.tenant_number, request.name)
+            check_served(view.reader, owner, self._member.clock.unix_ms())
+        start = request.start_after[:64] + "\0"
+        found = catalog.scan_volumes(view.reader, caller.tenant_number, request.name, start)
+        page = list(islice(found, PAGE_MAX))
+        for volume in page:
+            volume.audit = audit_level(view.reader, volume)
+        return ns.VolumePage(
+            volumes=[redact_volume(caller, it) for it in page if caller.covers_volume(it.name)],
+            next=page[-1].name if len(page) == PAGE_MAX else "",
+        )
+
+    @audited("name")
+    async def UpdateVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
+        return await self._manage("update_volume", request)
+
+    @audited("name")
+    async def DeleteVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
+        return await self._manage("delete_volume", request)
+
+    @audited("name", "target")
+    async def SnapshotVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
+        self._check_store()
+        return await self._manage("snapshot_volume", request)
+
+    @audited("name", "target")
+    async def CloneVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
+        self._check_store()
+        return await self._manage("clone_volume", request)
+
+    @audited("name", "target")
+    async def RollbackVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
+        return await self._manage("rollback_volume", request)
+
+    async def _manage(
+        self, operation: str, request: ns.VolumeRequest, chunk_bytes_max: int = 0
+    ) -> ns.VolumeRecord:
+        _, caller = await authenticate_writer(self._member)
+        request.DiscardUnknownFields()
+        command = records.Command()
+        arguments = records.VolumeCommand(
+            principal=caller.principal, request=request, chunk_bytes_max=chunk_bytes_max
+        )
+        getattr(command, operation).CopyFrom(arguments)
+        return redact_volume(caller, (await self._propose(command, caller, request)).volume)
+
+    # ------------------------------------------------------------------------ access keys
+
+    @audited("description")
+    async def CreateAccessKey(
+        self, request: ns.AccessKeyRequest, context: Any
+    ) -> ns.AccessKeyReply:
+        tenant, caller = await authenticate_writer(self._member)
+        caller.require_tenant_key("creating an access key")
+        require_ticket_rights(self._member, "an access key")
+        self._check_store()
+        secret, now_ms = self._member.secret, self._member.clock.unix_ms()
+        key = access_keys.new_access_key(secret, tenant.number, request, now_ms)
+        require_known(self._member, key.info)
+        result = await self._propose(records.Command(create_access_key=key), caller, request)
+        # After a retry, the stored key is that of the first attempt.
+        stored = result.access_key
+        return ns.AccessKeyReply(key=stored.info, secret=access_keys.secret_of(secret, stored))
+
+    @audited()
+    async def DeriveAccessKey(
+        self, request: ns.AccessKeyRequest, context: Any
+    ) -> ns.AccessKeyReply:
+        member, secret = self._member, self._member.secret
+        member.require_leader()
+        await member.proposer.read_point()
+        with member.machine.view() as view:
+            tenant, caller = authenticate(member, view)
+            now_ms = member.clock.unix_ms()
+            info = derived_info(caller, CALL.get().key, request, now_ms)
+            info.id = derived_id(view.reader, secret, tenant.number, info)
+            key = find_access_key(view.reader, info.id)
+        if key is None:
+            require_ticket_rights(member, "an access key")
+            require_known(member, info)
+            self._check_store()
+            info.created_at_ms = now_ms
+            new = access_keys.record_of(secret, tenant.number, info)
+            result = await self._propose(records.Command(create_access_key=new), caller, request)
+            key = result.access_key
+        return ns.AccessKeyReply(key=key.info, secret=access_keys.secret_of(secret, key))
+
+    @not_audited
+    async def ListAccessKeys(self, request: ns.AccessKeyRequest, context: Any) -> ns.AccessKeyList:
+        return await read(self._member, partial(_list_access_keys, request))
+
+    @audited("id")
+    async def RevokeAccessKey(
+        self, request: ns.AccessKeyRequest, context: Any
+    ) -> ns.AccessKeyReply:
+        tenant, caller = await authenticate_writer(self._member)
+        caller.require_tenant_key("revoking an access key")
+        revoke = records.RevokeAccessKeyCommand(tenant_number=tenant.number, id=request.id)
+        result = await self._propose(records.Command(revoke_access_key=revoke), caller, request)
+        return ns.AccessKeyReply(key=result.access_key.info)
+
+    # ------------------------------------------------------------------------ shared
+
+    async def _propose(
+        self,
+        command: records.Command,
+        caller: Caller,
+        request: ns.WriteBatch | ns.VolumeRequest | ns.AccessKeyRequest,
+    ) -> records.Result:
+        client_id = request.client_id and caller.session_prefix + request.client_id
+        if caller.site and client_id:
+            client_id = hashlib.sha256(client_id).digest()
+        return await self._member.proposer.propose(command, client_id, request.sequence)
+
+    def _check_store(self) -> None:
+        if self._member.is_store_full():
+            raise StorageFull(STORE_FULL)
+
+
+def require_known(member: MemberContext, key: ns.AccessKeyInfo) -> None:
+    """Raises FailedPrecondition while some members may not understand a key."""
+    if key.scope.rules and not member.has_level(levels.RECOVERY):
+        raise FailedPrecondition(
+            "a key with several rules, or with the actions create, delete-current or audit, needs "
+            f"feature level {levels.RECOVERY}: upgrade all metadata nodes"
+        )
+
+
+def _list_access_keys(
+    request: ns.AccessKeyRequest, view: StateView, caller: Caller
+) -> ns.AccessKeyList:
+    ids = access_key_ids(view.reader, caller.tenant_number, request.id)
+    valid = (key.info for key_id in ids if (key := find_access_key(view.reader, key_id)))
+    page = ns.AccessKeyList(keys=islice(valid, PAGE_MAX) if caller.key is None else [caller.key])
+    for info in page.keys:
+        info.last_used_at_ms = last_use(view.reader, caller.tenant_number, info.id)
+    page.more = len(page.keys) == PAGE_MAX
+    return page
+
+
+def _has_no_news(request: ns.ReadBatch, reply: ns.BatchResults) -> bool:
+    """Returns whether a batch is a single read of a change log that has not moved."""
+    operation, result = request.operations[0], reply.results[0]
+    if len(request.operations) > 1 or operation.kind != operation.CHANGES:
+        return False
+    has_moved = operation.HasField("position") and result.position != operation.position
+    return not (has_moved or result.changes or result.more or result.HasField("error"))
+
+
+def _check_batch(operations: int) -> None:
+    if not 1 <= operations <= BATCH_OPERATIONS_MAX:
+        raise InvalidArgument(
+            f"the batch has {operations} operations, and must have 1 to {BATCH_OPERATIONS_MAX}"
+        )

@@ -1,0 +1,209 @@
+"""The `Streams` service: the topics of the calling tenant, and reads from them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from holdfast_kvstore.cluster.spaces import SpaceSpec
+from holdfast_kvstore.errors import InvalidArgument, PermissionDenied, StorageFull
+from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.objects.limits import PAGE_MAX
+from holdfast_kvstore.streams import limits
+from holdfast_metanode.audit.call import CALL
+from holdfast_metanode.audit.rules import audited, not_audited
+from holdfast_metanode.audit.text import cleaned
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.commands.files.context import STORE_FULL
+from holdfast_metanode.services.calls.callers import (
+    authenticate,
+    authenticate_writer,
+    tenant_number,
+)
+from holdfast_metanode.services.calls.reading import read
+from holdfast_metanode.services.calls.refusals import count_event
+from holdfast_metanode.services.capacity_checks import reported_loads
+from holdfast_metanode.services.node_versions import require_ticket_rights
+from holdfast_metanode.services.tenants.placement_wait import wait_placed
+from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.audit.topics import fetch_records
+from holdfast_metanode.state.streams import memberships, offsets, topics
+from holdfast_metanode.state.streams.fetch import FetchPass
+from holdfast_metanode.state.view import StateView
+from holdfast_metanode.store.interface import Reader
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import streams_pb2 as pb
+from holdfast_proto.streams_pb2_grpc import StreamsServicer
+
+
+class StreamsService(StreamsServicer):
+    """Permissions for changes are checked when their command is applied."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._grace_ms = member.config.volumes.gc_grace_s * 1000
+
+    # ------------------------------------------------------------------------ changes
+
+    @audited("topic")
+    async def CreateTopic(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:
+        tenant, _ = await authenticate_writer(self._member)
+        with self._member.machine.view() as view:
+            exists = topics.find_topic(view.reader, tenant.number, request.topic) is not None
+        sizes = []
+        if not exists:
+            if self._member.is_store_full():
+                raise StorageFull(STORE_FULL)
+            loads = await reported_loads(self._member)
+            require_ticket_rights(self._member, "a topic")
+            sizes = [load.durable_block_bytes_max for load in loads.values()]
+        topic = await self._manage("create_topic", request, min(filter(None, sizes), default=0))
+        with self._member.machine.view() as view:
+            widest = SpaceSpec.decode(view.space_of_number(tenant, topic.spaces[-1]).spec)
+        await wait_placed(self._member, widest, f"topic {topic.name!r}", created=True)
+        return topic
+
+    @audited("topic")
+    async def UpdateTopic(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:
+        return await self._manage("update_topic", request)
+
+    @audited("topic")
+    async def DeleteTopic(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:
+        return await self._manage("delete_topic", request)
+
+    @audited("topic")
+    async def DeleteRecords(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:
+        return await self._manage("delete_records", request)
+
+    @audited("topic", "group")
+    async def DeleteOffsets(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:
+        return await self._manage("delete_offsets", request)
+
+    async def _manage(
+        self, operation: str, request: pb.TopicRequest, chunk_bytes_max: int = 0
+    ) -> pb.TopicRecord:
+        _, caller = await authenticate_writer(self._member)
+        request.DiscardUnknownFields()
+        arguments = records.TopicCommand(
+            principal=caller.principal,
+            request=request,
+            chunk_bytes_max=chunk_bytes_max,
+            grace_ms=self._grace_ms,
+        )
+        command = records.Command()
+        getattr(command, operation).CopyFrom(arguments)
+        client_id = request.client_id and caller.session_prefix + request.client_id
+        return (await self._member.proposer.propose(command, client_id, request.sequence)).topic
+
+    # ------------------------------------------------------------------------ reads
+
+    @not_audited
+    async def DescribeTopic(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:
+        await self._member.proposer.read_point()
+        with self._member.machine.view() as view:
+            _, caller = authenticate(self._member, view)
+            topic = topics.open_topic(view.reader, caller, request.topic)
+            return topics.with_ranges(view.reader, topic)
+
+    @not_audited
+    async def ListTopics(self, request: pb.TopicQuery, context: Any) -> pb.TopicPage:
+        page = await read(
+            self._member,
+            lambda view, caller: list(islice(_covered(view.reader, caller, request), PAGE_MAX)),
+        )
+        return pb.TopicPage(topics=page, next=page[-1].name if len(page) == PAGE_MAX else "")
+
+    @not_audited
+    async def ListOffsets(self, request: pb.TopicQuery, context: Any) -> pb.TopicPage:
+        return await read(self._member, partial(_list_offsets, request))
+
+    @not_audited
+    async def ReadMembership(self, request: pb.TopicQuery, context: Any) -> pb.StoredMembership:
+        await self._member.proposer.read_point()
+        with self._member.machine.view() as view:
+            _, caller = authenticate(self._member, view)
+            limits.check_group_name(request.group)
+            caller.require_group(request.group)
+            now_ms = self._member.clock.unix_ms()
+            data = memberships.read(view.reader, caller.tenant_number, request.group, now_ms)
+        return pb.StoredMembership(data=data if memberships.is_open_to(caller, data) else b"")
+
+    @not_audited
+    async def Fetch(self, request: pb.FetchRequest, context: Any) -> pb.FetchReply:
+        if len(request.items) > limits.FETCH_ITEMS_MAX:
+            raise InvalidArgument(f"a fetch can name at most {limits.FETCH_ITEMS_MAX} partitions")
+        clock = self._member.clock
+        end_ms = clock.monotonic_ms() + min(request.wait_ms, limits.FETCH_WAIT_MS_MAX)
+        # No other task runs between a pass and the start of the wait, so no append is missed.
+        fetch = await read(self._member, partial(self._pass, request))
+        if fetch.is_empty and (left_ms := end_ms - clock.monotonic_ms()) > 0:
+            partitions = {(fetch.topics[item.topic].id, item.partition) for item in request.items}
+            if await self._member.appends.appended(tenant_number(), partitions, left_ms / 1000):
+                fetch = await read(self._member, partial(self._pass, request), has_read_point=True)
+        await self._record(request, fetch)
+        fetch.reply.grace_ms = self._grace_ms
+        return fetch.reply
+
+    async def _record(self, request: pb.FetchRequest, fetch: FetchPass) -> None:
+        if not any(topic.audit == "all" for topic in fetch.topics.values()):
+            return
+        if found := list(fetch_records(CALL.get().record(), fetch.topics, request, fetch.reply)):
+            self._member.require_leader()
+            append = records.AppendAudit(records=found)
+            await self._member.proposer.propose(records.Command(append_audit=append))
+
+    def _pass(self, request: pb.FetchRequest, view: StateView, caller: Caller) -> FetchPass:
+        fetch = FetchPass(view.reader, caller, request)
+        if caller.key is not None and not fetch.is_empty:
+            denied = {
+                item.topic: result.error
+                for item, result in zip(request.items, fetch.reply.items, strict=True)
+                if result.error.code == PermissionDenied.code
+            }
+            for name, error in denied.items():
+                record = CALL.get().record()
+                record.action, record.path = "Fetch", cleaned(name)
+                record.code, record.detail = error.code, error.message
+                count_event(self._member.refusals, view, record)
+        return fetch
+
+
+def _list_offsets(request: pb.TopicQuery, view: StateView, caller: Caller) -> pb.TopicPage:
+    page = pb.TopicPage()
+    if request.group:
+        limits.check_group_name(request.group)
+        caller.require_group(request.group)
+        page.readable.extend(caller.readable_topics)
+    work = 0
+    for topic in _covered(view.reader, caller, request, Action.READ):
+        if request.group:
+            page.offsets.extend(offsets.committed(view.reader, topic, request.group))
+        else:
+            work += topic.groups
+            for group in filter(caller.covers_group, offsets.groups_of(view.reader, topic)):
+                page.offsets.add(topic=topic.name, group=group)
+        work += 1
+        if work + len(page.offsets) >= PAGE_MAX:
+            page.next = topic.name
+            break
+    return page
+
+
+def _covered(
+    reader: Reader, caller: Caller, query: pb.TopicQuery, action: Action | None = None
+) -> Iterator[pb.TopicRecord]:
+    """Yields the topics of a query that exist and that the caller's key covers, by name."""
+    if len(query.topics) > limits.TOPICS_MAX:
+        raise InvalidArgument(f"a query can name at most {limits.TOPICS_MAX} topics")
+    names = sorted({name for name in query.topics if name > query.start_after})
+    for name in (
+        names
+        if query.topics
+        else topics.topic_names(reader, caller.tenant_number, query.start_after)
+    ):
+        if caller.covers_topic(name, action) and (
+            topic := topics.find_topic(reader, caller.tenant_number, name)
+        ):
+            yield topic
