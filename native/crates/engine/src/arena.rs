@@ -9,26 +9,27 @@ use holdfast_index::{huge_page_bytes, prefault};
 
 use crate::EngineError;
 
-/// After so many refusals in a row the kernel is asked for no more: it has none, or does not know
-/// how, and looking for one may take it milliseconds.
+/// The arena stops asking for huge pages after this many consecutive refusals. The kernel then has
+/// none or lacks the feature, and each attempt can take milliseconds.
 const REFUSALS_MAX: u32 = 8;
 
-/// The payload memory: one address range, extent after extent, each a memory file of its own.
+/// The payload memory: one address range that is divided into extents, each backed by its own
+/// memory file.
 ///
-/// One range, so that one registration with a network card covers it; one file for each extent,
-/// so that a client can be shown its tenant's extents and no others.
+/// The range is contiguous so that one RDMA registration covers it. The files are separate so that
+/// a client can map its own tenant's extents and no others.
 #[derive(Debug)]
 pub(crate) struct Arena {
-    /// What was reserved, including the bytes before `base` that align it.
+    /// The start of the reservation, which includes the padding that aligns `base`.
     reserved: NonNull<u8>,
     reserved_bytes: usize,
     base: NonNull<u8>,
     extent_bytes: usize,
     prefault: bool,
     huge_pages: bool,
-    /// Huge pages that the kernel refused one after another.
+    /// The number of consecutive huge pages that the kernel refused.
     refusals: AtomicU32,
-    /// Who is told before an extent's memory is replaced.
+    /// The callback that runs before an extent's memory is replaced.
     watcher: OnceLock<Watcher>,
 }
 
@@ -40,14 +41,14 @@ impl fmt::Debug for Watcher {
     }
 }
 
-// SAFETY: the arena only maps and hands out addresses; who may touch which bytes is decided by
-// the engine's lock (a slot has one writer, or readers that pin it).
+// SAFETY: The arena owns its mappings, and a mapping is not tied to the thread that created it.
 unsafe impl Send for Arena {}
-// SAFETY: as above.
+// SAFETY: The arena hands out only raw addresses, and its mutable fields are atomic. The engine's
+// lock decides who may use the bytes: a slot has either one writer or readers that pin it.
 unsafe impl Sync for Arena {}
 
 impl Arena {
-    /// Reserves addresses for `extents` extents; none is mapped yet.
+    /// Reserves address space for `extents` extents without mapping any of them.
     pub(crate) fn reserve(
         extents: u32,
         extent_bytes: u64,
@@ -56,7 +57,8 @@ impl Arena {
     ) -> Result<Self, EngineError> {
         let bytes = u64::from(extents) * extent_bytes;
         let reserved_bytes = (bytes + extent_bytes) as usize;
-        // SAFETY: a fresh mapping without access, at an address of the kernel's choice.
+        // SAFETY: The kernel chooses the address, so the new mapping cannot replace an existing
+        // one.
         let start = unsafe {
             libc::mmap(
                 ptr::null_mut(),
@@ -74,7 +76,8 @@ impl Arena {
                 source: io::Error::last_os_error(),
             })?;
         let align = reserved.as_ptr().align_offset(extent_bytes as usize);
-        // SAFETY: less than one extent further, which was reserved on top.
+        // SAFETY: `align` is less than one extent, and the reservation includes one spare extent
+        // for it.
         let base = unsafe { reserved.add(align) };
         Ok(Self {
             reserved,
@@ -88,34 +91,32 @@ impl Arena {
         })
     }
 
-    /// Has `watcher` called with an extent's number before its memory is replaced; the first one
-    /// stays.
+    /// Registers a callback that gets an extent's number before that extent's memory is replaced.
     pub(crate) fn watch(&self, watcher: Box<dyn Fn(u32) + Send + Sync>) {
-        // A second one has nobody to tell.
+        // Only the first callback is kept.
         let _ = self.watcher.set(Watcher(watcher));
     }
 
-    /// Bytes of one extent.
     pub(crate) fn extent_bytes(&self) -> u64 {
         self.extent_bytes as u64
     }
 
-    /// First byte of the first extent.
     pub(crate) fn base(&self) -> *mut u8 {
         self.base.as_ptr()
     }
 
-    /// First byte of an extent.
     #[inline]
     pub(crate) fn extent_ptr(&self, extent: u32) -> *mut u8 {
-        // SAFETY: extents are numbered below the number that the range was reserved for.
+        // SAFETY: The engine passes only extent numbers below the count that `reserve` was given,
+        // so the address lies inside the reservation.
         unsafe { self.base.as_ptr().add(extent as usize * self.extent_bytes) }
     }
 
-    /// Puts a fresh, zeroed memory file behind an extent, replacing what was there.
+    /// Maps a new, zeroed memory file in place of an extent's memory. The caller must ensure that
+    /// nothing uses the extent during the call.
     ///
-    /// The file is sealed: its size is fixed, and whoever gets it can map it for reading only.
-    /// Nobody may use the extent's bytes meanwhile.
+    /// The file is sealed: its size is fixed, and a process that receives it can map it only for
+    /// reading.
     pub(crate) fn install(&self, extent: u32) -> Result<OwnedFd, EngineError> {
         let fail = |step, source| EngineError::Extent {
             extent,
@@ -124,13 +125,14 @@ impl Arena {
             source,
         };
         let file = memory_file().map_err(|error| fail("create the memory file of", error))?;
-        // SAFETY: a descriptor of our own.
+        // SAFETY: `file` is an open descriptor that this function owns.
         check(unsafe { libc::ftruncate(file.as_raw_fd(), self.extent_bytes as libc::off_t) })
             .map_err(|error| fail("size", error))?;
         if let Some(Watcher(watcher)) = self.watcher.get() {
             watcher(extent);
         }
-        // SAFETY: replaces pages of our own reservation that nobody uses.
+        // SAFETY: `MAP_FIXED` replaces only this extent's pages, which lie inside the arena's
+        // reservation. The caller ensures that nothing uses them.
         let mapped = unsafe {
             libc::mmap(
                 self.extent_ptr(extent).cast(),
@@ -145,7 +147,7 @@ impl Arena {
             return Err(fail("map", io::Error::last_os_error()));
         }
         let seals = libc::F_SEAL_SHRINK | libc::F_SEAL_GROW | libc::F_SEAL_FUTURE_WRITE;
-        // SAFETY: a descriptor of our own; seals do not touch the mapping made before.
+        // SAFETY: `file` is open. `F_SEAL_FUTURE_WRITE` leaves the existing mapping writable.
         check(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_ADD_SEALS, seals) })
             .map_err(|error| fail("seal", error))?;
         self.populate(extent)
@@ -156,22 +158,23 @@ impl Arena {
     fn populate(&self, extent: u32) -> io::Result<()> {
         let start = self.extent_ptr(extent);
         if self.huge_pages {
-            // SAFETY: a range that we mapped. Advice: a refusal changes nothing but speed.
+            // SAFETY: `install` has just mapped this range, and the advice does not change its
+            // contents.
             unsafe { libc::madvise(start.cast(), self.extent_bytes, libc::MADV_HUGEPAGE) };
         }
         if self.prefault {
             if self.huge_pages {
                 self.collapse(extent);
             }
-            // SAFETY: a range that we mapped writable, and that nobody uses yet.
+            // SAFETY: `install` has just mapped this range writable, and nothing uses it yet.
             unsafe { prefault(start, self.extent_bytes)? };
         }
         Ok(())
     }
 
-    /// Fills a fresh extent with huge pages as far as the kernel finds some, whatever it does by
-    /// itself: for shared memory that is nothing unless somebody has set it up. It is faster than
-    /// page by page, and a disk takes a block that lies in one piece as one request.
+    /// Backs a new extent with huge pages, as far as the kernel has any. By default the kernel
+    /// gives shared memory none. This is faster than faulting in small pages, and a disk can
+    /// transfer a physically contiguous block in one request.
     fn collapse(&self, extent: u32) {
         let start = self.extent_ptr(extent);
         for offset in (0..self.extent_bytes).step_by(huge_page_bytes()) {
@@ -179,8 +182,9 @@ impl Arena {
                 return;
             }
             let bytes = huge_page_bytes().min(self.extent_bytes - offset);
-            // SAFETY: a range that we mapped writable and that is all zeros; nobody uses it yet.
-            // The kernel collapses no range of which it has no page.
+            // SAFETY: `offset` lies inside the extent, which is writable, zeroed and not yet in
+            // use. The write is needed because the kernel does not collapse a range that has no
+            // resident page.
             let result = unsafe {
                 let page = start.add(offset);
                 page.write_volatile(0);
@@ -193,27 +197,28 @@ impl Arena {
         }
     }
 
-    /// Overwrites an extent's bytes with zeros. Nobody may use them meanwhile.
+    /// Fills an extent with zeros. The caller must ensure that nothing uses the extent during the
+    /// call.
     pub(crate) fn zero(&self, extent: u32) {
-        // SAFETY: the extent is mapped writable and the caller keeps everybody else away.
+        // SAFETY: The whole extent is mapped writable, and the caller has exclusive use of it.
         unsafe { ptr::write_bytes(self.extent_ptr(extent), 0, self.extent_bytes) };
     }
 }
 
 impl Drop for Arena {
     fn drop(&mut self) {
-        // SAFETY: reserved in `reserve` with this size; extents were mapped inside of it; every
-        // handle to bytes keeps the arena alive.
+        // SAFETY: `reserve` mapped exactly this range, and all extents lie inside it. No block
+        // refers to it any more, because every handle to a block keeps the arena alive.
         unsafe { libc::munmap(self.reserved.as_ptr().cast(), self.reserved_bytes) };
     }
 }
 
 fn memory_file() -> io::Result<OwnedFd> {
     let flags = libc::MFD_CLOEXEC | libc::MFD_ALLOW_SEALING;
-    // SAFETY: the name is a static string that ends with zero.
+    // SAFETY: The name is a static, NUL-terminated string.
     let file = unsafe { libc::memfd_create(c"holdfast-extent".as_ptr(), flags) };
     check(file)?;
-    // SAFETY: the kernel just gave us this descriptor.
+    // SAFETY: `memfd_create` has just returned this descriptor, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(file) })
 }
 

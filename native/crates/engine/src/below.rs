@@ -1,4 +1,4 @@
-//! What a tier below the memory asks of it.
+//! The engine's calls for the flash tier.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use crate::state::Put;
 use crate::{BlockId, Engine, Millis, PutKey, RefusedReason, Reservation, SpaceSpec};
 
 impl Engine {
-    /// As [`Engine::reserve_copies`], for blocks that are read from below. `spec` may be older than
-    /// what is known of the space, and changes nothing of that.
+    /// Reserves slots for blocks that are being read from flash, like [`Engine::reserve_copies`].
+    /// `spec` may be outdated, so it does not update the space's settings.
     pub fn reserve_reads(
         &self,
         spec: &SpaceSpec,
@@ -22,12 +22,13 @@ impl Engine {
         self.reserve_all(put.keeping_terms(), now, out);
     }
 
-    /// Commits a block that was read from below and holds it for so many readers. Unless it
-    /// `stays`, it goes with the last of them if nobody else has used it by then. Empty when it was
-    /// deleted, or its space or group dropped, meanwhile.
+    /// Commits a block that was read from flash, and returns one pin for each of `readers`. Unless
+    /// `stays` is set or another request uses the block, it is dropped with its last pin. The
+    /// result is empty if the block was deleted, or its space or group was dropped, during the
+    /// read.
     ///
     /// # Panics
-    /// When the slot is of another engine.
+    /// Panics if the slot belongs to another engine.
     pub fn commit_read(
         &self,
         slot: WriteSlot,
@@ -44,7 +45,8 @@ impl Engine {
         })
     }
 
-    /// Replaces `out` by the blocks that one put wrote, held as by a get; takes no recency.
+    /// Replaces `out` with the pinned blocks that one put wrote. This does not count as a use of
+    /// them.
     pub fn hold_written(
         &self,
         space: u32,
@@ -62,15 +64,15 @@ impl Engine {
         out.extend(found.iter().map(|found| Some(self.held(found.as_ref()?))));
     }
 
-    /// Whether blocks of a space can ever be held here.
+    /// Checks that the engine could ever hold a block of this space.
     ///
     /// # Errors
-    /// Why not: their size, or their tenant's limit.
+    /// The block size exceeds an extent or the tenant's quota.
     pub fn check_fits(&self, spec: &SpaceSpec) -> Result<(), RefusedReason> {
         self.state().check_fits(spec)
     }
 
-    /// Whether there is memory that nobody has used yet, or that was given back.
+    /// Returns whether any extent is unassigned.
     #[must_use]
     pub fn has_free_extents(&self) -> bool {
         self.state().has_free_extents()

@@ -6,12 +6,12 @@ use crate::eviction::{POLICIES, PolicyFactory};
 pub const EXTENT_BYTES_MIN: u64 = 1 << 20;
 /// Largest extent, bytes.
 pub const EXTENT_BYTES_MAX: u64 = 256 << 20;
-/// Extents unless configured, bytes.
+/// The default extent size, in bytes.
 pub const EXTENT_BYTES_DEFAULT: u64 = 16 << 20;
-/// Slots that one engine can number.
+/// The most slots that one engine can address.
 pub const SLOTS_MAX: u64 = holdfast_index::SLOTS_MAX;
 
-/// What one engine is made of. Fixed for its life.
+/// The settings of an engine, which are fixed for its lifetime.
 #[derive(Debug, Clone)]
 pub struct EngineConfig {
     /// Memory for payload, bytes; a multiple of `extent_bytes`.
@@ -23,11 +23,11 @@ pub struct EngineConfig {
     pub prefault: bool,
     /// Ask the kernel for huge pages (granted or not, the engine works).
     pub huge_pages: bool,
-    /// Slots of blocks of 64 KiB and more begin at a page and are whole pages long, so that a disk
-    /// reads into them; costs less than a page a block.
+    /// Aligns and pads the slots of blocks of 64 KiB or more to whole pages, so that a disk can
+    /// read directly into them. This costs less than one page per block.
     pub page_slots: bool,
-    /// Most that one tenant may hold by timed pins, bytes. Above its share of the arena pins end
-    /// early where they keep others out; see [`crate::Engine::pin`].
+    /// The most bytes that one tenant may hold with timed pins. The pins of a tenant above its
+    /// share of the arena can end early; see [`crate::Engine::pin`].
     pub pin_bytes_max: u64,
     /// Size the index once, for this many blocks, instead of letting it grow; a hint, not a limit.
     pub index_blocks_max: Option<u64>,
@@ -55,11 +55,12 @@ impl Default for EngineConfig {
 pub struct EvictionConfig {
     /// Creates the policy that ranks the blocks of one class.
     pub policy: PolicyFactory,
-    /// Slots looked at for each one that is freed, 2 to 1024: victims come from the worst
-    /// 1/`scan_slots` of their class.
+    /// The number of slots examined per eviction, from 2 to 1024. Victims come from the
+    /// worst-ranked 1/`scan_slots` of their class.
     pub scan_slots: u32,
-    /// Most slots looked at for one round of victims, 1024 to 2^24: a larger class is taken in
-    /// parts. Bounds the memory for victims (16 bytes x window / scan for each class).
+    /// The most slots examined for one round of victims, from 1024 to 2^24. A larger class is
+    /// scanned in parts. The list of victims takes 16 x `window_slots_max` / `scan_slots` bytes per
+    /// class.
     pub window_slots_max: u32,
 }
 
@@ -93,7 +94,7 @@ pub enum ConfigError {
         /// Configured extent, bytes.
         extent_bytes: u64,
     },
-    /// More extents than the engine numbers.
+    /// The arena has more extents than the engine can address.
     #[error(
         "arena_bytes / extent_bytes is {extents}, at most {extents_max}; choose larger extents"
     )]
@@ -123,7 +124,7 @@ pub enum ConfigError {
         /// The names of the built-in policies.
         known: Vec<&'static str>,
     },
-    /// More blocks than the engine numbers.
+    /// `index_blocks_max` exceeds the number of blocks that the engine can address.
     #[error("index_blocks_max is {0}; at most {SLOTS_MAX}")]
     IndexBlocks(u64),
 }

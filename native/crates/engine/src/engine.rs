@@ -12,16 +12,17 @@ use crate::{
     ListedBlock, Millis, PinnedBlock, PutKey, Reservation, SpaceSpec, WriteSlot,
 };
 
-/// The memory and the state over it; lives as long as the engine or any block of it is held.
+/// The arena and its bookkeeping. They live as long as the engine or any handle to one of its
+/// blocks.
 pub(crate) struct Shared {
     arena: Arena,
     pub(crate) state: Mutex<State>,
 }
 
 impl Shared {
-    /// Address of a location's first byte.
     pub(crate) fn address(&self, location: &BlockLocation) -> *mut u8 {
-        // SAFETY: locations lie within their extent.
+        // SAFETY: The engine creates every location from a slot, so its offset lies inside its
+        // extent.
         unsafe {
             self.arena
                 .extent_ptr(location.extent)
@@ -30,9 +31,10 @@ impl Shared {
     }
 }
 
-/// The chunk engine. Shared by threads as `Arc<Engine>`; every call enters its lock once a batch.
+/// The in-memory block store. Threads share it as `Arc<Engine>`, and a call takes the lock once per
+/// batch.
 ///
-/// Blocks and slots that were handed out stay valid when the engine itself is dropped.
+/// Blocks and slots that the engine has handed out remain valid after the engine is dropped.
 pub struct Engine {
     shared: Arc<Shared>,
 }
@@ -68,7 +70,7 @@ impl Engine {
         self.shared.state.lock()
     }
 
-    /// The state, for what depends on the time.
+    /// Locks the state and advances its clock to `now`.
     fn state_at(&self, now: Millis) -> MutexGuard<'_, State> {
         let mut state = self.state();
         state.note_time(now);
@@ -79,21 +81,23 @@ impl Engine {
         Arc::ptr_eq(shared, &self.shared)
     }
 
-    /// A block that the state holds.
+    /// Wraps a block that the state has already pinned.
     pub(crate) fn held(&self, found: &Found) -> PinnedBlock {
         PinnedBlock::new(self.shared.clone(), found)
     }
 
-    /// For each id whether it is committed and not expired. Takes no recency.
+    /// Reports for each id whether its block is committed and unexpired. This does not count as a
+    /// use.
     ///
     /// # Panics
-    /// When `out` is not as long as `ids`.
+    /// Panics if `out` and `ids` differ in length.
     pub fn exists(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]) {
         assert_eq!(ids.len(), out.len(), "one answer for each id");
         self.state_at(now).exists(space, ids, now, out);
     }
 
-    /// Replaces `out` by one entry per id; the blocks found stay where they are while held.
+    /// Replaces `out` with one entry per id. A returned block stays in place until its handle is
+    /// dropped.
     pub fn get(
         &self,
         space: u32,
@@ -107,9 +111,10 @@ impl Engine {
         out.extend(found.iter().map(|found| Some(self.held(found.as_ref()?))));
     }
 
-    /// Unpins many blocks entering the lock once. Blocks of another engine are let go too.
+    /// Unpins many blocks under one acquisition of the lock. Blocks of another engine are released
+    /// too.
     pub fn release_batch(&self, blocks: impl IntoIterator<Item = PinnedBlock>) {
-        // Collected first: the iterator may be slow, and may enter the lock itself.
+        // Collect before locking, because the iterator may be slow or may take the lock itself.
         let (own, others): (Vec<_>, Vec<_>) = blocks
             .into_iter()
             .filter_map(PinnedBlock::into_slot)
@@ -124,19 +129,20 @@ impl Engine {
         }
     }
 
-    /// As [`Engine::exists`], and renews recency: the blocks were read elsewhere.
+    /// Works like [`Engine::exists`], and records a use of each block, which the caller read
+    /// elsewhere.
     ///
     /// # Panics
-    /// When `out` is not as long as `ids`.
+    /// Panics if `out` and `ids` differ in length.
     pub fn touch(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]) {
         assert_eq!(ids.len(), out.len(), "one answer for each id");
         self.state_at(now).touch_many(space, ids, now, out);
     }
 
-    /// Replaces `out` by where each block lies; renews recency, pins nothing.
+    /// Replaces `out` with the location of each block, and records a use without pinning the block.
     ///
-    /// What lies there may be evicted and overwritten at any time: copy, then compare the
-    /// checksum of the copy.
+    /// The block may be evicted and overwritten at any time, so the reader must copy it and then
+    /// verify the checksum of the copy.
     pub fn locate(
         &self,
         space: u32,
@@ -151,8 +157,9 @@ impl Engine {
         out.extend(found.iter().map(|found| found.map(|found| found.location)));
     }
 
-    /// The memory file behind a location, for a client of `tenant` to map read-only. `None` when
-    /// the extent has moved since: what was located there is a miss now.
+    /// Returns the memory file of an extent, for a client of `tenant` to map read-only. Returns
+    /// `None` if the extent has since changed its file or tenant, and the located block then counts
+    /// as a miss.
     pub fn export_view(&self, extent: u32, view: u32, tenant: u32) -> Option<Arc<OwnedFd>> {
         self.state().export_view(extent, view, tenant)
     }
@@ -163,21 +170,21 @@ impl Engine {
         self.shared.arena.extent_bytes()
     }
 
-    /// Has `watcher` called with an extent's number before other memory is put in its place, which
-    /// happens when an extent that clients were shown changes tenant. Whoever has registered its
-    /// memory with a device lets go of it then. To be called once.
+    /// Registers a callback that gets an extent's number before that extent's memory is replaced.
+    /// This happens when an extent that clients have mapped changes tenant. The callback must drop
+    /// any RDMA registration of the extent. Only the first callback is kept.
     pub fn watch_extents(&self, watcher: impl Fn(u32) + Send + Sync + 'static) {
         self.shared.arena.watch(Box::new(watcher));
     }
 
-    /// The whole arena, one contiguous range of whole extents: address and bytes.
+    /// Returns the address and length in bytes of the arena, which is one contiguous range.
     #[must_use]
     pub fn arena_range(&self) -> (*mut u8, u64) {
         let extents = u64::from(self.state().extents.len());
         (self.shared.arena.base(), extents * self.extent_bytes())
     }
 
-    /// Whether one more block of a space would evict nothing just now.
+    /// Returns whether one more block of this space can be stored now without an eviction.
     #[must_use]
     pub fn has_free_slot(&self, spec: &SpaceSpec) -> bool {
         self.state().has_free_slot(spec)
@@ -195,8 +202,9 @@ impl Engine {
         self.reserve_all(Put::new(spec, writes, write_id, now), now, out);
     }
 
-    /// As [`Engine::reserve`], for blocks that were written elsewhere `age_ms` ago: they end when
-    /// the originals do. A delete that comes before such a copy is committed is obeyed by it.
+    /// Works like [`Engine::reserve`] for copies of blocks that were written elsewhere `age_ms`
+    /// ago. A copy expires with its original, and a delete cancels a copy that is not yet
+    /// committed.
     pub fn reserve_copies(
         &self,
         spec: &SpaceSpec,
@@ -212,7 +220,7 @@ impl Engine {
 
     pub(crate) fn reserve_all(&self, mut put: Put<'_>, now: Millis, out: &mut Vec<Reservation>) {
         loop {
-            // The guard must be gone before an extent is cleared.
+            // Release the lock before clearing an extent.
             let step = self.state_at(now).advance_put(&mut put);
             match step {
                 Step::Done => break,
@@ -243,7 +251,8 @@ impl Engine {
         }));
     }
 
-    /// Clears an extent that changes tenant, outside the lock; false when the kernel refuses.
+    /// Clears an extent that changes tenant, without holding the lock. Returns false if the kernel
+    /// refuses.
     fn clear_extent(&self, moved: &ExtentMove) -> bool {
         let cleared = if moved.replace {
             match self.shared.arena.install(moved.extent) {
@@ -257,12 +266,12 @@ impl Engine {
         self.state().finish_move(moved, cleared)
     }
 
-    /// Commits many slots entering the lock once; returns for each whether it is visible now
-    /// (false: its space was dropped, its group moved away or, of a copy, it was deleted
-    /// meanwhile).
+    /// Commits many slots under one acquisition of the lock, and returns whether each is now
+    /// visible. A slot is not visible if its space or group was dropped, or if it is a copy of a
+    /// deleted block.
     ///
     /// # Panics
-    /// When a slot is of another engine.
+    /// Panics if a slot belongs to another engine.
     pub fn commit_batch(&self, slots: impl IntoIterator<Item = (WriteSlot, u32)>) -> Vec<bool> {
         let slots: Vec<(WriteSlot, u32)> = slots.into_iter().collect();
         let slots = slots.into_iter().map(|(slot, crc)| {
@@ -279,47 +288,47 @@ impl Engine {
         slots.into_iter().map(commit).collect()
     }
 
-    /// Drops the blocks, and copies of them that are on their way in; for each id whether it was
-    /// there to be read.
+    /// Deletes the blocks and cancels incoming copies of them. Reports for each id whether it was
+    /// readable.
     ///
     /// # Panics
-    /// When `out` is not as long as `ids`.
+    /// Panics if `out` and `ids` differ in length.
     pub fn delete(&self, space: u32, ids: &[BlockId], out: &mut [bool]) {
         assert_eq!(ids.len(), out.len(), "one answer for each id");
         self.state().delete(space, ids, out);
     }
 
-    /// Forgets blocks that can be read; whatever is being written, by whomever, stays. For whoever
-    /// has them elsewhere, or will write them again.
+    /// Drops committed blocks, and leaves every write in progress alone. The caller has the blocks
+    /// elsewhere or is about to write them again.
     pub fn forget(&self, space: u32, ids: &[BlockId]) {
         self.state().forget(space, ids);
     }
 
-    /// Drops blocks that are still those of the given writes; for each whether it was there. What
-    /// was put again stays, however late this comes.
+    /// Deletes each block only if it still has the given write id, and reports whether it did. A
+    /// late call therefore cannot delete a block that was put again.
     ///
     /// # Panics
-    /// When `out` is not as long as `writes`.
+    /// Panics if `out` and `writes` differ in length.
     pub fn delete_writes(&self, space: u32, writes: &[(BlockId, u32)], out: &mut [bool]) {
         assert_eq!(writes.len(), out.len(), "one answer for each write");
         self.state().delete_writes(space, writes, out);
     }
 
-    /// Holds blocks against eviction until `until` (0, or a time not after `now`, ends the hold),
-    /// within the tenant's `pin_bytes_max`; for each id whether it is done.
+    /// Pins blocks against eviction until `until`, within the tenant's `pin_bytes_max`, and reports
+    /// success for each id. A time that is not after `now` removes the pin.
     ///
-    /// A hold is a wish within what others leave: a tenant above its share of the arena that has no
-    /// extent without a hold gives one to another tenant that needs it, and the holds in it end.
+    /// A pin is best effort. If a tenant exceeds its share of the arena and has a pin in every
+    /// extent, another tenant can take one of those extents, which ends the pins in it.
     ///
     /// # Panics
-    /// When `out` is not as long as `ids`.
+    /// Panics if `out` and `ids` differ in length.
     pub fn pin(&self, space: u32, ids: &[BlockId], until: Millis, now: Millis, out: &mut [bool]) {
         assert_eq!(ids.len(), out.len(), "one answer for each id");
         self.state_at(now).pin(space, ids, until, now, out);
     }
 
-    /// Checks the bytes of the block that `write_id` wrote and drops it if they are wrong.
-    /// True when it was dropped.
+    /// Verifies the checksum of the block that `write_id` wrote. Drops a corrupt block and returns
+    /// true.
     pub fn drop_if_corrupt(&self, space: u32, id: &BlockId, write_id: u32) -> bool {
         let Some(found) = self.state().hold_written(space, id, write_id) else {
             return false;
@@ -328,24 +337,26 @@ impl Engine {
         if crc32c(block.as_slice()) == block.crc() {
             return false;
         }
-        // Still pinned, so it cannot have been replaced by another block with the same write id.
+        // The block is still pinned, so another block with the same write id cannot have replaced
+        // it.
         self.state().drop_corrupt(space, id, write_id)
     }
 
-    /// Replaces `out` by what is known of each block. Takes no recency.
+    /// Replaces `out` with the attributes of each block. This does not count as a use.
     pub fn stat(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut Vec<Option<BlockStat>>) {
         self.state_at(now).stat(space, ids, now, out);
     }
 
-    /// Drops every block of the space: unreachable at once, memory freed now or by and by.
-    /// Slots in flight will not commit.
+    /// Drops every block of the space. The blocks become unreachable at once, their memory may be
+    /// freed later, and writes in progress will not commit.
     pub fn drop_space(&self, space: u32) {
         self.state().drop_space(space);
     }
 
-    /// Drops blocks whose space and group `keep` denies, looking at no more than `budget` slots
-    /// (65,536 at most) from `cursor` (0 to begin). Returns the next cursor, 0 at the end. `keep`
-    /// is called under the engine's lock: it must be quick and must not call the engine.
+    /// Drops the blocks whose space and group `keep` rejects. One call examines at most `budget`
+    /// slots, and never more than 65,536. Pass 0 as the first `cursor`; the call returns the next
+    /// one, or 0 at the end. `keep` runs under the engine's lock, so it must be quick and must not
+    /// call the engine.
     pub fn retain_groups(
         &self,
         cursor: u64,
@@ -373,16 +384,16 @@ impl Engine {
             .list(cursor, limit, group_count, wanted, now, out)
     }
 
-    /// Drops what is past its time, looking at no more than `budget` slots (65,536 at most); goes
-    /// on where the last call ended. Returns how many were dropped.
+    /// Drops expired blocks and returns their number. One call examines at most `budget` slots, and
+    /// never more than 65,536. The next call continues where this one stopped.
     ///
-    /// While the engine is in use, all slots must be looked at within 500 times the shortest time
-    /// to live: births are kept modulo twice that.
+    /// The caller must sweep all slots within 500 times the shortest time to live, because a
+    /// block's creation time is stored modulo twice that period.
     pub fn sweep(&self, now: Millis, budget: usize) -> usize {
         self.state_at(now).sweep(now, budget)
     }
 
-    /// Bounds a tenant's bytes; `None` lifts the bound. What is above it now goes with later puts.
+    /// Sets a tenant's quota in bytes, or removes it with `None`. Later puts evict any excess.
     pub fn set_tenant_limit(&self, tenant: u32, bytes: Option<u64>) {
         self.state().set_tenant_limit(tenant, bytes);
     }
@@ -399,10 +410,11 @@ impl Engine {
         self.state().index_bytes()
     }
 
-    /// Compares every account with the records it sums up; for tests, looks at every slot.
+    /// Checks every counter against the records that it sums. Only tests call this, as it visits
+    /// every slot.
     ///
     /// # Panics
-    /// When one does not match.
+    /// Panics on a mismatch.
     #[doc(hidden)]
     pub fn verify(&self) {
         self.state().verify();

@@ -18,7 +18,7 @@ pub enum EngineError {
     Reserve {
         /// Range asked for, bytes.
         bytes: u64,
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// An extent's memory file could not be made, sized, mapped, sealed or filled.
@@ -33,7 +33,7 @@ pub enum EngineError {
         bytes: u64,
         /// What failed.
         step: &'static str,
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// The index could not be reserved.
@@ -41,7 +41,7 @@ pub enum EngineError {
         "cannot reserve address space for the index: {source}; raise the limit on address space"
     )]
     Index {
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
 }

@@ -11,33 +11,32 @@ pub(crate) const NO_TENANT: u64 = u64::MAX;
 
 /// One extent: a memory file mapped at a fixed place of the arena, and the records of its slots.
 pub(crate) struct Extent {
-    /// The memory file behind the mapping.
     pub(crate) file: Arc<OwnedFd>,
-    /// Number of the file, new for each one.
+    /// The number of the memory file. A replacement file gets a new number.
     pub(crate) view: u32,
-    /// Whether the file was given out.
+    /// Whether a client has received the file.
     pub(crate) exported: bool,
-    /// Marked while its blocks are evicted for a move: no slot of it is given out.
+    /// Set while the extent is emptied for another class. No new block is placed in it.
     pub(crate) draining: bool,
-    /// Its place in the list of its class's extents.
+    /// The extent's index in its class's `extents`.
     pub(crate) index: u32,
-    /// Its place among those of its class that may have room, if it is there.
+    /// The extent's index in its class's `partial`, if it is listed there.
     pub(crate) partial_index: Option<u32>,
-    /// Class that it belongs to, or [`NO_CLASS`].
+    /// The class that owns the extent, or [`NO_CLASS`].
     pub(crate) class: u32,
-    /// Tenant whose bytes may still lie in it, or [`NO_TENANT`].
+    /// The tenant whose bytes may remain in the extent, or [`NO_TENANT`].
     pub(crate) bytes_of: u64,
-    /// One for each slot.
     pub(crate) records: Records,
-    /// Slots in use.
     pub(crate) used: u32,
-    /// Slots held by readers or writers: the extent cannot move.
+    /// The number of slots that readers or writers hold. The extent cannot change class while there
+    /// are any.
     pub(crate) held: u32,
-    /// Slots that timed pins alone hold: the extent moves only to another tenant that needs it.
+    /// The number of slots that only timed pins hold. Only another tenant can take the extent
+    /// despite them.
     pub(crate) pinned: u32,
-    /// Slots from here on were never used by this class.
+    /// The first slot that the current class has never used.
     fresh: u32,
-    /// First of the freed slots plus one; 0 for none.
+    /// The head of the free list plus one, or 0 if the list is empty.
     freed: u32,
 }
 
@@ -61,7 +60,7 @@ impl Extent {
         }
     }
 
-    /// Gives the extent to a class, cut into `slots`.
+    /// Assigns the extent to a class, and divides it into `slots` slots.
     pub(crate) fn attach(&mut self, class: u32, tenant: u32, slots: u32) {
         debug_assert!(self.class == NO_CLASS && self.used == 0);
         self.class = class;
@@ -81,18 +80,16 @@ impl Extent {
         self.draining = false;
     }
 
-    /// Slots, used and free.
     #[inline]
     pub(crate) fn slots(&self) -> u32 {
         self.records.as_slice().len() as u32
     }
 
-    /// Memory that the records occupy, bytes.
     pub(crate) fn record_bytes(&self) -> u64 {
         self.records.bytes(self.fresh)
     }
 
-    /// Takes a free slot: its place in the extent.
+    /// Takes a free slot and returns its index within the extent.
     pub(crate) fn take(&mut self) -> Option<u32> {
         let place = if self.freed != 0 {
             let place = self.freed - 1;
@@ -108,7 +105,6 @@ impl Extent {
         Some(place)
     }
 
-    /// Gives a slot back.
     pub(crate) fn give_back(&mut self, place: u32) {
         self.records[place] = Record::free(self.freed);
         self.freed = place + 1;
@@ -122,7 +118,6 @@ pub(crate) struct Extents {
     shift: u32,
 }
 
-/// Bits of a slot number.
 const SLOT_BITS: u32 = 28;
 
 impl Extents {
@@ -139,7 +134,6 @@ impl Extents {
         1 << self.shift
     }
 
-    /// Extents in all.
     pub(crate) fn len(&self) -> u32 {
         self.list.len() as u32
     }
@@ -169,7 +163,6 @@ impl Extents {
         &mut self.list[number as usize]
     }
 
-    /// The extent that a slot lies in.
     #[inline]
     pub(crate) fn owner_mut(&mut self, slot: Slot) -> &mut Extent {
         let number = self.extent_of(slot);

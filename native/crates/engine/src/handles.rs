@@ -8,10 +8,10 @@ use crate::record::Slot;
 use crate::state::Found;
 use crate::{BlockLocation, BlockSlot, StoredBlock};
 
-/// A committed block that is neither moved, reused nor freed as long as this value lives.
+/// A committed block that is not moved, overwritten or freed while this value lives.
 ///
-/// Dropping one enters the engine's lock; [`crate::Engine::release_batch`] enters it once for
-/// many.
+/// Dropping it takes the engine's lock. [`crate::Engine::release_batch`] releases many under one
+/// lock.
 pub struct PinnedBlock {
     backing: Backing,
     location: BlockLocation,
@@ -20,7 +20,6 @@ pub struct PinnedBlock {
 /// The bytes of a block that has no slot in the arena.
 pub type BlockBuffer = Arc<dyn AsRef<[u8]> + Send + Sync>;
 
-/// The memory that holds the bytes of a [`PinnedBlock`].
 enum Backing {
     Arena(SlotPin),
     Buffer(BlockBuffer),
@@ -73,8 +72,9 @@ impl PinnedBlock {
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         match &self.backing {
-            // SAFETY: the slot is pinned, so its bytes are mapped, initialised, and nobody writes
-            // them while self lives.
+            // SAFETY: The pin keeps the arena mapped and keeps the slot from being reused while
+            // `self` lives. The block is committed, so its bytes are initialized and no writer has
+            // them.
             Backing::Arena(pin) => unsafe {
                 slice::from_raw_parts(pin.shared.address(&self.location), self.block_bytes())
             },
@@ -112,13 +112,13 @@ impl PinnedBlock {
         self.location
     }
 
-    /// Gives up the value without unpinning; the caller unpins the slot, if there is one.
+    /// Consumes the handle without unpinning its slot. The caller must unpin the returned slot.
     pub(crate) fn into_slot(self) -> Option<(Arc<Shared>, Slot)> {
         let Backing::Arena(pin) = self.backing else {
             return None;
         };
         let pin = ManuallyDrop::new(pin);
-        // SAFETY: `pin` is never dropped, so its engine handle is moved out exactly once.
+        // SAFETY: `pin` is never dropped or used again, so its `Arc` is moved out exactly once.
         Some((unsafe { ptr::read(&raw const pin.shared) }, pin.slot))
     }
 }
@@ -146,7 +146,8 @@ impl StoredBlock for PinnedBlock {
     }
 }
 
-/// Room for one block, invisible until committed; dropped uncommitted, it is given back.
+/// A reserved slot for one block. Readers see it only after the commit. Dropping it uncommitted
+/// frees it.
 pub struct WriteSlot {
     shared: Arc<Shared>,
     slot: Slot,
@@ -169,18 +170,21 @@ impl WriteSlot {
         }
     }
 
-    /// The room and what is left of its slot behind it; see [`crate::EngineConfig::page_slots`].
+    /// Returns the block's bytes together with the slot's padding; see
+    /// [`crate::EngineConfig::page_slots`].
     pub fn as_mut_whole_slot(&mut self) -> &mut [u8] {
         let bytes = self.slot_bytes;
-        // SAFETY: as in `as_mut_slice`; the bytes behind the room belong to the same slot.
+        // SAFETY: The padding belongs to the same slot, which is mapped, initialized and exclusive
+        // to this value until it is committed or dropped.
         unsafe { slice::from_raw_parts_mut(self.as_mut_ptr(), bytes) }
     }
 
-    /// The room; its bytes are unspecified until written.
+    /// Returns the memory for the block. Its contents are unspecified until the caller writes them.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         let bytes = self.block_bytes();
-        // SAFETY: a slot that is written belongs to this value alone until it is committed or
-        // given back; its bytes are mapped and were zeroed by the kernel or written before.
+        // SAFETY: The slot is exclusive to this value until it is committed or dropped, and
+        // `shared` keeps it mapped. Its bytes are initialized, by the kernel's zeros or by an
+        // earlier block.
         unsafe { slice::from_raw_parts_mut(self.as_mut_ptr(), bytes) }
     }
 
@@ -201,16 +205,18 @@ impl WriteSlot {
         self.shared.state.lock().is_wanted(self.slot)
     }
 
-    /// Makes the block visible. False when its space was dropped, or a copy deleted, meanwhile.
+    /// Makes the block visible. Returns false if its space was dropped, or if it is a copy of a
+    /// deleted block.
     pub fn commit(self, crc: u32) -> bool {
         let (shared, slot) = self.into_slot();
         shared.state.lock().commit(slot, crc)
     }
 
-    /// Gives up the value without freeing the slot; the caller commits or aborts it.
+    /// Consumes the handle without freeing its slot. The caller must commit or abort the slot.
     pub(crate) fn into_slot(self) -> (Arc<Shared>, Slot) {
         let this = ManuallyDrop::new(self);
-        // SAFETY: `this` is never dropped, so its engine handle is moved out exactly once.
+        // SAFETY: `this` is never dropped, and its `Arc` is not used again, so the `Arc` is moved
+        // out exactly once.
         (unsafe { ptr::read(&raw const this.shared) }, this.slot)
     }
 }

@@ -1,7 +1,8 @@
-//! The chunk engine: an arena of extents, an index of 16-byte ids, eviction, accounting.
+//! The in-memory block store: an arena of extents, an index of 16-byte ids, eviction and
+//! accounting.
 //!
-//! No sockets, no clock, no threads: callers pass the time in ([`Millis`]) and call from where
-//! they like. Payload bytes are never touched under the engine's lock.
+//! The engine has no sockets, clock or threads. Callers pass in the time ([`Millis`]) and may call
+//! from any thread. The engine never touches payload bytes while it holds its lock.
 #![warn(missing_docs)]
 
 mod arena;

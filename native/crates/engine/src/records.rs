@@ -6,12 +6,11 @@ use std::slice;
 use crate::record::Record;
 use holdfast_index::AnonymousMap;
 
-/// Above this the records lie in pages of their own, fresh and untouched, so that giving an
-/// extent its records costs no time in proportion to their number. Small pages: the first touch of
-/// a huge one takes milliseconds, and it would happen under the engine's lock.
+/// Records of this total size or more get a mapping of their own, so that creating them takes
+/// constant time. The mapping uses small pages, because faulting in a huge page would hold the
+/// engine's lock for milliseconds.
 const PAGES_BYTES_MIN: usize = 256 << 10;
 
-/// The records of one extent, one for each of its slots.
 #[derive(Debug)]
 pub(crate) struct Records {
     start: NonNull<Record>,
@@ -19,16 +18,16 @@ pub(crate) struct Records {
     memory: Memory,
 }
 
-/// Who owns the bytes behind `start`.
 #[derive(Debug)]
 enum Memory {
     Heap,
     Pages(AnonymousMap),
 }
 
-// SAFETY: records are plain values owned by this one.
+// SAFETY: `Records` is the only owner of its memory, and a record is plain data that any thread may
+// own.
 unsafe impl Send for Records {}
-// SAFETY: as above; shared access only reads.
+// SAFETY: A shared reference can only read the records, which have no interior mutability.
 unsafe impl Sync for Records {}
 
 impl std::fmt::Debug for Record {
@@ -42,7 +41,7 @@ impl std::fmt::Debug for Record {
 }
 
 impl Records {
-    /// `count` free records. Memory that the kernel refuses to map comes from the heap instead.
+    /// Creates `count` free records. They go on the heap if the kernel refuses a mapping.
     pub(crate) fn new(count: u32) -> Self {
         let bytes = count as usize * size_of::<Record>();
         if bytes >= PAGES_BYTES_MIN
@@ -64,25 +63,26 @@ impl Records {
         }
     }
 
-    /// Records of an extent that belongs to no class.
     pub(crate) fn none() -> Self {
         Self::new(0)
     }
 
-    /// All of them.
     #[inline]
     pub(crate) fn as_slice(&self) -> &[Record] {
-        // SAFETY: `start` points to `count` valid records owned by self.
+        // SAFETY: `start` points to `count` aligned, initialized records that live as long as
+        // `self`.
         unsafe { slice::from_raw_parts(self.start.as_ptr(), self.count as usize) }
     }
 
     #[inline]
     fn as_mut_slice(&mut self) -> &mut [Record] {
-        // SAFETY: as in `as_slice`, and the borrow is exclusive.
+        // SAFETY: `start` points to `count` initialized records, and `&mut self` makes the access
+        // exclusive.
         unsafe { slice::from_raw_parts_mut(self.start.as_ptr(), self.count as usize) }
     }
 
-    /// Memory held, bytes, when the records from `fresh` on were never touched.
+    /// Returns the resident bytes, given that the records from `fresh` onward have never been
+    /// touched.
     pub(crate) fn bytes(&self, fresh: u32) -> u64 {
         let (count, page_bytes) = match &self.memory {
             Memory::Heap => (self.count, 1),
@@ -96,7 +96,8 @@ impl Drop for Records {
     fn drop(&mut self) {
         if matches!(self.memory, Memory::Heap) {
             let records = ptr::slice_from_raw_parts_mut(self.start.as_ptr(), self.count as usize);
-            // SAFETY: leaked from a box of this length in `new`, and dropped only here.
+            // SAFETY: `new` leaked a box with this address and length, and only this call reclaims
+            // it.
             drop(unsafe { Box::from_raw(records) });
         }
     }

@@ -10,9 +10,10 @@ pub trait StoredBlock: Send {
     fn write_id(&self) -> u32;
 }
 
-/// Room for one block, invisible until committed; dropped uncommitted, it is given back.
+/// A reserved slot for one block. Readers see it only after the commit. Dropping it uncommitted
+/// frees it.
 pub trait BlockSlot: Send {
-    /// The room; its bytes are unspecified until written.
+    /// Returns the memory for the block. Its contents are unspecified until the caller writes them.
     fn as_mut_slice(&mut self) -> &mut [u8];
     /// Makes the block visible. False when its space was dropped meanwhile.
     fn commit(self, crc: u32) -> bool;
@@ -27,13 +28,13 @@ pub enum Reservation<S = crate::WriteSlot> {
     Present,
     /// Another put of the same id is under way, or everything evictable is in use.
     Busy,
-    /// It can never be stored as asked.
+    /// The block can never be stored as requested.
     Refused(RefusedReason),
-    /// The id stands earlier in the same batch and has that one's result.
+    /// The id occurs earlier in the same batch, and shares that entry's result.
     Duplicate,
 }
 
-/// Where blocks are kept: the seam that the memory engine fills and other media join.
+/// The interface of a block store, which the memory engine and the flash stores implement.
 ///
 /// Every implementation passes [`crate::conformance`].
 pub trait ChunkStore: Send + Sync {
@@ -42,10 +43,11 @@ pub trait ChunkStore: Send + Sync {
     /// Room for a block.
     type Slot: BlockSlot;
 
-    /// For each id whether it is committed and not expired. Takes no recency.
+    /// Reports for each id whether its block is committed and unexpired. This does not count as a
+    /// use.
     fn exists(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]);
 
-    /// Replaces `out` by one entry per id, held while it lives.
+    /// Replaces `out` with one entry per id. A block stays pinned while its entry lives.
     fn get(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut Vec<Option<Self::Block>>);
 
     /// Replaces `out` by one result per write.
@@ -58,7 +60,7 @@ pub trait ChunkStore: Send + Sync {
         out: &mut Vec<Reservation<Self::Slot>>,
     );
 
-    /// Drops the blocks; for each id whether it was there.
+    /// Deletes the blocks, and reports for each id whether it was stored.
     fn delete(&self, space: u32, ids: &[BlockId], out: &mut [bool]);
 
     /// Drops every block of the space; slots in flight will not commit.

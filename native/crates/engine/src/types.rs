@@ -1,4 +1,4 @@
-/// What the engine knows a block by; see `holdfast_wire::BlockId`.
+/// The id of a block; see `holdfast_wire::BlockId`.
 pub type BlockId = [u8; 16];
 
 /// Monotonic milliseconds. The engine reads no clock: the caller passes the time in.
@@ -15,7 +15,7 @@ pub struct SpaceSpec {
     pub block_bytes: u32,
     /// Time to live, seconds; 0 for none.
     pub ttl_s: u32,
-    /// Higher stays longer; each step is worth half a residence time.
+    /// A higher priority keeps blocks longer. Each step is worth half a residence time.
     pub priority: u8,
 }
 
@@ -59,7 +59,7 @@ pub struct BlockStat {
     /// Time since the block was written, milliseconds, to 1/64 of the space's time to live
     /// (to the minute for a space without one).
     pub age_ms: u64,
-    /// Whether eviction passes it over now.
+    /// Whether the block is currently protected from eviction.
     pub pinned: bool,
 }
 
@@ -141,7 +141,7 @@ pub struct EngineStats {
     pub stored: u64,
     /// Blocks dropped to make room.
     pub evictions: u64,
-    /// Blocks dropped because their time was over.
+    /// Blocks dropped because they expired.
     pub expired: u64,
     /// Blocks dropped because their bytes did not match their checksum.
     pub corrupt: u64,

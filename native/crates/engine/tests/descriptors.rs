@@ -33,11 +33,11 @@ fn a_put_whose_extent_cannot_be_cleared_evicts_its_own() {
         rlim_cur: 0,
         rlim_max: 0,
     };
-    // SAFETY: the structure is owned by this frame.
+    // SAFETY: `limit` is a local structure that the call may write.
     let read = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) };
     assert_eq!(read, 0);
     limit.rlim_cur = limit.rlim_cur.min(256);
-    // SAFETY: as above.
+    // SAFETY: `limit` is an initialized local structure.
     let set = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) };
     assert_eq!(set, 0);
     let mut open = Vec::new();

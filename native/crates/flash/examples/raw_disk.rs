@@ -53,7 +53,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn filled(bytes: usize) -> PageMemory {
     let mut memory = PageMemory::new(bytes + 2 * HUGE_PAGE_BYTES);
     for advice in [libc::MADV_HUGEPAGE, libc::MADV_DONTNEED] {
-        // SAFETY: whole pages that this function owns. They hold zeroes before and after.
+        // SAFETY: This function owns these whole pages, which hold zeros before and after.
         unsafe { libc::madvise(memory.as_mut_ptr().cast(), memory.len(), advice) };
     }
     let mut state = 1u64;

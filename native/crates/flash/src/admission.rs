@@ -2,24 +2,23 @@ use holdfast_engine::Millis;
 
 use crate::AdmissionConfig;
 
-/// What of the cache blocks is written at all: within a budget of bytes, first what was asked for
+/// Limits the cache blocks written to flash with a token bucket, and prefers blocks that were seen
 /// before.
 ///
-/// With more than half of what may be saved up, every block is admitted. With less, only blocks
-/// whose id is remembered from an earlier put or miss: a scan, whose blocks come once, then wears
-/// nothing out. With nothing left, none.
+/// While the bucket is more than half full, every block is admitted. Below that, a block is
+/// admitted only if an earlier put or miss had its id, so a one-time scan does not wear out the
+/// device. An empty bucket admits nothing.
 #[derive(Debug)]
 pub(crate) struct Admission {
     rate: f64,
     saved_max: f64,
     saved: f64,
     at: Millis,
-    /// Memory of ids: one cell a hash, a later id overwrites an earlier one.
+    /// A table of recently seen ids. Each hash maps to one cell, which a later id overwrites.
     ghost: Box<[u32]>,
 }
 
 impl Admission {
-    /// By this configuration, with a full budget.
     pub(crate) fn new(config: &AdmissionConfig) -> Self {
         let rate = config.write_bytes_per_s as f64;
         let cells = if config.write_bytes_per_s == 0 {
@@ -37,12 +36,10 @@ impl Admission {
         }
     }
 
-    /// Whether there is a budget at all.
     pub(crate) fn is_limited(&self) -> bool {
         self.rate > 0.0
     }
 
-    /// Memory held, bytes.
     pub(crate) fn heap_bytes(&self) -> u64 {
         self.ghost.len() as u64 * 4
     }
@@ -52,7 +49,7 @@ impl Admission {
         (cell as usize, hash as u32 | 1)
     }
 
-    /// Whether a block of so many bytes is written; if so, the budget is charged.
+    /// Returns whether to write a block of `bytes` bytes, and charges the budget if so.
     pub(crate) fn admit(&mut self, hash: u64, bytes: u64, now: Millis) -> bool {
         if !self.is_limited() {
             return true;
@@ -66,7 +63,7 @@ impl Admission {
         admitted
     }
 
-    /// Remembers an id; whether it was remembered.
+    /// Records an id, and returns whether it was already recorded.
     pub(crate) fn saw(&mut self, hash: u64) -> bool {
         if self.ghost.is_empty() {
             return false;
@@ -75,7 +72,7 @@ impl Admission {
         std::mem::replace(&mut self.ghost[cell], tag) == tag
     }
 
-    /// Bytes are written that nobody asks about.
+    /// Charges the budget for bytes that are written regardless of it.
     pub(crate) fn charge(&mut self, bytes: u64) {
         if self.is_limited() {
             self.saved = (self.saved - bytes as f64).max(-self.saved_max);

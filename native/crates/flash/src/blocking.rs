@@ -16,8 +16,8 @@ use crate::store::ends_to;
 use crate::types::{Durability, Location, ReadInto};
 use crate::{FlashStore, PageMemory};
 
-/// A flash store as a chunk store whose calls wait for the disk, with blocks in memory of their
-/// own: for tools and tests. A data node uses [`FlashStore`] itself.
+/// A blocking [`ChunkStore`] over a flash store, which returns blocks in heap memory. Tools and
+/// tests use it; a data node uses [`FlashStore`] directly.
 pub struct BlockingStore {
     inner: Arc<Inner>,
 }
@@ -30,8 +30,8 @@ struct Inner {
 }
 
 impl BlockingStore {
-    /// Blocks of this durability; `verify` compares what is read with its checksum. No call waits
-    /// longer than `deadline`: what has not ended then is a miss, or not stored.
+    /// Stores blocks with this durability, and checks reads against their checksums if `verify` is
+    /// set. A call that exceeds `deadline` reports its unfinished blocks as missing or not stored.
     #[must_use]
     pub fn new(
         store: FlashStore,
@@ -49,7 +49,7 @@ impl BlockingStore {
         }
     }
 
-    /// The store.
+    /// Returns the underlying store.
     #[must_use]
     pub fn store(&self) -> &FlashStore {
         &self.inner.store
@@ -135,7 +135,7 @@ fn refusal(reason: AppendRefused, block_bytes_max: u32) -> Reservation<FlashSlot
     })
 }
 
-/// Room for one block in memory; committing it writes it and waits for that.
+/// Heap memory for one block. Committing it writes the block and waits for the result.
 pub struct FlashSlot {
     inner: Arc<Inner>,
     memory: PageMemory,
@@ -164,7 +164,8 @@ impl BlockSlot for FlashSlot {
 
     fn commit(self, crc: u32) -> bool {
         let this = ManuallyDrop::new(self);
-        // SAFETY: `this` is never dropped, so both are moved out exactly once.
+        // SAFETY: `this` is never dropped, and these two fields are not used again, so each is
+        // moved out once.
         let (inner, memory) = unsafe {
             (
                 ptr::read(&raw const this.inner),
@@ -175,7 +176,7 @@ impl BlockSlot for FlashSlot {
         let block = HeapBlock::new(memory, bytes, crc, this.write_id);
         let (sender, ends) = channel();
         let done = Arc::new(move |_, result| {
-            // Whoever waits no longer does not want to know.
+            // The send fails only if the caller has stopped waiting.
             let _ = sender.send(result);
         });
         let mut state = inner.store.shared().state.lock();

@@ -5,28 +5,28 @@ use thiserror::Error;
 
 use crate::layout::{Geometry, PAGE_BYTES, pages_of};
 
-/// Fewest segments of a store: one open of each kind, two in reserve, two to take turns.
+/// The fewest segments of a store: one open segment of each kind, two in reserve, and two to
+/// alternate.
 pub const SEGMENTS_MIN: u32 = 6;
 /// Most blocks of one store (28 bits).
 pub const BLOCKS_MAX: u64 = holdfast_index::SLOTS_MAX;
 
-/// What one store is made of. Fixed while it is open.
+/// The settings of a flash store, which are fixed while it is open.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FlashConfig {
     /// The cluster; a store of another one is refused.
     pub cluster: [u8; 16],
     /// The node; a store of another one is refused.
     pub node: u64,
-    /// Size of a segment, bytes; whole pages, 4 MiB to 1 GiB. No block may be larger than a
-    /// quarter of it, rounded down to a power of two. Must be what the store was created with.
+    /// The segment size in bytes: whole pages, from 4 MiB to 1 GiB, and unchanged since the store
+    /// was created. A block may be at most a quarter of it, rounded down to a power of two.
     pub segment_bytes: u64,
     /// Most blocks in the index, 1,024 to 2^28; memory is taken as blocks come.
     pub blocks_max: u64,
     /// Part of the segments that durable blocks may take, percent, 0 to 100.
     pub durable_percent: u8,
-    /// Payload of cache blocks that may wait to be written, bytes, 1 MiB to 64 GiB. Beyond it they
-    /// are refused. How many durable ones wait is bounded by the memory that their callers have for
-    /// them.
+    /// The bytes of cache blocks that may wait to be written, from 1 MiB to 64 GiB. Further cache
+    /// blocks are refused. Waiting durable blocks are bounded only by their callers' memory.
     pub write_queue_bytes_max: u64,
     /// One write of blocks, heads included, bytes, 64 KiB to 64 MiB and at most a quarter of a
     /// segment. A larger block is written alone.
@@ -37,39 +37,41 @@ pub struct FlashConfig {
     pub reads_in_flight_max: u32,
     /// Reads that may wait, 1 to 2^20. Beyond it reads are refused.
     pub reads_queued_max: u32,
-    /// Time without any answer after which the disk counts as silent, milliseconds, 10 to 600,000.
+    /// The disk counts as unresponsive after this many milliseconds without a completion, from 10
+    /// to 600,000.
     pub unresponsive_after_ms: u32,
-    /// The disk failed when the store was last open: its cache blocks are dropped, because deletes
+    /// The disk failed when the store was last open. Its cache blocks are dropped, because deletes
     /// may not have reached it.
     pub distrusted: bool,
-    /// Made when the disk fails, before anybody is told of an end: whoever finds it opens the store
-    /// as a distrusted one. Not on the same disk.
+    /// A marker file, on another disk, that is created when this disk fails and before any caller
+    /// learns of the failure. An owner that finds the file must open the store with `distrusted`.
     pub failed_file: Option<PathBuf>,
     /// The store is reserved for durable blocks: its owner does not write cache blocks back to it.
     pub durable_only: bool,
-    /// Master keys of an encrypted store. Any of them opens it, and from then on the first does.
-    /// Whether a store is encrypted is decided when it is created.
+    /// The master keys of an encrypted store. Any of them opens it, and the data key is then
+    /// wrapped with the first. Whether a store is encrypted is decided when it is created.
     pub master_keys: Vec<Key>,
-    /// What is written at all.
+    /// The limits on which cache blocks are written to flash.
     pub admission: AdmissionConfig,
-    /// What stays when a segment is reused.
+    /// The rule for which cache blocks survive the reuse of their segment.
     pub reclaim: ReclaimConfig,
 }
 
-/// What is written at all.
+/// The limits on which cache blocks are written to flash.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AdmissionConfig {
     /// Budget of writes of cache blocks, bytes a second; 0 for no limit.
     pub write_bytes_per_s: u64,
-    /// Seconds of budget that may be saved up, 1 to 3,600.
+    /// The seconds of unused budget that may accumulate, from 1 to 3,600.
     pub burst_s: u32,
-    /// Ids that are remembered to know a block that is used again, 1,024 to 2^28; 4 bytes each.
+    /// The number of ids remembered to recognize a repeated block, from 1,024 to 2^28. Each takes 4
+    /// bytes.
     pub ghost_ids: u32,
 }
 
-/// What stays when a segment of cache blocks is reused: a block whose last use is not older than
-/// `base_percent` of a residence time, and `credit_percent` more for each doubling of one more
-/// than its uses. A residence time is what it takes to write all cache segments once.
+/// The rule for which cache blocks survive the reuse of their segment. A block survives if its last
+/// use is within `base_percent` + `credit_percent` x log2(1 + uses) percent of a residence time. A
+/// residence time is the time that it takes to write all cache segments once.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReclaimConfig {
     /// Percent of a residence time, 0 to 400.
@@ -209,7 +211,6 @@ impl FlashConfig {
         Ok(self)
     }
 
-    /// The same as `batch_bytes_max`, pages.
     pub(crate) fn batch_pages_max(&self) -> u32 {
         self.batch_bytes_max / PAGE_BYTES as u32
     }

@@ -19,7 +19,7 @@ pub enum FlashError {
         path: PathBuf,
         /// What failed.
         step: &'static str,
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// Another process uses the file or device.
@@ -40,19 +40,19 @@ pub enum FlashError {
         path: PathBuf,
         /// Size that it was to have.
         bytes: u64,
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// The kernel refuses io_uring.
     #[error("cannot create an io_uring: {source}; use threaded disk I/O instead")]
     Ring {
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// The kernel refuses a thread.
     #[error("cannot start a thread for the flash store: {source}; raise the limit on threads")]
     Thread {
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// The disk has no room for the least number of segments.
@@ -76,7 +76,7 @@ pub enum FlashError {
         /// What the disk said.
         source: io::Error,
     },
-    /// The disk had failed, and does not answer while its blocks are compared with their checksums.
+    /// The disk failed earlier, and stopped responding while its blocks were being verified.
     #[error(
         "{path} failed when it was last in use, and cannot be read completely; replace the device"
     )]
@@ -146,7 +146,7 @@ pub enum FlashError {
     /// The index could not be reserved.
     #[error("cannot reserve address space for the index: {source}; lower blocks_max")]
     Index {
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
 }

@@ -1,6 +1,6 @@
 use thiserror::Error;
 
-/// Why a block is not taken.
+/// The reason why the store refused a block.
 #[derive(Debug, Error, Clone, Copy, PartialEq, Eq)]
 pub enum AppendRefused {
     /// The block has no bytes.
@@ -63,10 +63,10 @@ pub enum AppendRefused {
         /// What they may hold, bytes.
         limit_bytes: u64,
     },
-    /// The write budget is short and the block was not seen before.
+    /// The write budget is low, and the block has not been requested before.
     #[error("the flash write budget is exhausted, and the block has not been requested before")]
     NotAdmitted,
-    /// The block is the deepest of its put, and those of its space are never asked for again.
+    /// The block is the deepest of its put, and such blocks of this space are rarely read again.
     #[error("the block is the last of its put, and such blocks of this space are never read again")]
     NeverUsed,
     /// The tenant holds as much as it may.
@@ -81,10 +81,10 @@ pub enum AppendRefused {
     /// The key has a tombstone with a newer stamp.
     #[error("the key was deleted by a later write")]
     Superseded,
-    /// The disk does not answer.
+    /// The disk is unresponsive.
     #[error("the disk is unresponsive; try again later")]
     Unresponsive,
-    /// The disk is not trusted any more.
+    /// The store was disabled after a disk failure.
     #[error("the flash store is disabled after a write error; restart the node to verify it")]
     Failed,
     /// The store is being closed.
@@ -92,7 +92,7 @@ pub enum AppendRefused {
     Stopped,
 }
 
-/// Why a queued block or tombstone did not get as far as was asked for.
+/// The reason why a queued block or tombstone did not reach the requested durability.
 #[derive(Debug, Error, Clone, Copy, PartialEq, Eq)]
 pub enum AppendFailure {
     /// The disk refused the write.
@@ -110,7 +110,7 @@ pub enum AppendFailure {
     /// No segment could be freed.
     #[error("no segment could be freed for the block; delete blocks or enlarge the flash store")]
     NoSpace,
-    /// The disk is not trusted any more.
+    /// The store was disabled after a disk failure.
     #[error("the disk has failed; the block may or may not be stored")]
     Failed,
     /// The store was closed first.
@@ -139,7 +139,7 @@ pub enum ReadFailure {
         /// Most that may wait.
         reads_max: u32,
     },
-    /// The memory is not as the disk needs it.
+    /// The buffer is misaligned or too small.
     #[error("the read buffer must be page-aligned and hold {needed} bytes; it holds {found}")]
     BadBuffer {
         /// Bytes that it holds.

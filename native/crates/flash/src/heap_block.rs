@@ -12,10 +12,10 @@ pub struct HeapBlock {
 }
 
 impl HeapBlock {
-    /// The first `bytes` of `memory`, with what its writer says of them.
+    /// Wraps the first `bytes` of `memory`, with the writer's checksum and write id.
     ///
     /// # Panics
-    /// `memory` is shorter.
+    /// Panics if `memory` is shorter than `bytes`.
     #[must_use]
     pub fn new(memory: PageMemory, bytes: usize, crc: u32, write_id: u32) -> Self {
         assert!(bytes <= memory.len(), "a block within its memory");

@@ -1,8 +1,8 @@
-//! The flash store: blocks in an append-only log of segments on a file or block device.
+//! The flash store keeps blocks in an append-only log of segments on a file or block device.
 //!
-//! A tier below the memory engine. Bytes are drawn in `docs/reference/formats.md`, choices in
-//! `docs/decisions/0015-flash-store.md`. No sockets, no clock: callers pass the time in. Payload
-//! is moved by one thread that owns the [`disk`]; only an encrypted store copies it.
+//! It is the tier below the memory engine. `docs/reference/formats.md` describes its format, and
+//! `docs/decisions/0015-flash-store.md` its design. Callers pass in the time. One thread owns the
+//! [`disk`] and does all I/O. Page-aligned payloads are copied only in an encrypted store.
 #![warn(missing_docs)]
 
 mod admission;

@@ -5,16 +5,16 @@ use std::slice;
 
 use crate::layout::PAGE_BYTES;
 
-/// Whole pages of heap memory at a page's boundary: what a disk reads into without a copy.
+/// Page-aligned heap memory of whole pages, which direct I/O can use without a copy.
 #[derive(Debug)]
 pub struct PageMemory {
     start: NonNull<u8>,
     bytes: usize,
 }
 
-// SAFETY: plain memory that this value owns alone.
+// SAFETY: This value is the only owner of its allocation, which any thread may use and free.
 unsafe impl Send for PageMemory {}
-// SAFETY: as above; shared access only reads.
+// SAFETY: A shared reference can only read the bytes.
 unsafe impl Sync for PageMemory {}
 
 impl PageMemory {
@@ -22,7 +22,7 @@ impl PageMemory {
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         let layout = Self::layout(bytes.max(1).next_multiple_of(PAGE_BYTES));
-        // SAFETY: the layout is not empty.
+        // SAFETY: The layout's size is at least one page, so it is not zero.
         let start = unsafe { alloc_zeroed(layout) };
         let start = NonNull::new(start).unwrap_or_else(|| handle_alloc_error(layout));
         Self {
@@ -40,21 +40,23 @@ impl Deref for PageMemory {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        // SAFETY: owned, initialised, of this length.
+        // SAFETY: `new` allocated and zeroed `bytes` bytes at `start`, and they live as long as
+        // `self`.
         unsafe { slice::from_raw_parts(self.start.as_ptr(), self.bytes) }
     }
 }
 
 impl DerefMut for PageMemory {
     fn deref_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as above, and the borrow is exclusive.
+        // SAFETY: `start` points to `bytes` initialized bytes, and `&mut self` makes the access
+        // exclusive.
         unsafe { slice::from_raw_parts_mut(self.start.as_ptr(), self.bytes) }
     }
 }
 
 impl Drop for PageMemory {
     fn drop(&mut self) {
-        // SAFETY: allocated in `new` with this layout.
+        // SAFETY: `new` allocated `start` with this same layout, and only this call frees it.
         unsafe { dealloc(self.start.as_ptr(), Self::layout(self.bytes)) };
     }
 }

@@ -31,11 +31,11 @@ impl FlashStore {
         state.is_readable().then(|| state.list_records(request))
     }
 
-    /// Changes records at once, and returns for each change whether it was applied. It is not
-    /// applied if the record is no longer the expected one, a block of the key is being written,
-    /// there are too many tombstones, or the store does not write any more.
+    /// Applies changes to the in-memory records, and returns whether each was applied. A change is
+    /// refused if the record is not the expected one, the key is being written, there are too many
+    /// tombstones, or the store no longer writes.
     ///
-    /// `done` is told when the applied changes are on stable storage, or at once if there are none.
+    /// `done` is called when the applied changes are synced, or at once if there are none.
     pub fn change_records(
         &self,
         space: u32,

@@ -5,7 +5,7 @@ use holdfast_engine::SpaceUsage;
 pub struct FlashStats {
     /// Room for segments, bytes.
     pub capacity_bytes: u64,
-    /// Blocks that can be read (expired ones count until they are met).
+    /// The number of readable blocks. An expired block counts until it is noticed.
     pub blocks: u64,
     /// Segments that are free.
     pub segments_free: u32,
@@ -18,7 +18,7 @@ pub struct FlashStats {
     pub durable_limit_bytes: u64,
     /// Tombstones of durable spaces that have not been collected.
     pub tombstones: u64,
-    /// How many of them there may be.
+    /// The limit on those tombstones.
     pub tombstones_max: u64,
     /// Durable blocks that were dropped as unreadable, and that repair has not heard of yet.
     pub durable_damaged: u64,
@@ -32,11 +32,11 @@ pub struct FlashStats {
     pub reads_queued: u64,
     /// Memory of index and admission, bytes.
     pub index_bytes: u64,
-    /// The disk is not trusted any more, nothing is written.
+    /// The store was disabled after a disk failure, and writes nothing.
     pub failed: bool,
-    /// Nothing is read any more either.
+    /// The store no longer reads either.
     pub lost: bool,
-    /// The disk does not answer now; until it does, nothing is read or written.
+    /// The disk is unresponsive. New reads and writes are refused until it responds.
     pub unresponsive: bool,
     /// Used bytes of each space that holds blocks, rounded up to pages.
     pub spaces: Vec<SpaceUsage>,
@@ -49,7 +49,7 @@ pub struct FlashStats {
 pub struct KindStats {
     /// Pages of blocks that can be read, bytes.
     pub live_bytes: u64,
-    /// Pages of payload that nothing names any more, bytes.
+    /// The bytes of payload pages that the index no longer refers to.
     pub dead_bytes: u64,
     /// Segments that are written to or wait for their footer.
     pub segments_open: u32,
@@ -82,7 +82,7 @@ pub struct Counters {
     pub tombstones: u64,
     /// Blocks dropped because their segment was reused.
     pub evicted: u64,
-    /// Blocks dropped because their time was over.
+    /// Blocks dropped because they expired.
     pub expired: u64,
     /// Blocks dropped by delete.
     pub deleted: u64,
@@ -90,15 +90,15 @@ pub struct Counters {
     pub reclaimed: u64,
     /// Lookups that found their block.
     pub hits: u64,
-    /// Lookups that did not.
+    /// Lookups that did not find their block.
     pub misses: u64,
-    /// Reads that ended well.
+    /// Reads that succeeded.
     pub reads: u64,
-    /// Payload bytes of those.
+    /// Payload bytes of successful reads.
     pub read_bytes: u64,
     /// Syncs.
     pub syncs: u64,
-    /// Blocks and tombstones that waited for a sync, by the one that covered them.
+    /// Blocks and tombstones that were completed by a sync.
     pub synced: u64,
     /// Appends refused because too much waited.
     pub refused_queue: u64,
@@ -110,8 +110,8 @@ pub struct Counters {
     pub refused_durable: u64,
     /// Appends refused for another reason.
     pub refused_other: u64,
-    /// Reads that the disk failed; their blocks were dropped, but for durable ones that were to be
-    /// moved.
+    /// Reads that failed on the disk. Their blocks were dropped, except durable blocks that reclaim
+    /// was moving.
     pub read_errors: u64,
     /// Reads whose bytes did not match; their blocks were dropped.
     pub corrupt: u64,

@@ -20,20 +20,20 @@ use crate::types::{
 };
 use crate::{FlashConfig, FlashError};
 
-/// Longest wait of the store's thread without a look around.
+/// The longest time for which the store's thread sleeps.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Blocks and tombstones that may wait before callers are to delete no more; some 150 bytes each.
+/// Callers should stop deleting once this many tombstones are queued. Each takes about 150 bytes.
 const WAITING_FOR_DELETES_MAX: usize = 1 << 18;
 
-/// Longest time for what is queued when the store is closed.
+/// The time that a closing store has to write its queue.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// What the disk has then to let go of memory.
+/// The extra time, after that deadline, for the disk to finish the operations in flight.
 const LET_GO_DEADLINE: Duration = Duration::from_secs(1);
 
-/// A log-structured store of blocks. Calls never wait for the disk; ends are told by the store's
-/// thread. Dropping it closes it.
+/// A log-structured block store. Calls do not wait for the disk: the store's thread reports their
+/// results through callbacks. Dropping the store closes it.
 pub struct FlashStore {
     shared: Arc<Shared>,
     waker: Waker,
@@ -69,11 +69,11 @@ impl FlashStore {
         Ok((store, report))
     }
 
-    /// As [`FlashStore::open`], without a thread: the caller gives turns to the log. For tests
-    /// and simulations that decide themselves what happens when.
+    /// Works like [`FlashStore::open`], but starts no thread. The caller drives the log with
+    /// [`Log::turn`], which lets tests and simulations control the order of events.
     ///
     /// # Errors
-    /// As of [`FlashStore::open`].
+    /// See [`FlashStore::open`].
     pub fn open_stepped(
         config: FlashConfig,
         mut disk: Box<dyn Disk>,
@@ -103,12 +103,12 @@ impl FlashStore {
         self.waker.wake_by_ref();
     }
 
-    /// Takes blocks of one put into the write queue; replaces `out` by what became of each.
+    /// Queues the blocks of one put, and replaces `out` with the immediate result for each.
     ///
-    /// A cache block is also refused when it is not worth its write: by the write budget, or
-    /// because it is the deepest of its put and those of its space are never asked for again.
+    /// A cache block may be refused because the write budget is low, or because it is the deepest
+    /// of its put and such blocks of its space are rarely read.
     ///
-    /// `done` is told once for each that is [`Appended::Queued`].
+    /// `done` is called once for each block that is [`Appended::Queued`].
     pub fn append(
         &self,
         spec: &SpaceSpec,
@@ -145,27 +145,27 @@ impl FlashStore {
         state.lookup(space, ids, now, touch, out);
     }
 
-    /// Whether the block that a put wrote is still here. No use of it.
+    /// Returns whether the block with this write id is still stored. This does not count as a use.
     #[must_use]
     pub fn holds(&self, space: u32, id: &BlockId, write_id: u32) -> bool {
         self.shared.state.lock().holds(space, id, write_id)
     }
 
-    /// Whether a block is here as one of a durable space.
+    /// Returns whether the block is stored durably.
     #[must_use]
     pub fn holds_durably(&self, space: u32, id: &BlockId) -> bool {
         self.shared.state.lock().holds_durably(space, id)
     }
 
-    /// Counts a use of blocks that were read elsewhere, unless somebody else has the store's lock
-    /// just now: a use more or less does not matter.
+    /// Records a use of blocks that were read from memory. It does nothing if the lock is busy,
+    /// because one missed use does not matter.
     pub fn note_use(&self, space: u32, ids: &[BlockId]) {
         if let Some(mut state) = self.shared.state.try_lock() {
             state.note_use(space, ids);
         }
     }
 
-    /// Begins to read blocks into the caller's memory. `done` is told once for each.
+    /// Starts reading blocks into the caller's buffers. `done` is called once for each read.
     pub fn read(&self, reads: Vec<ReadInto>, done: &ReadDone) {
         self.read_for(Flow::REPAIR, reads, done);
     }
@@ -206,8 +206,8 @@ impl FlashStore {
         }
     }
 
-    /// Drops blocks; for each id whether it was there. They cannot be found any more at once, and
-    /// after a crash either, once their tombstones are on stable storage.
+    /// Deletes blocks, and reports for each id whether it was stored. They disappear at once, but a
+    /// crash can bring them back until their tombstones are synced.
     pub fn delete(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]) {
         let mut state = self.shared.state.lock();
         state.note(now);
@@ -216,8 +216,7 @@ impl FlashStore {
         self.wake();
     }
 
-    /// As [`FlashStore::delete`], of blocks that are still those of the given writes: what was put
-    /// again stays.
+    /// Works like [`FlashStore::delete`], but skips a block that no longer has the given write id.
     pub fn delete_writes(
         &self,
         space: u32,
@@ -232,23 +231,22 @@ impl FlashStore {
         self.wake();
     }
 
-    /// The put that wrote each block, also while the disk is silent or has failed.
+    /// Returns the write id of each block, even while the disk is unresponsive or has failed.
     #[must_use]
     pub fn written_by(&self, space: u32, ids: &[BlockId]) -> Vec<Option<u32>> {
         self.shared.state.lock().written_by(space, ids)
     }
 
-    /// What callers deleted before the start, as far as tombstones are left: the oldest first, and
-    /// once.
+    /// Returns the callers' deletes that were recovered from tombstones, oldest first. A second
+    /// call returns none.
     #[must_use]
     pub fn take_deletions(&self) -> Vec<Deletion> {
         self.shared.state.lock().deletions.take()
     }
 
-    /// As [`FlashStore::delete`], for a caller: `written_by` are the puts that wrote the blocks, 0
-    /// where that is not known, and [`FlashStore::take_deletions`] names them after a restart.
-    /// `done` is told when the tombstones are on stable storage, or at once when there are none or
-    /// the store has ended.
+    /// Deletes blocks on behalf of a client. `written_by` holds their write ids, or 0 where
+    /// unknown, which [`FlashStore::take_deletions`] returns after a restart. `done` is called when
+    /// the tombstones are synced, or at once if there are none or the store has stopped.
     pub fn delete_durable(
         &self,
         space: u32,
@@ -273,37 +271,37 @@ impl FlashStore {
         }
     }
 
-    /// Whether callers may delete now: not while so many tombstones wait for the disk, which no
-    /// write budget bounds, that they would fill memory.
+    /// Returns false while too many tombstones are queued. No write budget limits them, so they
+    /// could otherwise fill memory.
     #[must_use]
     pub fn takes_deletes(&self) -> bool {
         self.shared.state.lock().waiting_tombstones() < WAITING_FOR_DELETES_MAX
     }
 
-    /// Drops every block of the space. Its number must not be used again: after a restart
-    /// [`FlashStore::set_spaces_alive`] tells which ones are left. The room of its durable blocks
-    /// comes back a moment later, when the store's thread has looked at all records.
+    /// Drops every block of the space, whose number must never be reused. The drop is not
+    /// persisted, so call [`FlashStore::set_spaces_alive`] after a restart. The store's thread
+    /// frees the space's capacity shortly.
     pub fn drop_space(&self, space: u32) {
         self.shared.state.lock().drop_space(space);
         self.wake();
     }
 
-    /// Drops every space that is not among these: to be called after a restart, when it is known
-    /// which spaces the cluster still has.
+    /// Drops every space that is not in `alive`. Call this after a restart, once the cluster's
+    /// spaces are known.
     pub fn set_spaces_alive(&self, alive: &[u32]) {
         self.shared.state.lock().keep_spaces(alive);
     }
 
-    /// Forgets expired blocks and those of dropped spaces among `slots` records from `from` on;
-    /// where to go on, 0 after the last. The store's thread does so by itself in good time; this is
-    /// for whoever wants the room at once.
+    /// Drops expired blocks and those of dropped spaces, among `slots` records starting at `from`.
+    /// Returns the next record, or 0 at the end. The store's thread does this too, so call it only
+    /// to free space at once.
     pub fn sweep(&self, now: Millis, from: u32, slots: u32) -> u32 {
         self.shared.state.lock().sweep(now, from, slots)
     }
 
-    /// Deletes blocks whose space and group `keep` denies among `slots` records (65,536 at most)
-    /// from `from` on (0 to begin); where to go on, 0 after the last. `keep` is called under the
-    /// store's lock: it must be quick.
+    /// Deletes the blocks whose space and group `keep` rejects, among `slots` records (65,536 at
+    /// most) starting at `from`. Returns the next record, or 0 at the end. `keep` runs under the
+    /// lock, so it must be quick.
     pub fn retain_groups(
         &self,
         from: u32,
@@ -318,9 +316,9 @@ impl FlashStore {
         next
     }
 
-    /// Appends up to `limit` blocks of wanted groups from record `from` on (0 to begin); where to
-    /// go on, 0 after the last. The place of a block in its prefix is not known here: 0 for all.
-    /// `wanted` is called as in [`FlashStore::retain_groups`].
+    /// Appends up to `limit` blocks of wanted groups, starting at record `from`. Returns the next
+    /// record, or 0 at the end. Every position is reported as 0, because the index lacks it.
+    /// `wanted` runs under the lock.
     pub fn list(
         &self,
         from: u32,
@@ -334,7 +332,8 @@ impl FlashStore {
         state.list(from, limit, group_count, wanted, now, out)
     }
 
-    /// How many more durable blocks of a space callers may put, and what refuses the next one.
+    /// Returns how many more durable blocks of a space callers may put, and the refusal that the
+    /// next would get.
     #[must_use]
     pub fn durable_capacity(&self, spec: &SpaceSpec) -> (u64, AppendRefused) {
         self.shared.state.lock().durable_capacity(spec)
@@ -358,19 +357,19 @@ impl FlashStore {
         self.shared.state.lock().stats()
     }
 
-    /// Bounds what a tenant may hold; `None` lifts the bound. Its oldest cache blocks go when
-    /// others come.
+    /// Sets a tenant's quota, or removes it with `None`. New blocks evict the tenant's older cache
+    /// blocks.
     pub fn set_tenant_limit(&self, tenant: u32, bytes: Option<u64>) {
         self.shared.state.lock().set_tenant_limit(tenant, bytes);
     }
 
-    /// Takes no more, writes what is queued and ends the thread, as [`FlashStore::close_within`].
+    /// Calls [`FlashStore::close_within`] with the default deadline.
     pub fn close(&self) {
         self.close_within(CLOSE_DEADLINE);
     }
 
-    /// Takes no more, writes what is queued and ends the thread; false when the disk does not let
-    /// go of what is under way. Memory that it may still use is kept then.
+    /// Refuses new work, writes the queue and stops the thread. Returns false if operations are
+    /// still in flight after the deadline. The thread then keeps their memory.
     pub fn close_within(&self, deadline: Duration) -> bool {
         let close_by = Instant::now() + deadline;
         let mut state = self.shared.state.lock();
@@ -389,7 +388,7 @@ impl FlashStore {
         let ended = *over;
         drop(over);
         if ended {
-            // It has caught its panics.
+            // The thread catches its own panics, so the join cannot fail.
             let _ = thread.join();
         }
         ended
@@ -402,10 +401,11 @@ impl Drop for FlashStore {
     }
 }
 
-/// The store's thread. Whoever waits for it is told, however it ends.
+/// Runs the store's thread. It signals `ended` on every exit, even after a panic.
 fn serve(mut log: Log, shared: &Shared, ended: &Ended) {
     let run = || while log.turn(TURN_TIMEOUT) && !log.is_overdue() {};
-    // A panic has been printed; nothing is told or read by a log that is out of order.
+    // After a panic, which has already been printed, the store is marked as lost and serves nothing
+    // more.
     let _ = catch_unwind(AssertUnwindSafe(run));
     shared.state.lock().health = Health::Lost;
     let _ = catch_unwind(AssertUnwindSafe(|| log.abandon()));
@@ -413,10 +413,10 @@ fn serve(mut log: Log, shared: &Shared, ended: &Ended) {
     ended.changed.notify_all();
 }
 
-/// Sends the ends of reads to a channel: for callers that wait.
+/// Returns a callback that sends the results of reads to a channel, for blocking callers.
 pub(crate) fn ends_to(sender: std::sync::mpsc::Sender<ReadEnd>) -> ReadDone {
     Arc::new(move |end| {
-        // Whoever waits no longer does not want to know.
+        // The send fails only if the caller has stopped waiting.
         let _ = sender.send(end);
     })
 }

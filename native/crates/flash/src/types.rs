@@ -17,9 +17,9 @@ pub enum Durability {
     Durable,
 }
 
-/// A block to be written. Its memory is kept until it was.
+/// A block to be written. The store keeps its memory until the write completes.
 pub struct Append {
-    /// What its end is told with.
+    /// The value that is passed to the completion callback.
     pub tag: u64,
     /// The block's id and place in its prefix.
     pub key: PutKey,
@@ -35,10 +35,10 @@ pub struct Append {
     pub block: Box<dyn StoredBlock>,
 }
 
-/// What became of one block of an append at once.
+/// The immediate result of appending one block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Appended {
-    /// It waits to be written. Durable blocks are acknowledged by their end, not by this.
+    /// The block is queued. A durable block may be acknowledged only after its completion callback.
     Queued,
     /// A block of this id is stored.
     Present,
@@ -48,12 +48,13 @@ pub enum Appended {
     Refused(AppendRefused),
 }
 
-/// Told once for each queued block, with its tag, by the store's thread: a cache block was
-/// written and can be read, a durable one is on stable storage as well. It must not wait for the
+/// The store's thread calls this once for each queued block, with its tag. On success a cache block
+/// is written and readable, and a durable block is also synced. The callback must not wait for the
 /// store.
 pub type AppendDone = Arc<dyn Fn(u64, Result<(), AppendFailure>) + Send + Sync>;
 
-/// Told once for a delete: its tombstones are on stable storage, or may not be.
+/// The store calls this once per delete. After an error, the tombstones may or may not be on the
+/// disk.
 pub type DeleteDone = Box<dyn FnOnce(Result<(), AppendFailure>) + Send>;
 
 /// A compare-and-swap of one record of a durable space. It cannot add or replace content.
@@ -86,10 +87,10 @@ pub struct Deletion {
 pub struct Location {
     /// Its id.
     pub id: BlockId,
-    /// Its space, by the terms of the last block that was written of it.
+    /// The block's space, with the settings that its most recent write had.
     pub spec: SpaceSpec,
-    /// How long ago it was written, milliseconds, to 1/64 of the time to live (to the minute, and
-    /// four hours at most, without one).
+    /// The block's age in milliseconds, with a resolution of 1/64 of its time to live. Without a
+    /// time to live, the resolution is one minute and the age wraps around after about four hours.
     pub age_ms: u64,
     /// Size, bytes.
     pub payload_bytes: u32,
@@ -99,40 +100,44 @@ pub struct Location {
     pub write_id: u32,
     /// Its first page, counted over all segments.
     pub(crate) page: u64,
-    /// Sequence of the segment: another one there means that the block is gone.
+    /// The segment's sequence at the lookup. A different sequence means that the segment was
+    /// reclaimed.
     pub(crate) sequence: u64,
-    /// Its record.
+    /// The block's slot in the index.
     pub(crate) slot: Slot,
 }
 
 impl Location {
-    /// Bytes that a room to read it into must have: whole pages.
+    /// Returns the size of a buffer that can receive the block, which is whole pages.
     #[must_use]
     pub fn buffer_bytes(&self) -> usize {
         crate::layout::pages_of(self.payload_bytes.into()) as usize * crate::layout::PAGE_BYTES
     }
 }
 
-/// Memory that a block is read into. A [`ReadEnd`] gives it back; as `Box<dyn Any>` it becomes
-/// again what it was.
+/// A buffer that the disk reads a block into. [`ReadEnd`] returns it, and the caller can downcast
+/// it through `Box<dyn Any>`.
 ///
 /// # Safety
-/// The memory stays where it is and as long as it is while the value lives and is not borrowed,
-/// also when the value is moved; nobody else touches it meanwhile.
+/// The store hands the address from `as_mut_slice` to the kernel, which writes to it after the
+/// borrow has ended. Every call must therefore return the same memory, which must stay valid even
+/// if the value is moved. No other code may read or write that memory while the store owns the
+/// value.
 pub unsafe trait ReadBuffer: Send + Any {
-    /// The memory: at a page's boundary, and at least [`Location::buffer_bytes`] long.
+    /// Returns the memory, which must be page-aligned and at least [`Location::buffer_bytes`] long.
     fn as_mut_slice(&mut self) -> &mut [u8];
 }
 
-// SAFETY: heap memory that the value owns alone; moving the value moves no byte of it.
+// SAFETY: `PageMemory` is the only owner of its heap allocation, which does not move with the
+// value.
 unsafe impl ReadBuffer for crate::PageMemory {
     fn as_mut_slice(&mut self) -> &mut [u8] {
         self
     }
 }
 
-// SAFETY: memory of the engine's arena, which stays where it is while the slot lives and belongs to
-// it alone.
+// SAFETY: A `WriteSlot` has exclusive use of its slot, and keeps the arena mapped at a fixed
+// address.
 unsafe impl ReadBuffer for holdfast_engine::WriteSlot {
     fn as_mut_slice(&mut self) -> &mut [u8] {
         self.as_mut_whole_slot()
@@ -141,9 +146,9 @@ unsafe impl ReadBuffer for holdfast_engine::WriteSlot {
 
 /// One block to be read.
 pub struct ReadInto {
-    /// What its end carries.
+    /// The caller's tag, which the read's result repeats.
     pub tag: u64,
-    /// The block, as a lookup told it.
+    /// The block's location, from a lookup.
     pub location: Location,
     /// Where its bytes go.
     pub buffer: Box<dyn ReadBuffer>,
@@ -151,18 +156,19 @@ pub struct ReadInto {
     pub verify: bool,
 }
 
-/// The end of one read.
+/// The result of one read.
 pub struct ReadEnd {
-    /// As asked with.
+    /// The caller's tag, which the read's result repeats.
     pub tag: u64,
     /// The block that was asked for.
     pub location: Location,
-    /// The memory, given back. Its bytes are the block's when the result is well, else anything.
+    /// The caller's buffer. It holds the block if `result` is `Ok`, and unspecified bytes
+    /// otherwise.
     pub buffer: Box<dyn ReadBuffer>,
     /// Whether it was read.
     pub result: Result<(), ReadFailure>,
 }
 
-/// Told once for each read, by the store's thread or, when it is refused, by the caller's. It must
-/// not wait for the store.
+/// This is called once per read, on the store's thread, or on the caller's thread if the read is
+/// refused. The callback must not wait for the store.
 pub type ReadDone = Arc<dyn Fn(ReadEnd) + Send + Sync>;

@@ -33,20 +33,19 @@ pub struct BadBlock {
 /// What a step of verification found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verified {
-    /// Where to go on; 0 after the last record.
+    /// The record at which to continue, or 0 after the last one.
     pub next: u32,
-    /// Blocks that were read and are well.
+    /// The number of blocks that passed verification.
     pub blocks: u64,
-    /// Payload of those, bytes.
+    /// The payload bytes of those blocks.
     pub bytes: u64,
-    /// Blocks that are not.
+    /// The blocks that failed verification.
     pub bad: Vec<BadBlock>,
-    /// Time was over, or too many reads waited: the step ended early and is to be made again from
-    /// [`Verified::next`] on.
+    /// The step stopped early, at its deadline or on a full read queue. Repeat it from
+    /// [`Verified::next`].
     pub hurried: bool,
 }
 
-/// A block with its owner.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Owned {
     pub(crate) location: Location,
@@ -55,9 +54,9 @@ pub(crate) struct Owned {
 }
 
 impl FlashStore {
-    /// Reads blocks and compares them with their checksums, from record `from` on (0 to begin)
-    /// until `bytes_max` bytes were read. Bad blocks are dropped and told. Waits for the disk, at
-    /// most `deadline`; not to be called by whoever is told of ends.
+    /// Verifies the checksums of about `bytes_max` bytes of blocks, starting at record `from`. Bad
+    /// blocks are dropped and reported. The call blocks for up to `deadline`, so a completion
+    /// callback must not make it.
     #[must_use]
     pub fn verify(&self, from: u32, bytes_max: u64, deadline: Duration) -> Verified {
         let until = Instant::now() + deadline;
@@ -83,14 +82,14 @@ impl FlashStore {
         }
     }
 
-    /// Verifies every block: what a store needs before it is trusted again when its disk has
-    /// failed a sync and it was opened again.
+    /// Verifies every block. A store that is reopened after a failed sync needs this before it is
+    /// trusted.
     #[must_use]
     pub fn check(&self, deadline: Duration) -> Verified {
         self.verify(0, u64::MAX, deadline)
     }
 
-    /// Blocks from a record on, and where to go on.
+    /// Returns the next group of blocks, and the record at which to continue.
     fn next_group(&self, from: u32) -> (Vec<Owned>, u32) {
         let state = self.shared().state.lock();
         let used = state.index.slots_used();
@@ -109,7 +108,7 @@ impl FlashStore {
         (group, if end == used { 0 } else { end })
     }
 
-    /// Reads a group; false when it could not be read to the end.
+    /// Verifies a group, and returns false if some of its reads did not run.
     fn verify_group(&self, group: &[Owned], until: Instant, verified: &mut Verified) -> bool {
         let (sender, ends) = channel();
         let reads: Vec<ReadInto> = (0..)

@@ -12,8 +12,9 @@ use crate::read_coalescing::BlockName;
 /// Unit in which disks read, bytes.
 const PAGE_BYTES: usize = 4096;
 
-/// Where a block lands that is read from flash: its slot in the arena. Small blocks, whose slots
-/// are not whole pages, land beside it first. Dropped before it is taken, it ends the read.
+/// The destination of a flash read. A block whose slot is not whole pages goes through a bounce
+/// buffer. Dropping this value before `take` ends the read, and its waiters learn that the block is
+/// absent.
 pub(crate) struct ArenaRead {
     slot: Option<WriteSlot>,
     bounce: Option<PageMemory>,
@@ -35,21 +36,21 @@ impl ArenaRead {
         }
     }
 
-    /// The slot with the block in it.
+    /// Returns the slot, with the block in it.
     pub(crate) fn take(mut self) -> Option<WriteSlot> {
         let mut slot = self.slot.take()?;
         let bytes = slot.block_bytes();
         if let Some(bounce) = &self.bounce {
             slot.as_mut_slice().copy_from_slice(&bounce[..bytes]);
         } else {
-            // No checksum covers the rest of the last page: a torn write may have left it
-            // another's.
+            // No checksum covers the rest of the last page, where a torn write may have left
+            // another tenant's bytes.
             slot.as_mut_whole_slot()[bytes..].fill(0);
         }
         Some(slot)
     }
 
-    /// Gives the slot back and ends the read; who waited for it.
+    /// Frees the slot, ends the read and returns its waiters.
     pub(crate) fn give_back(mut self) -> Vec<Waiter> {
         self.end()
     }
@@ -58,18 +59,18 @@ impl ArenaRead {
         let Some(mut slot) = self.slot.take() else {
             return Vec::new();
         };
-        // What a failed read left may be anybody's, and the slot's tenant can see the arena.
+        // A failed read may leave another tenant's bytes, and the slot's tenant can map the arena.
         slot.as_mut_whole_slot().fill(0);
-        // While the slot is taken nobody can begin another read of the block, which would be ended
-        // in place of this one.
+        // End the read before freeing the slot. Otherwise a new read of the same block could start,
+        // and be ended in place of this one.
         let waiters = self.tier.end_read(&self.name);
         drop(slot);
         waiters
     }
 }
 
-// SAFETY: memory of the arena, which stays where it is while the slot lives and belongs to it
-// alone, or heap memory that this value owns; moving the value moves no byte of either.
+// SAFETY: The memory is either the bounce buffer or the arena slot, and the choice is fixed in
+// `new`. This value has exclusive use of both, and neither moves with it.
 unsafe impl ReadBuffer for ArenaRead {
     fn as_mut_slice(&mut self) -> &mut [u8] {
         match (&mut self.bounce, &mut self.slot) {

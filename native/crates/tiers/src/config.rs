@@ -8,13 +8,13 @@ use holdfast_flash::{AdmissionConfig, FlashConfig, FlashError, FlashStore, Key, 
 
 /// Operations that may be under way at a time with io_uring.
 const OPERATIONS_MAX: u32 = 256;
-/// Threads where io_uring is refused.
+/// The number of I/O threads on hosts that do not allow io_uring.
 const DISK_THREADS: usize = 32;
 /// Payload that is checked at a time after a disk has failed, bytes.
 const CHECK_STEP_BYTES: u64 = 1 << 30;
-/// A disk that has got no further by then does not work.
+/// The check fails if one step makes no progress in this time.
 const CHECK_STEP_DEADLINE: Duration = Duration::from_secs(120);
-/// Segments that a store should have at least, so that one is a small part of it.
+/// The smallest desirable number of segments, which keeps each one a small part of the store.
 const SEGMENTS_WANTED: u64 = 32;
 /// Smallest and largest segment before it is stretched, bytes.
 const SEGMENT_BYTES: (u64, u64) = (4 << 20, 256 << 20);
@@ -26,7 +26,7 @@ pub struct FlashSettings {
     pub path: PathBuf,
     /// Size of the file, bytes, at least 28 MiB; a block device is used whole.
     pub bytes: u64,
-    /// What cache blocks may be written a second in the long run, bytes; 0 for no limit.
+    /// The long-term write rate of cache blocks in bytes per second, or 0 for no limit.
     pub write_bytes_per_s: u64,
     /// Part that durable blocks may take, percent, 0 to 100.
     pub durable_percent: u8,
@@ -35,8 +35,8 @@ pub struct FlashSettings {
     /// The disk failed when it was last in use: evictable blocks are dropped, because deletes may
     /// not have reached it, and the others are read and compared with their checksums.
     pub distrusted: bool,
-    /// Made as soon as the disk fails, so that the next start opens it as a distrusted one. Not on
-    /// the same disk.
+    /// A marker file, on another disk, that is created when this disk fails. It makes the next
+    /// start distrustful.
     pub failed_file: Option<PathBuf>,
     /// Master keys, the current one first. Without any, the store is not encrypted.
     pub master_keys: Vec<Key>,
@@ -86,8 +86,8 @@ impl FlashSettings {
         Ok((store, report))
     }
 
-    /// Compares every block with its checksum, however long that takes, and drops bad ones: one
-    /// that counted as kept unseen might be the last copy that others rely on.
+    /// Verifies every block, however long that takes, and drops the bad ones. Other nodes may rely
+    /// on a block here as the last copy, so none may count as stored without a check.
     fn check(&self, store: &FlashStore) -> Result<(), FlashError> {
         let mut from = 0;
         loop {

@@ -4,12 +4,12 @@ use holdfast_flash::{DeleteDone, Deletion};
 use crate::TieredStore;
 
 impl TieredStore {
-    /// Drops blocks everywhere, for a caller; for each id whether it was there. Once `done` is told
-    /// they do not come back after a crash either; it may be told before this returns, or by the
-    /// flash store's thread.
+    /// Deletes blocks from both tiers, and reports for each id whether it was stored. Once `done`
+    /// reports success, the blocks cannot reappear after a crash. `done` may run before this
+    /// returns, or on the flash thread.
     ///
     /// # Panics
-    /// When `out` is not as long as `ids`.
+    /// Panics if `out` and `ids` differ in length.
     pub fn delete(
         &self,
         space: u32,
@@ -27,7 +27,8 @@ impl TieredStore {
         let written_by = self.written_by(space, ids, now).into_iter();
         let written_by: Vec<u32> = written_by.map(Option::unwrap_or_default).collect();
         let now = tier.time(now);
-        // Flash first: a read that ends now looks there before it commits to memory.
+        // Update flash first, because a finishing read checks flash before it commits its block to
+        // memory.
         tier.flash
             .delete_durable(space, ids, &written_by, now, &mut on_flash, done);
         self.memory().delete(space, ids, out);
@@ -37,18 +38,17 @@ impl TieredStore {
         }
     }
 
-    /// Whether a caller's delete may come now; false while the disk has very many to write. Those
-    /// that come all the same are obeyed.
+    /// Returns false while flash has too many tombstones queued. A delete that comes anyway still
+    /// works.
     #[must_use]
     pub fn takes_deletes(&self) -> bool {
         self.tier().is_none_or(|tier| tier.flash.takes_deletes())
     }
 
-    /// Drops blocks that are still those of the given writes; for each whether it was there. What
-    /// was put again meanwhile stays.
+    /// Deletes each block only if it still has the given write id, and reports whether it did.
     ///
     /// # Panics
-    /// When `out` is not as long as `writes`.
+    /// Panics if `out` and `writes` differ in length.
     pub fn delete_writes(
         &self,
         space: u32,
@@ -70,14 +70,14 @@ impl TieredStore {
         }
     }
 
-    /// Whether a block is here as one of a durable space.
+    /// Returns whether the block is stored durably.
     #[must_use]
     pub fn holds_durably(&self, space: u32, id: &BlockId) -> bool {
         self.tier()
             .is_some_and(|tier| tier.flash.holds_durably(space, id))
     }
 
-    /// The put that wrote each block, also of those on a disk that does not answer now.
+    /// Returns the write id of each block, even while the disk is unresponsive.
     #[must_use]
     pub fn written_by(&self, space: u32, ids: &[BlockId], now: Millis) -> Vec<Option<u32>> {
         let mut in_memory = Vec::new();
@@ -93,7 +93,8 @@ impl TieredStore {
             .collect()
     }
 
-    /// What callers deleted before the start and flash remembers, the oldest first. Told once.
+    /// Returns the callers' deletes that were recovered from tombstones, oldest first. A second
+    /// call returns none.
     #[must_use]
     pub fn take_deletions(&self) -> Vec<Deletion> {
         self.tier()

@@ -9,7 +9,7 @@ use thiserror::Error;
 use crate::flash_tier::FlashTier;
 use crate::{ReservedBlock, TieredStore};
 
-/// Why a block that was to be durable is not.
+/// The reason why a durable write did not succeed.
 #[derive(Debug, Error, Clone, Copy, PartialEq, Eq)]
 pub enum NotDurable {
     /// There is no flash below memory.
@@ -18,7 +18,7 @@ pub enum NotDurable {
     /// The flash store does not take it.
     #[error(transparent)]
     Refused(#[from] AppendRefused),
-    /// It was not written as far as stable storage, or nobody knows.
+    /// The write did not reach stable storage, or its outcome is unknown.
     #[error(transparent)]
     Failed(#[from] AppendFailure),
     /// A block of this id is being written by another put.
@@ -27,7 +27,7 @@ pub enum NotDurable {
 }
 
 impl NotDurable {
-    /// Whether nobody knows if the disk has the block.
+    /// Returns whether the block may be on the disk despite the error.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         use AppendFailure::{Deleted, NoSpace, SpaceDropped};
@@ -46,8 +46,8 @@ impl NotDurable {
         )
     }
 
-    /// Whether a further try may soon do better: another write came in between, or the disk is
-    /// away.
+    /// Returns whether a retry may succeed soon, because the cause is a racing write or an
+    /// unavailable disk.
     #[must_use]
     pub fn is_passing(&self) -> bool {
         use AppendRefused::{Failed, Stopped, Superseded, Unresponsive};
@@ -61,21 +61,21 @@ impl NotDurable {
     }
 }
 
-/// Told once for each block, with its place in the call: it is on stable storage and can be read,
-/// or it is not there. Called by any thread; it must be quick and must not call the store.
+/// This is called once per block, with its index in the call. `Ok` means that the block is synced
+/// and readable. Any thread may run the callback, which must be quick and must not call the store.
 pub type DurableDone = Arc<dyn Fn(u32, Result<(), NotDurable>) + Send + Sync>;
 
-/// Blocks that are handed to the flash store at a time: its lock is held meanwhile.
+/// The most blocks passed to the flash store in one call, which holds that store's lock.
 const GROUP_BLOCKS_MAX: usize = 1024;
 
 /// A block with its place in the call and its checksum.
 type Numbered = (u32, ReservedBlock, u32);
 
-/// A block in memory that nobody can see before it is on stable storage.
+/// A block in memory that stays invisible until it is synced to flash.
 struct Filled {
-    /// Taken when it is.
+    /// The reserved slot. It is taken out only when the flash store has finished with the block.
     slot: Mutex<Option<WriteSlot>>,
-    /// Where its bytes are, as long as the slot is there.
+    /// The address and length of the block's bytes, which are valid while `slot` holds the slot.
     bytes: (*const u8, usize),
     crc: u32,
     write_id: u32,
@@ -93,19 +93,21 @@ impl Filled {
     }
 }
 
-// SAFETY: the address is that of the slot, which any thread may read as long as nobody writes it.
+// SAFETY: Only the raw pointer is not `Send`. It points into the arena, which every thread may
+// read.
 unsafe impl Send for Filled {}
-// SAFETY: as above.
+// SAFETY: Shared access only reads through the pointer, and nothing writes the slot after `new`.
 unsafe impl Sync for Filled {}
 
-/// What the flash store writes from.
+/// The view of a filled block that the flash store writes from.
 struct Source(Arc<Filled>);
 
 impl StoredBlock for Source {
     fn as_slice(&self) -> &[u8] {
         let (start, bytes) = self.0.bytes;
-        // SAFETY: the slot is taken out of `Filled` only once the flash store has let go of this
-        // value, and until then nobody writes it.
+        // SAFETY: `Filled` keeps the slot reserved, and nothing writes to it. The slot is taken out
+        // only after the flash store has dropped this `Source`, on a refusal or before the
+        // completion callback.
         unsafe { std::slice::from_raw_parts(start, bytes) }
     }
 
@@ -119,7 +121,8 @@ impl StoredBlock for Source {
 }
 
 impl TieredStore {
-    /// How many more durable blocks of a space callers may put, and what refuses the next one.
+    /// Returns how many more durable blocks of a space callers may put, and the refusal that the
+    /// next would get.
     #[must_use]
     pub fn durable_capacity(&self, spec: &SpaceSpec) -> (u64, NotDurable) {
         self.tier().map_or((0, NotDurable::NoFlash), |tier| {
@@ -128,12 +131,12 @@ impl TieredStore {
         })
     }
 
-    /// As [`TieredStore::reserve`], for blocks that [`TieredStore::commit_durable`] is to write:
-    /// what is in memory alone is not present, and has to be written again. A delete that comes
-    /// before a block is written is obeyed, whoever writes it.
+    /// Works like [`TieredStore::reserve`] for [`TieredStore::commit_durable`]. A block that is
+    /// only in memory does not count as present, and must be written again. A delete cancels an
+    /// unfinished write.
     ///
     /// # Errors
-    /// There is no flash.
+    /// The node has no flash.
     pub fn reserve_durable(
         &self,
         spec: &SpaceSpec,
@@ -148,18 +151,20 @@ impl TieredStore {
         let found = tier.lookup(spec.space, &ids, now, false);
         let lacking = ids.iter().zip(found).filter(|(_, found)| found.is_none());
         let lacking: Vec<BlockId> = lacking.map(|(id, _)| *id).collect();
-        // Not what others write just now: they would take it for a caller's delete.
+        // `delete` would also cancel other callers' writes, which would take that for a client's
+        // delete.
         self.memory().forget(spec.space, &lacking);
-        // As copies: memory would let puts be, and show what was deleted from flash.
+        // Reserve as copies, which a delete cancels. A put would commit a block that flash has
+        // deleted.
         self.reserve_copies(spec, writes, write_id, 0, now, out);
         Ok(())
     }
 
-    /// Writes blocks to stable storage and makes them visible then, and not before. They wait for
-    /// the flow's fair share of the disk. `done` is told of each.
+    /// Writes blocks to flash within the flow's fair share of the disk, and makes each visible only
+    /// once it is synced. `done` is called for each block.
     ///
     /// # Panics
-    /// When a room is of another store.
+    /// Panics if a reservation belongs to another store.
     pub fn commit_durable(
         &self,
         flow: Flow,
@@ -190,8 +195,8 @@ impl TieredStore {
 }
 
 impl FlashTier {
-    /// Hands blocks of one space to the flash store, all at once: so they share writes and a sync.
-    /// Returns those of which it is known already what became of them.
+    /// Passes blocks of one space to the flash store together, so that they share writes and a
+    /// sync. Returns the results that are known immediately.
     fn write_durable(
         &self,
         flow: Flow,
@@ -203,7 +208,8 @@ impl FlashTier {
         let at = self.time(now);
         let mut known = Vec::new();
         let (mut filled, mut blocks) = (Vec::new(), Vec::new());
-        // A delete comes before this, and is seen here, or after it, and reaches the flash store.
+        // Under this lock, a delete either came earlier and is seen here, or comes later and
+        // reaches flash.
         let order = self.order.lock();
         for (key, reserved, crc) in group {
             if !reserved.slot.is_wanted() {
@@ -229,7 +235,8 @@ impl FlashTier {
             let (key, block) = &written[tag as usize];
             let slot = block.slot.lock().take();
             if let Some(slot) = slot.filter(|_| result.is_ok()) {
-                // Flash has it in any case; memory does not where it was deleted just now.
+                // The commit fails if the block was just deleted, which does not change the write's
+                // result.
                 slot.commit(block.crc);
             }
             told(*key, result.map_err(NotDurable::from));
@@ -245,7 +252,7 @@ impl FlashTier {
                 Appended::Present | Appended::Busy => Err(NotDurable::Busy),
                 Appended::Refused(reason) => Err(reason.into()),
             };
-            // Others that are on their way keep the list.
+            // Free the slot now, because the queued blocks keep the whole list alive.
             drop(block.slot.lock().take());
             known.push((*key, result));
         }

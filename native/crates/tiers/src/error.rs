@@ -12,7 +12,7 @@ pub enum TierError {
     /// The kernel refuses a thread.
     #[error("cannot start the thread that writes to flash: {source}; raise the limit on threads")]
     Thread {
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
 }

@@ -3,10 +3,10 @@ use std::sync::Arc;
 use holdfast_engine::PinnedBlock;
 use holdfast_flash::Location;
 
-/// A block that was asked for and lies on flash only.
+/// A requested block that is only on flash.
 #[derive(Debug, Clone, Copy)]
 pub struct Cold {
-    /// Its place among the ids that were asked for.
+    /// The block's index in the request.
     pub key: u32,
     pub(crate) location: Location,
 }
@@ -19,7 +19,7 @@ impl Cold {
     }
 }
 
-/// What became of a block that was to be read from flash.
+/// The result of reading a block from flash.
 #[derive(Debug)]
 pub enum Fetched {
     /// It is in memory, held: in the arena, or in an overflow buffer if the arena had no slot.
@@ -30,12 +30,12 @@ pub enum Fetched {
     Busy,
 }
 
-/// Told once for each block, with its place in the request, by any thread. It must be quick and
-/// must not call the store.
+/// This is called once per block, with its index in the request. Any thread may run the callback,
+/// which must be quick and must not call the store.
 pub type FetchDone = Arc<dyn Fn(u32, Fetched) + Send + Sync>;
 
-/// Somebody who wants a block. Dropped untold, it says that the block is absent: nobody waits for
-/// a read that is not there any more.
+/// A request that waits for a block. Dropping it reports the block as absent, so no request can
+/// wait forever.
 pub(crate) struct Waiter {
     key: u32,
     done: Option<FetchDone>,

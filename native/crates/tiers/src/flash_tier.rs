@@ -23,30 +23,29 @@ use crate::read_coalescing::{BlockName, ReadCoalescer, name_of};
 use crate::reserved_block::PendingWrite;
 use crate::write_back::{Put, WriteBackQueue};
 
-/// Pause while the flash store takes nothing: its queue is full of others, or its disk hangs.
+/// The pause before a retry while the flash store's queue is full or its disk is unresponsive.
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
-/// The flash below one memory engine, and what moves between the two.
+/// The flash tier of one memory engine. It moves blocks between the two.
 pub(crate) struct FlashTier {
     pub(crate) memory: Arc<Engine>,
     pub(crate) flash: FlashStore,
-    /// What the flash store's time is ahead of the callers', milliseconds: blocks outlive the
-    /// process, so their births are counted by the calendar.
+    /// The offset from the callers' monotonic time to Unix time, in milliseconds. Flash needs Unix
+    /// time because its blocks outlive the process.
     ahead_ms: u64,
-    /// Whether blocks of before the start were found.
+    /// Whether flash held blocks when the store was opened.
     pub(crate) began_with_blocks: bool,
-    /// Whether cache blocks are written back to flash.
     pub(crate) takes_cache: bool,
-    /// A random number of 30 bits, by which cursors of this process are known.
+    /// A random 30-bit number that identifies the cursors of this process.
     pub(crate) process: u64,
     /// The latest time that was passed in.
     latest: AtomicU64,
-    /// Held while a block that memory holds is handed to flash, and while blocks are dropped from
-    /// both: so no block comes to flash after it was deleted.
+    /// This lock is held while blocks pass from memory to flash, and while blocks are deleted from
+    /// both. A deleted block therefore cannot reach flash afterwards.
     pub(crate) order: Mutex<()>,
     coalescer: Mutex<ReadCoalescer>,
     overflow: Overflow,
-    /// Blocks that were brought from flash, once for each who asked.
+    /// The number of blocks served from flash, counted once per waiting request.
     hits: AtomicU64,
     pub(crate) write_back: Arc<WriteBackQueue>,
 }
@@ -74,14 +73,14 @@ impl FlashTier {
         }
     }
 
-    /// The flash store's time at a caller's.
+    /// Converts a caller's time to the flash store's time.
     pub(crate) fn time(&self, now: Millis) -> Millis {
         self.latest.fetch_max(now, Ordering::Relaxed);
         now + self.ahead_ms
     }
 
-    /// Where blocks lie on flash. Those that memory could never take are not here: nobody could
-    /// read them.
+    /// Returns the blocks' locations on flash. A block that memory could never hold is reported as
+    /// absent, because it cannot be read.
     pub(crate) fn lookup(
         &self,
         space: u32,
@@ -106,7 +105,7 @@ impl FlashTier {
         }
     }
 
-    /// Writes what waits until the store is closed.
+    /// Writes queued blocks until the store is closed.
     pub(crate) fn write_all(&self) {
         let done: AppendDone = Arc::new(|_, _| {});
         while let Some(put) = self.write_back.next() {
@@ -114,7 +113,7 @@ impl FlashTier {
         }
     }
 
-    /// Hands blocks of one put to the flash store, as far as memory still has them.
+    /// Passes the blocks of one put to the flash store, except those that memory has evicted.
     fn write(&self, put: Put, done: &AppendDone) {
         let ids: Vec<BlockId> = put.keys.iter().map(|key| key.id).collect();
         let mut held = Vec::new();
@@ -145,8 +144,8 @@ impl FlashTier {
         self.settle(put, &keys, &results);
     }
 
-    /// Looks at what the flash store refused: what its queue had no room for, or its disk no
-    /// answer, waits on by name.
+    /// Requeues the blocks that flash refused for a full queue or an unresponsive disk, and counts
+    /// the others that were not written.
     fn settle(&self, mut put: Put, keys: &[PutKey], results: &[Appended]) {
         let evicted = put.keys.len() - keys.len();
         let is_full = |result: &Appended| {
@@ -171,7 +170,7 @@ impl FlashTier {
         }
     }
 
-    /// Reads blocks into memory; each is read once for all who want it.
+    /// Reads blocks from flash into memory. Concurrent requests for a block share one read.
     pub(crate) fn fetch(
         self: &Arc<Self>,
         flow: Flow,
@@ -199,7 +198,7 @@ impl FlashTier {
         self.flash.read_for(flow, reads, &ended);
     }
 
-    /// Takes room in memory for blocks of one write.
+    /// Reserves arena slots for blocks that have the same write id and age.
     fn reserve(
         self: &Arc<Self>,
         spec: &SpaceSpec,
@@ -237,7 +236,8 @@ impl FlashTier {
         }
     }
 
-    /// Prepares a read into an overflow buffer, or ends it as busy if there is none to be had.
+    /// Prepares a read into an overflow buffer. If none is available, the waiters are told that the
+    /// node is busy.
     fn read_into_overflow(self: &Arc<Self>, location: &Location) -> Option<ReadInto> {
         let Some(buffer) = self.overflow.allocate(location) else {
             tell_all(self.end_read(&name_of(location)), &|| Fetched::Busy);
@@ -267,22 +267,20 @@ impl FlashTier {
         true
     }
 
-    /// Ends a read; who waited for it.
+    /// Ends a read and returns its waiters.
     pub(crate) fn end_read(&self, name: &BlockName) -> Vec<Waiter> {
         self.coalescer.lock().end(name)
     }
 
-    /// Reads under way.
     pub(crate) fn reads_under_way(&self) -> usize {
         self.coalescer.lock().len()
     }
 
-    /// Blocks that were brought from flash since the start.
     pub(crate) fn hits(&self) -> u64 {
         self.hits.load(Ordering::Relaxed)
     }
 
-    /// A read has ended.
+    /// Handles a completed flash read.
     fn land(&self, end: ReadEnd) {
         let (location, result) = (end.location, end.result);
         let destination: Box<dyn Any> = end.buffer;
@@ -331,8 +329,8 @@ impl FlashTier {
             }
             return;
         }
-        // A block that left flash while it was read was deleted, or its group or space dropped:
-        // whoever drops blocks does so on flash first, then in memory.
+        // A block that left flash during the read was deleted, or its group or space was dropped.
+        // This check suffices because every delete updates flash before memory.
         if !self.flash.holds(name.0, &name.1, name.2) {
             return;
         }

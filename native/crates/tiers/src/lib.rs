@@ -1,9 +1,8 @@
-//! Blocks in memory, and on flash below it: one store.
+//! One store over memory and the flash below it.
 //!
-//! Puts are committed in memory and written to flash behind the answer; blocks that have left
-//! memory are read back into it, and from there they go to the wire. Nothing here waits for a disk:
-//! who wants a block from flash is told when it is there. Choices are in
-//! `docs/decisions/0019-tiers.md`.
+//! A cache put commits in memory, and is written to flash after the response. A block that has left
+//! memory is read back into it before it is sent. Requests never block on the disk: a callback
+//! delivers each block that comes from flash. `docs/decisions/0019-tiers.md` explains the design.
 #![warn(missing_docs)]
 
 mod arena_read;

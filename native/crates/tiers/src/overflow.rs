@@ -84,7 +84,7 @@ impl OverflowRead {
     }
 }
 
-// SAFETY: the buffer is heap memory that this value owns; moving the value moves no byte of it.
+// SAFETY: This value is the only owner of the heap buffer, which does not move with it.
 unsafe impl ReadBuffer for OverflowRead {
     fn as_mut_slice(&mut self) -> &mut [u8] {
         match &mut self.buffer {

@@ -9,16 +9,16 @@ use holdfast_flash::Location;
 use crate::Cold;
 use crate::fetch::{FetchDone, Waiter};
 
-/// Ids of blocks that were read that are remembered.
+/// The number of recently read ids that are remembered.
 const SEEN_IDS: usize = 1 << 18;
 
-/// A block by its space, its id and the put that wrote it: put again after a delete, it is another.
+/// A block's space, id and write id. A block that is deleted and put again has a different name.
 pub(crate) type BlockName = (u32, BlockId, u32);
 
-/// Reads under way and who waits for them: each block is read once for all who want it.
+/// The flash reads in progress, each with the requests that wait for it.
 pub(crate) struct ReadCoalescer {
     waiting: HashMap<BlockName, Vec<Waiter>>,
-    /// Blocks that were read recently, one a cell: a later one overwrites an earlier one.
+    /// A table of recently read blocks. Each id maps to one cell, which a later id overwrites.
     seen: Box<[u32]>,
 }
 
@@ -32,7 +32,7 @@ impl Default for ReadCoalescer {
 }
 
 impl ReadCoalescer {
-    /// Adds who wants a block; whether the block has to be read.
+    /// Adds a waiter for a block, and returns true if the caller must start the read.
     pub(crate) fn join(&mut self, cold: &Cold, done: &FetchDone) -> bool {
         let waiter = Waiter::new(cold.key, done);
         match self.waiting.entry(name_of(&cold.location)) {
@@ -47,22 +47,20 @@ impl ReadCoalescer {
         }
     }
 
-    /// Ends a read: who waited for it.
+    /// Ends a read and returns its waiters.
     pub(crate) fn end(&mut self, name: &BlockName) -> Vec<Waiter> {
         self.waiting.remove(name).unwrap_or_default()
     }
 
-    /// How many wait for a read.
     pub(crate) fn waiting(&self, name: &BlockName) -> usize {
         self.waiting.get(name).map_or(0, Vec::len)
     }
 
-    /// Reads under way.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether a block was read before, as far as is remembered; remembers it.
+    /// Records a read of a block, and returns whether the table remembers an earlier one.
     pub(crate) fn is_second(&mut self, name: &BlockName) -> bool {
         // Ids are hashes already.
         let (cell, tag) = name.1.split_at(8);

@@ -35,7 +35,8 @@ impl TieredStore {
         Ok(page.ok_or(AppendRefused::Unresponsive)?)
     }
 
-    /// As [`holdfast_flash::FlashStore::change_records`]; blocks that go leave memory, too.
+    /// Calls [`holdfast_flash::FlashStore::change_records`], and drops the deleted blocks from
+    /// memory too.
     pub fn change_records(
         &self,
         space: u32,
@@ -48,7 +49,8 @@ impl TieredStore {
             return vec![false; changes.len()];
         };
         let _order = tier.order.lock();
-        // Flash first: a read that ends now looks there before it commits to memory.
+        // Update flash first, because a finishing read checks flash before it commits its block to
+        // memory.
         let applied = (tier.flash).change_records(space, changes, tier.time(now), done);
         let gone = changes.iter().zip(&applied);
         let gone = gone.filter(|(change, applied)| **applied && change.to.content.is_none());

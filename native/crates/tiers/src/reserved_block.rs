@@ -8,24 +8,23 @@ use holdfast_wire::Stamp;
 
 use crate::flash_tier::FlashTier;
 
-/// What a block is known by until it has been written to flash.
+/// The description of a block that has yet to be written to flash.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PendingWrite {
     pub(crate) spec: SpaceSpec,
     pub(crate) key: PutKey,
     pub(crate) write_id: u32,
-    /// When it was written first.
+    /// The time at which the block was first written, on any node.
     pub(crate) born: Millis,
 }
 
-/// Room for one block in memory, invisible until it is committed; dropped uncommitted, it is given
-/// back.
+/// Reserved memory for one block. Readers see it only after the commit. Dropping it uncommitted
+/// frees it.
 pub struct ReservedBlock {
     pub(crate) slot: WriteSlot,
     pub(crate) name: PendingWrite,
-    /// The flash that the block is written to behind the answer.
+    /// The flash tier to which the block is written back after its commit.
     pub(crate) tier: Option<Arc<FlashTier>>,
-    /// The stamp of a durable block.
     pub(crate) stamp: Stamp,
     /// Whether a durable block is a copy that repair makes, and not a caller's put.
     pub(crate) is_repair: bool,
@@ -42,7 +41,7 @@ impl ReservedBlock {
         }
     }
 
-    /// The room; its bytes are unspecified until written.
+    /// Returns the memory for the block. Its contents are unspecified until the caller writes them.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         self.slot.as_mut_slice()
     }

@@ -7,14 +7,14 @@ use crate::flash_tier::FlashTier;
 pub struct TierStats {
     /// The flash store's own.
     pub flash: FlashStats,
-    /// Blocks that were asked for and brought from flash. What checks read is not among them.
+    /// Blocks served from flash to requests. Reads for verification are not counted.
     pub hits: u64,
-    /// Blocks that wait by name to be written.
+    /// Blocks whose ids wait in the write-back queue.
     pub write_back: u64,
     /// Memory that is held until it is written, bytes.
     pub write_back_bytes: u64,
-    /// Blocks that were committed in memory and never came to flash: evicted before their turn,
-    /// refused, or one too many that waited.
+    /// Committed blocks that never reached flash, because they were evicted first, were refused, or
+    /// overflowed the write-back queue.
     pub write_back_dropped: u64,
     /// Blocks that are being read.
     pub reads: u64,

@@ -17,19 +17,18 @@ use crate::flash_tier::FlashTier;
 use crate::reserved_block::{PendingWrite, ReservedBlock};
 use crate::{TierError, TierStats};
 
-/// Part of memory that may be held for what is being written to flash.
+/// Write-back may pin 1/N of the arena.
 const HELD_PART: u64 = 8;
-/// Most memory that may be held for it, bytes.
+/// The most bytes that write-back may pin, however large the arena is.
 const HELD_BYTES_MAX: u64 = 256 << 20;
-/// What is left to be written has so long when a store is dropped.
+/// The time that a dropped store has to finish its write-back.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
-/// Longest wait of callers that do wait, for reads through [`ChunkStore`].
+/// The deadline of a blocking read through [`ChunkStore`].
 const READ_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Blocks in memory and, if there is any, on flash below it. Shared by threads.
+/// A thread-safe block store over memory and, optionally, flash.
 ///
-/// What is on flash only is told as [`Cold`] and read by [`TieredStore::fetch`]; everything else is
-/// answered at once.
+/// A lookup returns a block that is only on flash as [`Cold`], and [`TieredStore::fetch`] reads it.
 pub struct TieredStore {
     memory: Arc<Engine>,
     tier: Option<Arc<FlashTier>>,
@@ -37,7 +36,7 @@ pub struct TieredStore {
 }
 
 impl TieredStore {
-    /// Memory alone.
+    /// Creates a store without flash.
     #[must_use]
     pub fn in_memory(memory: Engine) -> Self {
         Self {
@@ -47,11 +46,11 @@ impl TieredStore {
         }
     }
 
-    /// Memory over flash. `ahead_ms`: what the flash store's time is ahead of that which callers
-    /// pass in here.
+    /// Creates a store over memory and flash. `ahead_ms` is the flash store's time minus the
+    /// callers' time.
     ///
     /// # Errors
-    /// The kernel refuses a thread.
+    /// The write-back thread could not be started.
     pub fn over_flash(memory: Engine, flash: FlashStore, ahead_ms: u64) -> Result<Self, TierError> {
         let memory = Arc::new(memory);
         let held_max = (memory.arena_range().1 / HELD_PART).min(HELD_BYTES_MAX);
@@ -72,7 +71,7 @@ impl TieredStore {
         })
     }
 
-    /// The memory alone.
+    /// Returns the memory tier.
     #[must_use]
     pub fn memory(&self) -> &Engine {
         &self.memory
@@ -82,10 +81,10 @@ impl TieredStore {
         self.tier.as_ref()
     }
 
-    /// For each id whether it is stored. Takes no recency.
+    /// Reports for each id whether either tier stores it. This does not count as a use.
     ///
     /// # Panics
-    /// When `out` is not as long as `ids`.
+    /// Panics if `out` and `ids` differ in length.
     pub fn exists(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]) {
         self.memory.exists(space, ids, now, out);
         for cold in self.below(space, ids, now, false, |key| out[key]) {
@@ -104,8 +103,8 @@ impl TieredStore {
         }
     }
 
-    /// Replaces `out` by one entry per id, for those that are in memory; they stay where they are
-    /// while held. Returns those that are on flash only, for [`TieredStore::fetch`].
+    /// Replaces `out` with one entry per id, which holds the pinned block if it is in memory.
+    /// Returns the blocks that are only on flash, for [`TieredStore::fetch`].
     pub fn get(
         &self,
         space: u32,
@@ -147,7 +146,7 @@ impl TieredStore {
         self.below(space, ids, now, true, |key| out[key])
     }
 
-    /// Reads blocks from flash into memory, each once for all who want it.
+    /// Reads blocks from flash into memory. Concurrent requests for a block share one read.
     pub fn fetch(&self, cold: &[Cold], now: Millis, done: &FetchDone) {
         self.fetch_for(Flow::REPAIR, cold, now, done);
     }
@@ -159,8 +158,8 @@ impl TieredStore {
         }
     }
 
-    /// As [`TieredStore::get`], and waits for flash, at most `deadline`: what is not there then is
-    /// a miss. For background work and tools.
+    /// Works like [`TieredStore::get`], but waits up to `deadline` for blocks on flash. A late
+    /// block is a miss. Background work and tools use this.
     pub fn read(
         &self,
         space: u32,
@@ -190,7 +189,7 @@ impl TieredStore {
         }
     }
 
-    /// What of the ids that are not `here` lies on flash.
+    /// Looks up on flash the ids for which `here` is false.
     fn below(
         &self,
         space: u32,
@@ -206,7 +205,7 @@ impl TieredStore {
             .filter(|&key| !here(key as usize))
             .collect();
         if touch && missing.len() < ids.len() {
-            // Flash keeps what is in use, also while memory alone serves it.
+            // Tell flash about hits in memory, so that it does not evict blocks that are in use.
             tier.flash.note_use(space, ids);
         }
         if missing.is_empty() {
@@ -255,7 +254,7 @@ impl TieredStore {
         });
     }
 
-    /// Reserves memory for what is not on flash already.
+    /// Reserves memory for the blocks that are not already on flash.
     fn reserve_all(
         &self,
         spec: &SpaceSpec,
@@ -305,11 +304,11 @@ impl TieredStore {
         }));
     }
 
-    /// Commits blocks in memory; for each whether it is visible now (see [`Engine::commit_batch`]).
-    /// They are written to flash behind the answer.
+    /// Commits blocks in memory, queues them for write-back, and returns whether each is now
+    /// visible.
     ///
     /// # Panics
-    /// When a room is of another store.
+    /// Panics if a reservation belongs to another store.
     pub fn commit_batch(
         &self,
         reservations: impl IntoIterator<Item = (ReservedBlock, u32)>,
@@ -345,7 +344,7 @@ impl TieredStore {
         }
     }
 
-    /// Replaces `out` by what is known of each block. Takes no recency.
+    /// Replaces `out` with the attributes of each block. This does not count as a use.
     pub fn stat(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut Vec<Option<BlockStat>>) {
         self.memory.stat(space, ids, now, out);
         for cold in self.below(space, ids, now, false, |key| out[key].is_some()) {
@@ -375,21 +374,21 @@ impl TieredStore {
             .unwrap_or_else(|| self.memory.stats().evictions)
     }
 
-    /// Whether one more block of a space is sure to make another leave this node. Flash evicts
-    /// whole segments later on, which only [`TieredStore::evictions`] shows.
+    /// Returns whether one more block of this space is certain to evict another from this node.
+    /// Flash evicts whole segments later, which only [`TieredStore::evictions`] shows.
     #[must_use]
     pub fn would_evict(&self, spec: &SpaceSpec) -> bool {
         !self.memory.has_free_slot(spec) && self.flash_evictions().is_none()
     }
 
-    /// `None` without working flash that takes cache blocks.
+    /// Returns `None` unless the node has working flash that takes cache blocks.
     fn flash_evictions(&self) -> Option<u64> {
         let tier = self.tier.as_ref().filter(|tier| tier.takes_cache)?;
         let flash = tier.flash.stats();
         (!flash.failed && !flash.lost).then_some(flash.counters.evicted)
     }
 
-    /// Whether blocks of before the start were found on flash.
+    /// Whether flash held blocks when the store was opened.
     #[must_use]
     pub fn began_with_blocks(&self) -> bool {
         self.tier
@@ -397,15 +396,16 @@ impl TieredStore {
             .is_some_and(|tier| tier.began_with_blocks)
     }
 
-    /// Writes what waits to flash and closes it, so that all of it is found after a restart. False
-    /// when the disk does not let go of memory within the deadline. Memory serves on.
+    /// Flushes the write-back queue and closes the flash store. Returns false if the disk still has
+    /// operations in flight at the deadline. The memory tier keeps serving.
     pub fn close(&self, deadline: Duration) -> bool {
         let (Some(tier), Some(writer)) = (&self.tier, self.writer.lock().take()) else {
             return true;
         };
         let until = Instant::now() + deadline;
         tier.write_back.finish(until);
-        // It waits for nothing but the queue; one that panicked has said so.
+        // The thread waits only on the queue, which has stopped. A panic in it has already been
+        // printed.
         let _ = writer.join();
         let rest = until.saturating_duration_since(Instant::now());
         tier.flash.close_within(rest)

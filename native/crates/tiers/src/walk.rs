@@ -7,16 +7,15 @@ use holdfast_flash::Verified;
 
 use crate::TieredStore;
 
-/// Where the parts of a walk begin: a cursor's two highest bits say which part it is in.
+/// The two highest bits of a cursor hold the phase of the walk.
 const PART: u64 = 1 << 62;
-/// Bits of a place on flash that are a record's number; those above are the process's.
+/// The low bits of a flash cursor hold a record's number, and the bits above identify the process.
 const RECORD_BITS: u32 = 32;
 
 impl TieredStore {
-    /// Appends up to `limit` live blocks of wanted groups, from `cursor` (0 to begin). Returns the
-    /// next cursor, 0 at the end; see [`holdfast_engine::Engine::list`]. What is in both tiers is
-    /// told twice: a block may leave either while the walk goes on. A cursor of before a restart is
-    /// as good as any.
+    /// Appends up to `limit` live blocks of wanted groups, like [`holdfast_engine::Engine::list`].
+    /// A block in both tiers is listed twice, because it may leave either during the walk. Cursors
+    /// survive a restart.
     pub fn list(
         &self,
         cursor: u64,
@@ -35,7 +34,8 @@ impl TieredStore {
             let next = self.memory().list(at, limit, group_count, wanted, now, out);
             return if next == 0 { PART } else { next };
         }
-        // Another process has numbered the records again: its walk begins again here.
+        // A restart renumbers the records, so a cursor from another process restarts the walk over
+        // flash.
         let is_own = at >> RECORD_BITS == tier.process;
         let from = if is_own { at as u32 } else { 0 };
         let now = tier.time(now);
@@ -46,13 +46,11 @@ impl TieredStore {
         }
     }
 
-    /// Drops blocks whose space and group `keep` denies, looking at no more than `budget` blocks
-    /// from
-    /// `cursor` (0 to begin). Returns the next cursor, 0 at the end; see
+    /// Drops the blocks whose space and group `keep` rejects, like
     /// [`holdfast_engine::Engine::retain_groups`].
     ///
-    /// Memory is walked twice: at first so that nothing more of these groups goes to flash, and
-    /// when flash is done for what was read back meanwhile.
+    /// Memory is walked before flash, so that no more of these blocks are written back, and again
+    /// after flash, for the blocks that were read back in between.
     pub fn retain_groups(
         &self,
         cursor: u64,

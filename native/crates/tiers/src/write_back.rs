@@ -9,10 +9,10 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::reserved_block::PendingWrite;
 
-/// Names that may wait. The newest are written first: when puts outrun the disk, the blocks of the
-/// others are the first that memory lets go. Beyond this many the oldest are dropped.
+/// The most ids that may wait; beyond it the oldest are dropped. The newest are written first,
+/// because memory evicts the older blocks first when puts outrun the disk.
 const NAMES_MAX: usize = 1 << 20;
-/// Longest sleep without a look around.
+/// The longest time for which the write-back thread sleeps.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Blocks of one put that wait to be written.
@@ -29,7 +29,7 @@ impl Put {
     }
 }
 
-/// The queue, and how much of memory is held while it is written.
+/// The write-back queue, and its budget of pinned memory.
 pub(crate) struct WriteBackQueue {
     state: Mutex<State>,
     changed: Condvar,
@@ -41,7 +41,7 @@ pub(crate) struct WriteBackQueue {
 struct State {
     puts: VecDeque<Put>,
     names: usize,
-    /// Names that were taken and are being handed over.
+    /// The number of ids that have left the queue and are being passed to the flash store.
     submitting: usize,
     held_bytes: u64,
     dropped: u64,
@@ -57,7 +57,7 @@ impl WriteBackQueue {
         }
     }
 
-    /// Queues blocks that were committed; those of one put stand together.
+    /// Queues committed blocks, grouped by their put.
     pub(crate) fn push(&self, names: &[PendingWrite]) {
         let mut state = self.state.lock();
         if state.stopping {
@@ -91,8 +91,8 @@ impl WriteBackQueue {
         }
     }
 
-    /// Waits for blocks of one put and for memory that may be held for them: all of them, unless
-    /// that is more than may ever be held. `None` when the store is closed.
+    /// Waits until a put is queued and the budget can pin its blocks, and returns it. A put that
+    /// exceeds the whole budget is split. Returns `None` once the store is closed.
     pub(crate) fn next(&self) -> Option<Put> {
         let mut state = self.state.lock();
         state.submitting = 0;
@@ -146,7 +146,7 @@ impl WriteBackQueue {
         }
     }
 
-    /// Puts back what could not be written yet; it is the next.
+    /// Requeues blocks that flash could not take yet, as the next to be written.
     pub(crate) fn put_back(&self, put: Put) {
         let mut state = self.state.lock();
         if !state.stopping {
@@ -155,12 +155,11 @@ impl WriteBackQueue {
         }
     }
 
-    /// Counts blocks that are not written.
     pub(crate) fn count_dropped(&self, blocks: usize) {
         self.state.lock().dropped += blocks as u64;
     }
 
-    /// Sleeps until memory was let go or a moment has passed: the flash store takes no more now.
+    /// Sleeps until pinned memory is released or `timeout` passes.
     pub(crate) fn pause(&self, timeout: Duration) {
         let mut state = self.state.lock();
         if !state.stopping {
@@ -168,7 +167,8 @@ impl WriteBackQueue {
         }
     }
 
-    /// Waits until everything has been handed over, then takes no more and lets go of what waits.
+    /// Waits until the queue is empty or `until` passes, then stops the queue and drops what
+    /// remains.
     pub(crate) fn finish(&self, until: Instant) {
         let mut state = self.state.lock();
         while state.names + state.submitting > 0
@@ -182,7 +182,7 @@ impl WriteBackQueue {
         self.changed.notify_all();
     }
 
-    /// Names that wait, memory that is held, bytes, and blocks that were dropped.
+    /// Returns the queued ids, the pinned bytes and the number of dropped blocks.
     pub(crate) fn gauges(&self) -> (u64, u64, u64) {
         let state = self.state.lock();
         let names = state.names + state.submitting;
@@ -224,7 +224,7 @@ impl Drop for HeldCharge {
         state.held_bytes -= self.bytes;
         let (after, half) = (state.held_bytes, self.write_back.held_bytes_max / 2);
         drop(state);
-        // Not for each block: whoever waits wants room for a whole put.
+        // Wake the writer only at these two thresholds, because it needs room for a whole put.
         if after == 0 || (before > half && after <= half) {
             self.write_back.changed.notify_all();
         }

@@ -1,4 +1,4 @@
-//! Snapshots and the window they allow to shrink.
+//! Raft snapshots, and compaction of the in-memory log behind them.
 
 use raft::SnapshotStatus;
 use raft::eraftpb::Snapshot;
@@ -6,16 +6,16 @@ use raft::eraftpb::Snapshot;
 use super::Core;
 use crate::{Compaction, CoreError};
 
-/// Longest snapshot descriptor. The state machine's copy itself travels on the host's own stream;
-/// the descriptor only says where to fetch it.
+/// The size limit of a snapshot descriptor. The descriptor only says where to fetch the copy of the
+/// state machine, which the host transfers on a stream of its own.
 pub const SNAPSHOT_DESCRIPTOR_BYTES_MAX: usize = 64 << 10;
 
 impl Core {
-    /// What became of a snapshot message. Until it is reported, or the member is heard to have it,
-    /// nothing else is sent to that member.
+    /// Reports whether a snapshot reached a member. Raft sends that member nothing else until this
+    /// call, or until the member acknowledges the snapshot.
     ///
     /// # Errors
-    /// [`CoreError::OutOfOrder`], [`CoreError::Stopped`].
+    /// Returns [`CoreError::OutOfOrder`] or [`CoreError::Stopped`].
     pub fn report_snapshot(&mut self, member_id: u64, arrived: bool) -> Result<(), CoreError> {
         let status = if arrived {
             SnapshotStatus::Finish
@@ -28,13 +28,12 @@ impl Core {
         })
     }
 
-    /// Offers a snapshot of the state machine as of `index`, from the compaction point up to the
-    /// applied index. `data` is a small descriptor of where to fetch the copy. It replaces the one
-    /// offered before.
+    /// Offers a snapshot of the state machine at `index`, in place of any earlier one. `index` must
+    /// lie between the compaction point and the applied index. `data` says where to fetch the copy.
     ///
     /// # Errors
-    /// [`CoreError::OutOfOrder`] outside that range, [`CoreError::EntryTooLarge`] beyond
-    /// [`SNAPSHOT_DESCRIPTOR_BYTES_MAX`]; [`CoreError::Stopped`].
+    /// Returns [`CoreError::OutOfOrder`] for any other index, [`CoreError::EntryTooLarge`] if
+    /// `data` exceeds [`SNAPSHOT_DESCRIPTOR_BYTES_MAX`], or [`CoreError::Stopped`].
     pub fn provide_snapshot(&mut self, index: u64, data: Vec<u8>) -> Result<(), CoreError> {
         if data.len() > SNAPSHOT_DESCRIPTOR_BYTES_MAX {
             return Err(CoreError::EntryTooLarge {
@@ -65,10 +64,11 @@ impl Core {
         })
     }
 
-    /// Takes the offered snapshot back, because its copy is gone; members that lag ask anew.
+    /// Withdraws the offered snapshot because its copy is gone. A lagging member then causes a new
+    /// request.
     ///
     /// # Errors
-    /// [`CoreError::OutOfOrder`], [`CoreError::Stopped`].
+    /// Returns [`CoreError::OutOfOrder`] or [`CoreError::Stopped`].
     pub fn withdraw_snapshot(&mut self) -> Result<(), CoreError> {
         self.input(|core| {
             core.node.mut_store().withdraw();
@@ -76,11 +76,13 @@ impl Core {
         })
     }
 
-    /// Forgets entries up to and including `index`, behind which the state machine must be synced.
-    /// Members that still need them get a snapshot. An index compacted before changes nothing.
+    /// Discards the entries up to and including `index`. The state machine must be synced up to
+    /// that index. Members that still need the entries get a snapshot. Repeating a compaction
+    /// changes nothing.
     ///
     /// # Errors
-    /// [`CoreError::OutOfOrder`] beyond the applied index; [`CoreError::Stopped`].
+    /// Returns [`CoreError::OutOfOrder`] if `index` has not been applied, or
+    /// [`CoreError::Stopped`].
     pub fn compact(&mut self, index: u64) -> Result<Compaction, CoreError> {
         self.input(|core| {
             if index > core.applied() {

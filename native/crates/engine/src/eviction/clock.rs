@@ -1,28 +1,28 @@
-/// Ticks of a residence time, at most. A block's metadata tells apart this many ages before
+/// The most ticks in one residence time, and so the number of ages that a block can have before
 /// eviction.
 const TICKS_PER_RESIDENCE: u64 = 4096;
 /// Ticks between two marks.
 const TICKS_PER_MARK: u32 = 64;
-/// Marks kept: two residence times.
+/// The number of marks that the clock keeps, which covers two residence times.
 const MARKS: usize = 128;
 
-/// Logical time of one class: it advances by insertions, so a trace replayed at a hundred times
-/// its speed ages blocks as the original did.
+/// The logical clock of one class. It advances with insertions, so blocks age alike at any request
+/// rate. A residence time is the time in which as many blocks are inserted as the class holds.
 ///
-/// The tick stands still within a batch: blocks of one request are of one age.
+/// The tick does not change within a batch, so the blocks of one request have the same age.
 #[derive(Debug)]
 pub struct Clock {
     inserts: u64,
     inserts_per_tick: u64,
     blocks: u64,
     tick: u32,
-    /// Engine time (bytes inserted anywhere) at which each mark passed; for ages between classes.
+    /// The engine time (bytes inserted in all classes) at each mark, used to compare ages across
+    /// classes.
     marks: [u64; MARKS],
     marked: u32,
 }
 
 impl Clock {
-    /// A clock that begins at this engine time.
     pub(crate) fn new(engine_time: u64) -> Self {
         Self {
             inserts: 0,
@@ -34,18 +34,18 @@ impl Clock {
         }
     }
 
-    /// The class has another number of slots now.
+    /// Adapts the length of a tick to the class's new number of slots.
     pub(crate) fn resize(&mut self, slots: u64) {
         let per_tick = slots
             .div_ceil(TICKS_PER_RESIDENCE)
             .max(1)
             .next_power_of_two();
-        // Ticks stay continuous: only their length from now on changes.
+        // The current tick keeps its number; only later ticks have the new length.
         self.inserts = u64::from(self.tick) * per_tick + self.inserts % self.inserts_per_tick;
         self.inserts_per_tick = per_tick;
     }
 
-    /// Latches the tick for the batch that begins, and the blocks that the class holds now.
+    /// Fixes the tick and the class's block count for the batch that begins.
     pub(crate) fn begin_batch(&mut self, engine_time: u64, blocks: u64) {
         self.blocks = blocks;
         self.tick = (self.inserts / self.inserts_per_tick) as u32;
@@ -59,7 +59,6 @@ impl Clock {
         }
     }
 
-    /// One block was inserted.
     pub(crate) fn inserted(&mut self) {
         self.inserts += 1;
     }
@@ -70,12 +69,13 @@ impl Clock {
         self.tick
     }
 
-    /// Ticks in which as many blocks are written as the class holds.
+    /// Returns the number of ticks in one residence time.
     pub fn residence_ticks(&self) -> u32 {
         (self.blocks / self.inserts_per_tick).max(1) as u32
     }
 
-    /// Engine time at the touch of a block of this age; the oldest mark when it is older.
+    /// Converts an age to the engine time of the last use. Ages beyond the oldest mark map to that
+    /// mark.
     pub(crate) fn engine_time_of_age(&self, age_ticks: u32) -> u64 {
         let back = (age_ticks / TICKS_PER_MARK).min(MARKS as u32 - 1);
         self.marks[self.marked.wrapping_sub(back) as usize % MARKS]

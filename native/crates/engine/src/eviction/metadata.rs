@@ -1,6 +1,5 @@
 //! The 32 bits of eviction metadata that are stored with each block.
 
-/// Bits of the tick of the last touch.
 const TICK_BITS: u32 = 20;
 const TICK_MASK: u32 = (1 << TICK_BITS) - 1;
 const TOUCHES_SHIFT: u32 = TICK_BITS;
@@ -8,25 +7,26 @@ const CLASS_SHIFT: u32 = TICK_BITS + 4;
 const KIND_SHIFT: u32 = TICK_BITS + 8;
 const KIND_MASK: u32 = 3 << KIND_SHIFT;
 
-/// Most touches that are counted.
 pub(crate) const TOUCHES_MAX: u32 = 15;
 
-/// How a block stands in the put that wrote it.
+/// Whether a block was the deepest of its put, that is, the one with the largest position in the
+/// prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum BlockKind {
-    /// Others of its put are deeper, or it was used since.
+    /// The block was not the deepest of its put, or it has been used since.
     Ordinary = 0,
-    /// The deepest of its put, and not used since.
+    /// The block was the deepest of its put and has not been used since.
     Deepest = 1 << KIND_SHIFT,
-    /// The same, of the sample that is treated as ordinary, to see what becomes of it.
+    /// A deepest block that is ranked as an ordinary one, to measure how often deepest blocks are
+    /// reused.
     DeepestSample = 2 << KIND_SHIFT,
 }
 
-/// What is remembered of a block between touches, 32 bits.
+/// The 32 bits that the eviction policy stores with each block.
 ///
-/// Bits 0-19: tick of the last touch, modulo 2^20; 20-23: touches, at most 15; 24-27: class of
-/// the position; 28-29: [`BlockKind`].
+/// Bits 0-19 hold the tick of the last use modulo 2^20, bits 20-23 the use count, bits 24-27 the
+/// class of the position, and bits 28-29 the [`BlockKind`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(transparent)]
 pub struct EvictionMetadata(u32);
@@ -43,8 +43,8 @@ impl EvictionMetadata {
         )
     }
 
-    /// The same block touched at `tick`; `counted` unless the touch belongs to the one before.
-    /// A block that is used again is no longer taken for a last one that never is.
+    /// Returns the metadata after a use at `tick`. `counted` is false if the use is part of the
+    /// previous one. A counted use makes a deepest block ordinary.
     pub fn touched(self, tick: u32, counted: bool) -> Self {
         let touches = (self.touches() + u32::from(counted)).min(TOUCHES_MAX);
         let mut kept = self.0 & !(TICK_MASK | TOUCHES_MAX << TOUCHES_SHIFT);
@@ -54,8 +54,8 @@ impl EvictionMetadata {
         Self(kept | tick & TICK_MASK | touches << TOUCHES_SHIFT)
     }
 
-    /// Ticks from the last touch to `tick`; negative when the touch was later. Right as long as
-    /// the two are less than 2^19 ticks apart (128 residence times).
+    /// Returns the ticks from the last use to `tick`, which are negative if the use came later. The
+    /// result is correct while the two are less than 2^19 ticks (128 residence times) apart.
     #[inline]
     pub fn age(self, tick: u32) -> i32 {
         (tick.wrapping_sub(self.0) << (32 - TICK_BITS)) as i32 >> (32 - TICK_BITS)
@@ -73,7 +73,7 @@ impl EvictionMetadata {
         (self.0 >> CLASS_SHIFT & 0xF) as u8
     }
 
-    /// How it stands in the put that wrote it.
+    /// Returns whether the block was the deepest of its put.
     #[inline]
     pub fn kind(self) -> BlockKind {
         match (self.0 & KIND_MASK) >> KIND_SHIFT {
@@ -84,14 +84,13 @@ impl EvictionMetadata {
     }
 }
 
-/// First position of each class: two classes an octave.
+/// The first position of each class. There are two classes for each doubling of the position.
 const CLASS_STARTS: [u32; 16] = [0, 1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64, 96, 128, 192];
 
 fn class_of_position(position: u32) -> u8 {
     (CLASS_STARTS.partition_point(|&start| start <= position) - 1) as u8
 }
 
-/// Smallest position of a class.
 pub(crate) fn position_of_class(class: u8) -> u32 {
     CLASS_STARTS[usize::from(class & 0xF)]
 }

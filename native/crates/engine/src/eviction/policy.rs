@@ -2,24 +2,25 @@ use super::{BlockKind, Clock, EvictionMetadata};
 
 /// Bits by which a rank is shifted to leave room for the depth.
 const DEPTH_BITS: u32 = 4;
-/// Keeps ranks of young and well-reputed blocks above zero.
+/// The offset that keeps the ranks of young and often-used blocks positive.
 const RANK_ZERO: i32 = 1 << 26;
 
-/// The rule by which metadata are ranked for one round, frozen so that ranks of the round compare.
+/// The parameters that rank blocks. They are fixed for one round of victims, so that its ranks are
+/// comparable.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Ranking {
     /// Ages are counted to this tick.
     pub tick: u32,
-    /// Ticks by which a block of so many touches counts as younger.
+    /// The ticks subtracted from a block's age, indexed by its use count.
     pub credit_ticks: [i32; 16],
-    /// Ticks by which the deepest block of a put counts as older.
+    /// The ticks added to the age of the deepest block of a put.
     pub deepest_debit_ticks: i32,
-    /// Ticks by which each step of priority counts as younger.
+    /// The ticks subtracted from a block's age for each step of its space's priority.
     pub priority_ticks: i32,
 }
 
 impl Ranking {
-    /// Rank of a block: the higher, the sooner it goes; among equals the deepest first.
+    /// Returns a block's rank. The highest rank is evicted first, and the deeper block loses a tie.
     #[inline]
     pub fn rank(&self, metadata: EvictionMetadata, priority: u8) -> u32 {
         let mut age = metadata.age(self.tick) - self.credit_ticks[metadata.touches() as usize];
@@ -32,7 +33,7 @@ impl Ranking {
     }
 }
 
-/// What is known of a block that is written.
+/// The attributes of a new block that the policy sees.
 #[derive(Debug, Clone, Copy)]
 pub struct Admission {
     /// Hash of its id.

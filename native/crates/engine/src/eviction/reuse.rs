@@ -2,34 +2,35 @@ use super::ghost::Ghost;
 use super::metadata::TOUCHES_MAX;
 use super::{Admission, BlockKind, Clock, EvictionMetadata, EvictionPolicy, Ranking};
 
-/// Share recently returns below which recency alone decides.
+/// The share of late returns up to which there is no reuse credit, so that recency alone decides.
 const RETURNS_FREE: f64 = 0.035;
-/// Growth of the reuse credit with the share recently returns.
+/// The reuse credit, in residence times, is this factor times the share of late returns above
+/// `RETURNS_FREE`.
 const CREDIT_PER_RETURN: f64 = 12.0;
-/// Largest credit for each doubling of the touches, residence times.
+/// The largest credit for each doubling of the use count, in residence times.
 const CREDIT_MAX: f64 = 0.65;
-/// Touches closer together than this part of a residence time count once.
+/// Two uses count as one if they are less than 1/N of a residence time apart.
 const SAME_USE_PARTS: u32 = 64;
-/// Ends of deepest blocks seen before their fate is judged.
+/// The policy observes this many sampled deepest blocks before it may penalize deepest blocks.
 const ENDS_MIN: f64 = 48.0;
-/// Deepest blocks are debited when reused less than this part as often as others.
+/// Deepest blocks are penalized if their reuse rate is below this fraction of that of other blocks.
 const DEEPEST_REUSE_PART: f64 = 0.2;
-/// One deepest block in so many is treated as ordinary, so that the debit is judged by blocks
-/// that do not suffer it.
+/// One in N deepest blocks is exempt from the penalty, so that the penalty does not bias the
+/// measured reuse.
 const SAMPLE_PARTS: u64 = 8;
 
-/// Recency, with a credit for reuse that fades as room grows.
+/// Evicts by recency, with a credit for reuse that shrinks when the cache has enough room.
 ///
-/// A block that was used n times counts as younger by credit x residence time x log2(n). The
-/// credit follows the share of *late returns*: of all uses, how many came to a block that was
-/// evicted shortly before (a regret), or that is here only because of its credit (a rescue: older
-/// than a residence time). When space is short that share is high and reuse tells best who comes
-/// back; with room enough there are none and recency is hard to beat. Evicted blocks keep their
-/// count in a [`Ghost`], so that a conversation with long pauses is known again.
+/// A block that was used n times counts as younger by credit x residence time x log2(n). The credit
+/// grows with the share of uses that are *late returns*. A late return is a use of a block that was
+/// just evicted (a regret), or of a block that only its credit has kept for more than a residence
+/// time (a rescue). In a tight cache that share is high, and reuse predicts best which blocks come
+/// back. In a roomy cache it is near zero, and recency does better. A [`Ghost`] keeps the use
+/// counts of evicted blocks, so a conversation with long pauses is recognized.
 ///
-/// The deepest block of a put is special where the caller stores partly filled last blocks: those
-/// never come again. Whether they do is measured on a sample of them, and only when they do not do
-/// the others go first.
+/// Some callers store a partly filled last block, which they never request again. The policy
+/// measures reuse on a sample of each put's deepest block, and evicts such blocks first if they are
+/// rarely reused.
 #[derive(Debug, Default)]
 pub(crate) struct ReusePolicy {
     ghost: Ghost,
@@ -38,12 +39,13 @@ pub(crate) struct ReusePolicy {
     uses: f64,
     regrets: f64,
     rescues: f64,
-    /// What became of blocks used once: the sample of deepest ones, and the ordinary ones.
+    /// The outcomes of blocks that were used once, for the sampled deepest blocks and for ordinary
+    /// blocks.
     sample: ReuseCounts,
     ordinary: ReuseCounts,
 }
 
-/// How blocks of one kind ended their first life: used again, or evicted before.
+/// How many blocks of one kind were used a second time, and how many were evicted before that.
 #[derive(Debug, Default)]
 struct ReuseCounts {
     reused: f64,
@@ -66,7 +68,7 @@ impl ReuseCounts {
 }
 
 impl ReusePolicy {
-    /// Credit for each doubling of the touches, residence times.
+    /// Returns the credit for each doubling of the use count, in residence times.
     fn credit(&self) -> f64 {
         let returns = self.regrets + self.rescues;
         let share = returns / (self.uses + self.regrets).max(1.0);
@@ -78,7 +80,7 @@ impl ReusePolicy {
             && self.sample.share_reused() < DEEPEST_REUSE_PART * self.ordinary.share_reused()
     }
 
-    /// Old observations weigh half as much every residence time.
+    /// Halves the weight of past observations once per residence time.
     fn fade(&mut self) {
         self.inserts += 1;
         if self.inserts >= self.slots.max(ENDS_MIN as u64) {
@@ -91,7 +93,8 @@ impl ReusePolicy {
         }
     }
 
-    /// Where the end of a block's first life is counted; nowhere for those that are debited.
+    /// Returns the counters for a block's first outcome, or `None` if the block is penalized or was
+    /// reused.
     fn reuse_counts(&mut self, metadata: EvictionMetadata) -> Option<&mut ReuseCounts> {
         match metadata.kind() {
             _ if metadata.touches() > 1 => None,
@@ -147,7 +150,8 @@ impl EvictionPolicy for ReusePolicy {
 
     fn evicted(&mut self, hash: u64, metadata: EvictionMetadata) {
         if self.ghost.is_empty() {
-            // Only a class that evicts pays for the memory of evictions.
+            // The table is allocated at the first eviction, so a class that never evicts does not
+            // pay for it.
             self.ghost.resize(self.slots);
         }
         self.ghost.insert(hash, metadata.touches());

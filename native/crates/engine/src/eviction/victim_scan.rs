@@ -5,10 +5,11 @@ use crate::record::Slot;
 
 /// Slots of the first round after a class has filled up.
 const WINDOW_FIRST: u64 = 8192;
-/// Consecutive slots looked at in one place: four cache lines of records.
+/// The number of adjacent slots that the scan examines together. Their records fill four cache
+/// lines.
 pub(crate) const CHUNK_SLOTS: u32 = 8;
 
-/// How a round of victims sees the slots of its class.
+/// The view that the victim scan has of a class's slots.
 pub(crate) trait SlotRanks {
     /// Groups of [`CHUNK_SLOTS`] neighbouring slots, in all.
     fn chunks(&self) -> u64;
@@ -16,28 +17,28 @@ pub(crate) trait SlotRanks {
     fn rank_chunk(&self, chunk: u64, ranking: &Ranking, found: impl FnMut(Slot, u32));
     /// Rank of one slot; `None` when it may not be evicted now.
     fn rank(&self, slot: Slot, ranking: &Ranking) -> Option<u32>;
-    /// Tells that `rank_chunk(chunk)` comes soon.
+    /// Prefetches the records that `rank_chunk(chunk)` will read.
     fn prefetch_chunk(&self, chunk: u64);
 }
 
-/// Finds the slots that rank worst, at a constant cost for each, without a list of all.
+/// Finds the worst-ranked slots at a constant cost per victim, without a sorted list of all slots.
 ///
-/// Victims are taken in rounds. While one round's victims are used up, worst first, the next
-/// window of slots is looked at, a little with each victim, and its worst 1/`scan_slots` are
-/// kept; when the victims run out the window is complete and its worst become the next victims.
-/// A class up to `window_slots_max` is one window, so each round is the true bottom of the class.
-/// Chunks are visited in a scattered order, so a part of a larger class is a fair sample of it.
+/// Victims are chosen in rounds. Each time a victim of the current round is taken, the scan
+/// examines a little more of the next window of slots, and keeps that window's worst
+/// 1/`scan_slots`. Those become the next round when the current one runs out. A class of up to
+/// `window_slots_max` slots is one window, so a round is its true worst part. The scan visits
+/// chunks in a scattered order, so a window of a larger class is a fair sample.
 #[derive(Debug)]
 pub(crate) struct VictimScan {
     scan_slots: u64,
     window_slots_max: u64,
-    /// Rank above slot number, ascending: the last is the next victim.
+    /// Keys of the form `rank << 32 | slot`, in ascending order. The last one is the next victim.
     victims: Vec<u64>,
     victims_ranking: Ranking,
     /// The worst of the window so far, unordered.
     worst: Vec<u64>,
     worst_ranking: Ranking,
-    /// Keys not above this are not among the worst of the window.
+    /// A key at or below this value cannot be among the worst of the window.
     floor: u64,
     window_slots: u64,
     seen_slots: u64,
@@ -127,7 +128,8 @@ impl VictimScan {
         self.pace_slots = if self.victims.is_empty() {
             self.window_slots
         } else {
-            // One victim was taken already; the window ends no later than the victims.
+            // One victim has been taken already. The pace completes the window before the victims
+            // run out.
             self.window_slots.div_ceil(self.victims.len() as u64 + 1)
         };
         self.worst_ranking = ranking;
@@ -150,7 +152,7 @@ impl VictimScan {
         }
     }
 
-    /// Makes the window's worst the next victims; false when there are none.
+    /// Makes the window's worst slots the next victims. Returns false if there are none.
     fn close_window(&mut self) -> bool {
         if !self.open {
             return false;
@@ -164,13 +166,13 @@ impl VictimScan {
         !self.victims.is_empty()
     }
 
-    /// Memory held beyond the value itself, bytes.
     pub(crate) fn heap_bytes(&self) -> u64 {
         ((self.victims.capacity() + self.worst.capacity()) * size_of::<u64>()) as u64
     }
 }
 
-/// A step that visits all of `count` places before it repeats, far from its neighbours.
+/// Returns a large step that is coprime with `count`, so that it visits every index before it
+/// repeats.
 fn scatter_step(count: u64) -> u64 {
     let mut step = (count as f64 * 0.618) as u64;
     while gcd(step.max(1), count) != 1 {

@@ -12,7 +12,8 @@ use super::spaces::Spaces;
 pub(crate) const SLOT_ALIGN: u64 = 64;
 /// Unit in which disks read and write, bytes.
 const PAGE_BYTES: u64 = 4096;
-/// Smallest block whose slot is whole pages, bytes: rounding up costs it a 16th at most.
+/// The smallest block whose slot is padded to whole pages. The padding then wastes at most a
+/// sixteenth.
 const PAGE_SLOT_BYTES_MIN: u64 = 64 << 10;
 
 /// Bytes from one slot to the next for blocks of a size.
@@ -33,15 +34,16 @@ pub(crate) struct Class {
     pub(crate) slot_bytes: u64,
     /// Slots that each extent is cut into.
     pub(crate) extent_slots: u32,
-    /// Slots in use.
     pub(crate) used: u64,
-    /// Extents held, in no order; each knows its place here.
+    /// The class's extents, unordered. Each extent stores its index in this list.
     pub(crate) extents: Vec<u32>,
-    /// Extents that may have room; each is listed once and knows its place here, too.
+    /// The extents that may have a free slot. Each is listed once and stores its index in this
+    /// list.
     pub(crate) partial: Vec<u32>,
     pub(crate) clock: Clock,
     pub(crate) policy: Box<dyn EvictionPolicy>,
-    /// Evictions left until the class asks whether another should give up an extent.
+    /// The evictions that remain until the class next checks whether it should take an extent from
+    /// another.
     pub(crate) evictions_to_review: u32,
     victim_scan: VictimScan,
     turn: u64,
@@ -74,7 +76,6 @@ impl Class {
         }
     }
 
-    /// Takes in an extent that was attached to the class.
     pub(crate) fn add_extent(&mut self, number: u32, extents: &mut Extents) {
         extents.extent_mut(number).index = self.extents.len() as u32;
         self.extents.push(number);
@@ -82,7 +83,6 @@ impl Class {
         self.resized();
     }
 
-    /// Lets go of an extent.
     pub(crate) fn remove_extent(&mut self, number: u32, extents: &mut Extents) {
         self.unlist_partial(number, extents);
         let index = extents.extent(number).index;
@@ -93,7 +93,7 @@ impl Class {
         self.resized();
     }
 
-    /// Notes that an extent may have room: the next block goes there.
+    /// Lists an extent as having a free slot, so that the next block goes there.
     pub(crate) fn list_partial(&mut self, number: u32, extents: &mut Extents) {
         let extent = extents.extent_mut(number);
         if extent.partial_index.is_none() {
@@ -102,7 +102,7 @@ impl Class {
         }
     }
 
-    /// Has no more blocks go to an extent.
+    /// Stops placing blocks in an extent.
     pub(crate) fn unlist_partial(&mut self, number: u32, extents: &mut Extents) {
         let Some(index) = extents.extent_mut(number).partial_index.take() else {
             return;
@@ -113,7 +113,7 @@ impl Class {
         }
     }
 
-    /// Extents came or went.
+    /// Tells the clock and the policy the class's new number of slots.
     fn resized(&mut self) {
         let slots = self.extents.len() as u64 * u64::from(self.extent_slots);
         self.clock.resize(slots);
@@ -133,8 +133,8 @@ impl Class {
         self.victim_scan.next(&slots, &mut || policy.ranking(clock))
     }
 
-    /// Engine time of the oldest touch among a sample of blocks; `now` when the sample has none, 0
-    /// when the class has none: it gives first.
+    /// Returns the engine time of the oldest use among a sample of blocks, or `now` if the sample
+    /// is empty. A class without blocks returns 0, so that it is the first to give up an extent.
     pub(crate) fn oldest_touch(&mut self, extents: &Extents, now: u64) -> u64 {
         const SAMPLES: u64 = 64;
         if self.used == 0 {
@@ -155,7 +155,7 @@ impl Class {
         oldest.map_or(now, |age| self.clock.engine_time_of_age(age.max(0) as u32))
     }
 
-    /// The emptiest of a few extents that nothing holds.
+    /// Samples a few extents, and returns the emptiest one that has no reader, writer or pin.
     pub(crate) fn extent_to_give(&mut self, extents: &Extents) -> Option<u32> {
         const SAMPLES: usize = 16;
         let count = self.extents.len();
@@ -170,19 +170,16 @@ impl Class {
             .min_by_key(|&number| extents.extent(number).used)
     }
 
-    /// Metadata for a block that is written.
     pub(crate) fn admit(&mut self, admission: Admission) -> EvictionMetadata {
         self.clock.inserted();
         self.policy.admit(&self.clock, admission)
     }
 
-    /// The metadata of a block that is used.
     #[inline]
     pub(crate) fn touch(&mut self, metadata: EvictionMetadata) -> EvictionMetadata {
         self.policy.touch(&self.clock, metadata)
     }
 
-    /// Memory held, bytes.
     pub(crate) fn bytes(&self) -> u64 {
         let lists = (self.extents.capacity() + self.partial.capacity()) * size_of::<u32>();
         (size_of::<Self>() + lists) as u64
@@ -192,7 +189,6 @@ impl Class {
     }
 }
 
-/// The slots of one class as its victim scan sees them.
 struct ClassSlots<'a> {
     class: u32,
     list: &'a [u32],

@@ -1,5 +1,5 @@
-//! What the engine's lock guards: slots, index, classes, accounts. No payload byte is touched
-//! here, nothing waits.
+//! The state behind the engine's lock: slots, index, classes and accounts. This code never touches
+//! payload bytes and never blocks.
 
 mod class;
 mod pins;
@@ -38,7 +38,6 @@ pub(crate) use write::{KeyResult, Put, Step};
 /// Ids looked up together, so that their cache misses overlap.
 const LOOKUP_KEYS: usize = 64;
 
-/// Everything behind the lock.
 pub(crate) struct State {
     pub(crate) extents: Extents,
     hash: IdHash,
@@ -54,7 +53,8 @@ pub(crate) struct State {
     page_slots: bool,
     pin_bytes_max: u64,
     eviction: EvictionConfig,
-    /// Bytes inserted since the start: the time that ages of different classes share.
+    /// The bytes inserted in all classes since the start. This clock makes ages comparable across
+    /// classes.
     engine_time: u64,
     view_next: u32,
     swept: u64,
@@ -75,7 +75,6 @@ impl SlotHashes for RecordHashes<'_> {
 }
 
 impl State {
-    /// A state over these extents, none of them in use.
     pub(crate) fn new(config: &EngineConfig, list: Vec<Extent>) -> io::Result<Self> {
         let extents = Extents::new(list);
         let count = extents.len();
@@ -91,7 +90,7 @@ impl State {
             tenants: Tenants::default(),
             pins: Pins::default(),
             counters: Counters::default(),
-            // Given out from the end: the first extent first.
+            // Extents are popped from the end, so the first extent is used first.
             extents_free: (0..count).rev().collect(),
             extent_bytes: config.extent_bytes,
             page_slots: config.page_slots,
@@ -105,8 +104,8 @@ impl State {
         })
     }
 
-    /// Looks up at most [`LOOKUP_KEYS`] ids of one space, in whatever state; all cache misses of
-    /// a step are under way together.
+    /// Looks up at most [`LOOKUP_KEYS`] ids of one space, in any state, and overlaps their cache
+    /// misses.
     fn find_many(&self, space: SpaceHandle, ids: &[BlockId], found: &mut [Option<Slot>]) {
         debug_assert!(ids.len() <= LOOKUP_KEYS);
         let mut probes = [None; LOOKUP_KEYS];
@@ -133,8 +132,9 @@ impl State {
             .find(probe, |slot| self.extents.record(slot).is_block(id, space))
     }
 
-    /// Notes the time of a call. After a pause so long that births could be mistaken for later
-    /// ones, all blocks with a time to live are over: their spaces begin again.
+    /// Records the time of a call. After a pause so long that stored creation times could have
+    /// wrapped around, every block with a time to live has expired, and the spaces of such blocks
+    /// are reset.
     #[inline]
     pub(crate) fn note_time(&mut self, now: Millis) {
         if now.saturating_sub(self.noted) >= spaces::PAUSE_MS_MIN {
@@ -152,12 +152,11 @@ impl State {
         !space.dropped && !space.is_expired(record.birth, space.units(now))
     }
 
-    /// Class that a slot belongs to.
     fn class_of(&self, slot: Slot) -> u32 {
         self.extents.extent(self.extents.extent_of(slot)).class
     }
 
-    /// Renews what the policy remembers of a used block.
+    /// Records a use of a block with the eviction policy.
     fn touch(&mut self, slot: Slot) {
         let class = self.class_of(slot) as usize;
         let record = self.extents.record_mut(slot);
@@ -170,7 +169,7 @@ impl State {
         class.clock.begin_batch(self.engine_time, class.used);
     }
 
-    /// Makes a block unreachable and frees its slot, now or when its last holder lets go.
+    /// Makes a block unreachable. Its slot is freed now, or when its last holder releases it.
     fn unlink(&mut self, slot: Slot) {
         let record = *self.extents.record(slot);
         self.table.remove(self.hash.of(&record.id), slot);
@@ -208,7 +207,7 @@ impl State {
         self.tenants.account(class.tenant).used_bytes -= class.slot_bytes;
     }
 
-    /// Gives an extent back if nothing is left in it.
+    /// Returns an extent to the free list if it has no slot in use.
     fn release_if_empty(&mut self, number: u32) {
         let extent = self.extents.extent(number);
         if extent.class == NO_CLASS || extent.used > 0 {
@@ -221,14 +220,13 @@ impl State {
         self.extents_free.push(number);
     }
 
-    /// Drops a block on request or because its time is over, and its extent with the last one.
+    /// Drops a deleted or expired block, and frees its extent if that becomes empty.
     fn discard(&mut self, slot: Slot) {
         let number = self.extents.extent_of(slot);
         self.unlink(slot);
         self.release_if_empty(number);
     }
 
-    /// Evicts a block.
     fn evict(&mut self, slot: Slot) {
         let record = *self.extents.record(slot);
         if self.spaces.get(record.space()).dropped {
@@ -238,7 +236,7 @@ impl State {
             let class = self.class_of(slot) as usize;
             self.classes[class].policy.evicted(hash, record.metadata);
             self.counters.evictions += 1;
-            // Readers' blocks are never evicted: what holds this one is a timed pin.
+            // A block with readers is never evicted, so a pinned victim has only a timed pin.
             self.counters.pins_ended += u64::from(record.state() == SlotState::Pinned);
         }
         self.unlink(slot);

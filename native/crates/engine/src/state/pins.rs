@@ -4,12 +4,10 @@ use crate::Millis;
 use crate::record::Slot;
 use holdfast_index::NumberMap;
 
-/// What holds one slot.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pin {
-    /// Reads in progress.
     pub(crate) readers: u32,
-    /// The block goes with its last reader, unless it is used again before.
+    /// The block is dropped with its last reader, unless it is used again before that.
     pub(crate) passing: bool,
     /// End of a timed hold; 0 for none.
     pub(crate) until: Millis,
@@ -21,7 +19,7 @@ impl Pin {
     }
 }
 
-/// What the end of a read leaves.
+/// The state of a slot after one reader has released it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Released {
     /// Other readers hold the slot.
@@ -30,11 +28,12 @@ pub(crate) enum Released {
     Pinned,
     /// Nothing holds it, and its block stays.
     Free,
-    /// Nothing holds it, and its block was only passing.
+    /// Nothing holds the slot, and its block was to be dropped with its last reader.
     Passed,
 }
 
-/// Slots held by readers or for a time. Few at a time, so they lie beside the records.
+/// The pins of readers and the timed pins. Few slots are pinned at once, so pins are not kept in
+/// the records.
 #[derive(Debug, Default)]
 pub(crate) struct Pins {
     by_slot: NumberMap<Slot, Pin>,
@@ -43,12 +42,11 @@ pub(crate) struct Pins {
 }
 
 impl Pins {
-    /// What holds a slot.
     pub(crate) fn get(&self, slot: Slot) -> Pin {
         self.by_slot.get(&slot).copied().unwrap_or_default()
     }
 
-    /// One more reader; returns the hold as it was.
+    /// Adds a reader and returns the previous pin.
     pub(crate) fn add_reader(&mut self, slot: Slot) -> Pin {
         let pin = self.by_slot.entry(slot).or_default();
         let before = *pin;
@@ -57,19 +55,18 @@ impl Pins {
         before
     }
 
-    /// The block of a held slot goes with its last reader.
+    /// Marks a pinned block to be dropped with its last reader.
     pub(crate) fn let_pass(&mut self, slot: Slot) {
         self.by_slot.entry(slot).or_default().passing = true;
     }
 
-    /// The block of a held slot stays.
+    /// Cancels [`Pins::let_pass`].
     pub(crate) fn keep(&mut self, slot: Slot) {
         if let Some(pin) = self.by_slot.get_mut(&slot) {
             pin.passing = false;
         }
     }
 
-    /// One reader less.
     pub(crate) fn remove_reader(&mut self, slot: Slot) -> Released {
         let pin = self
             .by_slot
@@ -86,7 +83,7 @@ impl Pins {
         }
     }
 
-    /// Sets the end of a timed hold, 0 for none; returns the hold as it was.
+    /// Sets the end of a timed pin, or removes it with 0, and returns the previous pin.
     pub(crate) fn set_until(&mut self, slot: Slot, until: Millis) -> Pin {
         let pin = self.by_slot.entry(slot).or_default();
         let before = *pin;
@@ -115,12 +112,10 @@ impl Pins {
         (until <= now).then_some(slot)
     }
 
-    /// Reads in progress, over all slots.
     pub(crate) fn readers(&self) -> u64 {
         self.readers
     }
 
-    /// Memory held, bytes.
     pub(crate) fn heap_bytes(&self) -> u64 {
         (self.by_slot.capacity() * (size_of::<Pin>() + 8) + self.timed.len() * 24) as u64
     }

@@ -11,10 +11,10 @@ use crate::record::Slot;
 const DRAIN_SLOTS: u32 = 1024;
 /// Blocks evicted for one key while a tenant is above its limit.
 const LIMIT_EVICTIONS_MAX: u32 = 1024;
-/// Free extents looked through for one that needs no clearing.
+/// The number of free extents that are searched for one that needs no clearing.
 const FREE_LOOK_MAX: usize = 64;
-/// `bytes_of` of an extent whose memory file could not be replaced: nobody's, so that it is
-/// cleared before its next use.
+/// The `bytes_of` of an extent whose memory file could not be replaced. It matches no tenant, so
+/// the extent is cleared before its next use.
 const UNCLEARED: u64 = NO_TENANT - 1;
 
 /// An extent that must be cleared of another tenant's bytes before its class may use it.
@@ -22,12 +22,12 @@ const UNCLEARED: u64 = NO_TENANT - 1;
 pub(crate) struct ExtentMove {
     /// The extent; nobody uses it until the move is finished.
     pub(crate) extent: u32,
-    /// Whether clients may see its memory file, so that it must be replaced, not overwritten.
+    /// Whether clients may have mapped the memory file. If so, the file must be replaced instead of
+    /// zeroed.
     pub(crate) replace: bool,
     class: u32,
 }
 
-/// Where a new block can go.
 pub(super) enum Placed {
     Slot(Slot),
     Busy,
@@ -78,7 +78,8 @@ impl State {
         Placed::Busy
     }
 
-    /// Goes on to empty another class's extent for this one; `None` when it cannot be had.
+    /// Continues to empty another class's extent for this class. Returns `None` if the extent is
+    /// unavailable.
     fn take_over(&mut self, extent: u32, class: u32, put: &mut Put<'_>) -> Option<Placed> {
         put.draining = Some((extent, self.extents.extent(extent).class));
         match self.drain(extent, class) {
@@ -86,7 +87,7 @@ impl State {
             Drained::Empty => {
                 put.draining = None;
                 let placed = self.place_in_free_extent(class, put)?;
-                // One that must be cleared first counts when it is.
+                // An extent that must be cleared first is counted in `finish_move`.
                 self.counters.extents_moved += u64::from(matches!(placed, Placed::Slot(_)));
                 Some(placed)
             }
@@ -97,8 +98,9 @@ impl State {
         }
     }
 
-    /// Makes room below the tenant's limit; a verdict when that cannot be. Extents that this
-    /// empties are given back, except the one that the new block goes to.
+    /// Evicts until one more block fits the tenant's quota, or returns the put's result if that is
+    /// impossible. Extents that become empty are freed, except the one that will take the new
+    /// block.
     fn obey_limit(&mut self, class: u32, put: &mut Put<'_>) -> Option<Placed> {
         let mut emptied = Vec::new();
         let verdict = self.evict_to_limit(class, put, &mut emptied);
@@ -148,7 +150,6 @@ impl State {
         Some(Placed::Busy)
     }
 
-    /// A free slot of the class's extents.
     fn take_slot(&mut self, class: u32) -> Option<Slot> {
         let number = self.partial_extent(class)?;
         let place = self.extents.extent_mut(number).take()?;
@@ -168,7 +169,8 @@ impl State {
         None
     }
 
-    /// A slot of a free extent, which then belongs to the class.
+    /// Assigns a free extent to the class and takes a slot in it, or asks the caller to clear one
+    /// first.
     fn place_in_free_extent(&mut self, class: u32, put: &Put<'_>) -> Option<Placed> {
         let tenant = self.classes[class as usize].tenant;
         let look = self
@@ -209,8 +211,8 @@ impl State {
         self.tenants.account(class.tenant).extents += 1;
     }
 
-    /// Hands over a cleared extent, with its new memory file if it was replaced. An extent that
-    /// could not be cleared stays free and is cleared before its next use; false then.
+    /// Assigns a cleared extent to its class, with its new memory file if it has one. Returns false
+    /// if clearing failed. The extent then stays free, and is cleared before its next use.
     #[must_use]
     pub(crate) fn finish_move(&mut self, moved: &ExtentMove, cleared: Cleared) -> bool {
         let extent = self.extents.extent_mut(moved.extent);
@@ -234,7 +236,7 @@ impl State {
         true
     }
 
-    /// Evicts one block of the class, if one may be; the slot that is free now.
+    /// Evicts one block of the class, if any can be evicted, and returns the freed slot.
     fn evict_from(&mut self, class: u32) -> Option<Slot> {
         let class = &mut self.classes[class as usize];
         class.evictions_to_review = class.evictions_to_review.saturating_sub(1);
@@ -243,9 +245,8 @@ impl State {
         Some(slot)
     }
 
-    /// Evicts one block of the tenant, if one may be, from the class whose blocks were not used for
-    /// longest. A class that has nothing to evict is not asked again until the put takes the lock
-    /// again.
+    /// Evicts one block of the tenant from its least recently used class. A class with nothing to
+    /// evict is skipped until the put next takes the lock.
     fn evict_from_stalest(&mut self, tenant: u32, put: &mut Put<'_>) -> Option<Slot> {
         let sources = put
             .sources
@@ -260,8 +261,8 @@ impl State {
         None
     }
 
-    /// Evicts some of an extent's blocks so that it can move to the class `taker`. Timed pins keep
-    /// it from classes of their own tenant only.
+    /// Evicts some of an extent's blocks so that the extent can move to the class `taker`. Timed
+    /// pins prevent this only if `taker` belongs to the same tenant.
     fn drain(&mut self, number: u32, taker: u32) -> Drained {
         let extent = self.extents.extent_mut(number);
         let class = extent.class as usize;
@@ -286,14 +287,14 @@ impl State {
         Drained::Empty
     }
 
-    /// The extent that a put began to empty, unless others have emptied it since and taken it.
+    /// Returns the extent that a put began to empty, unless another put has taken it since.
     fn still_draining(&self, put: &Put<'_>) -> Option<u32> {
         let (number, class) = put.draining?;
         let extent = self.extents.extent(number);
         (extent.draining && extent.class == class).then_some(number)
     }
 
-    /// Lets the class keep the extent that a put began to empty.
+    /// Leaves the extent that a put began to empty with its current class.
     pub(super) fn abandon_drain(&mut self, put: &mut Put<'_>) {
         let kept = self.still_draining(put);
         put.draining = None;
@@ -306,7 +307,6 @@ impl State {
     }
 }
 
-/// How clearing an extent ended.
 pub(crate) enum Cleared {
     /// It has a new memory file.
     Replaced(OwnedFd),

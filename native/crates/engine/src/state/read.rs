@@ -3,7 +3,6 @@ use super::{LOOKUP_KEYS, State};
 use crate::record::{Record, Slot, SlotState};
 use crate::{BlockId, BlockLocation, BlockStat, Millis};
 
-/// A live block and where it lies.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Found {
     pub(crate) slot: Slot,
@@ -11,7 +10,6 @@ pub(crate) struct Found {
 }
 
 impl State {
-    /// For each id whether it is committed and not expired.
     pub(crate) fn exists(&self, space: u32, ids: &[BlockId], now: Millis, out: &mut [bool]) {
         self.each_live(space, ids, now, |key, slot| out[key] = slot.is_some());
     }
@@ -43,7 +41,8 @@ impl State {
         }
     }
 
-    /// Replaces `out` by where each live block lies, renewing recency; holds them when told to.
+    /// Replaces `out` with the location of each live block, records a use of it, and pins it if
+    /// `hold` is set.
     pub(crate) fn lookup(
         &mut self,
         space: u32,
@@ -90,7 +89,6 @@ impl State {
         }
     }
 
-    /// Where a slot's bytes lie.
     pub(super) fn location(&self, slot: Slot, block_bytes: u32) -> BlockLocation {
         let extent = self.extents.extent_of(slot);
         let place = u64::from(self.extents.place_of(slot));
@@ -106,7 +104,7 @@ impl State {
         }
     }
 
-    /// Adds a reader to a committed block: it stays where it is until released.
+    /// Adds a reader to a committed block, which then stays in place until it is released.
     pub(super) fn hold(&mut self, slot: Slot) {
         let before = self.pins.add_reader(slot);
         if before.readers == 0 {
@@ -117,7 +115,6 @@ impl State {
         }
     }
 
-    /// Takes a reader away.
     pub(crate) fn release(&mut self, slot: Slot) {
         let released = self.pins.remove_reader(slot);
         if released == Released::Held {
@@ -142,7 +139,7 @@ impl State {
         }
     }
 
-    /// Renews recency of blocks that were read elsewhere; neither hits nor misses of this engine.
+    /// Records a use of blocks that were read elsewhere, without counting hits or misses.
     pub(crate) fn touch_many(
         &mut self,
         space: u32,
@@ -159,7 +156,7 @@ impl State {
         }
     }
 
-    /// Holds the block that one put wrote, without renewing recency.
+    /// Pins the block with this write id. This does not count as a use.
     pub(crate) fn hold_written(
         &mut self,
         space: u32,
@@ -180,7 +177,6 @@ impl State {
         })
     }
 
-    /// Replaces `out` by what is known of each live block.
     pub(crate) fn stat(
         &self,
         space: u32,

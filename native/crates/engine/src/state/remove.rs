@@ -2,11 +2,10 @@ use super::State;
 use crate::BlockId;
 use crate::record::SpaceHandle;
 
-/// Slots looked at when a space is dropped; what is left then goes by sweep and eviction.
+/// The number of slots examined when a space is dropped. Sweeps and eviction free the rest.
 const DROP_SLOTS: usize = 65_536;
 
 impl State {
-    /// Drops committed blocks; for each id whether it was there.
     pub(crate) fn delete(&mut self, space: u32, ids: &[BlockId], out: &mut [bool]) {
         let handle = self.spaces.handle(space);
         for (id, deleted) in ids.iter().zip(out) {
@@ -14,7 +13,7 @@ impl State {
         }
     }
 
-    /// As [`State::delete`], of blocks that are still those of the given writes.
+    /// Deletes each block only if it still has the given write id.
     pub(crate) fn delete_writes(
         &mut self,
         space: u32,
@@ -27,7 +26,7 @@ impl State {
         }
     }
 
-    /// Drops committed blocks. What is being written, by whomever, stays.
+    /// Drops committed blocks, and leaves every write in progress alone.
     pub(crate) fn forget(&mut self, space: u32, ids: &[BlockId]) {
         let Some(handle) = self.spaces.handle(space) else {
             return;
@@ -41,8 +40,8 @@ impl State {
         }
     }
 
-    /// A copy that is on its way in goes too: its original is what the caller wants gone. A put is
-    /// let be, as if it came later.
+    /// Also cancels an incoming copy, because the caller wants its original gone. A put in progress
+    /// is left alone, as if it had come after the delete.
     fn delete_one(&mut self, handle: SpaceHandle, id: &BlockId, write_id: Option<u32>) -> bool {
         let Some(slot) = self.find(handle, id) else {
             return false;

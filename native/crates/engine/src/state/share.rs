@@ -2,12 +2,12 @@ use super::State;
 use super::write::Put;
 
 impl State {
-    /// From time to time, and whenever the class has nothing, asks whether an extent should move
-    /// to it from another class; names the extent.
+    /// Returns an extent that should move to this class from another one. The check runs
+    /// periodically, and whenever the class has no extent.
     ///
-    /// Every tenant has an equal share of the arena. One that holds less takes from the one that
-    /// holds most beyond its share; one at its share evicts its own first, from the class whose
-    /// blocks were not used for longest.
+    /// Every tenant has an equal share of the arena. A tenant below its share takes from the tenant
+    /// that is furthest above it. A tenant at its share takes from its own least recently used
+    /// class.
     pub(super) fn review(&mut self, class_number: u32, put: &Put<'_>) -> Option<u32> {
         let class = &mut self.classes[class_number as usize];
         let empty = class.extents.is_empty();
@@ -24,9 +24,10 @@ impl State {
         self.classes[donor as usize].extent_to_give(&self.extents)
     }
 
-    /// An extent for a class that can evict nothing of its own, because all is pinned, read or
-    /// being written: from the stalest of its tenant's other classes that can give one, however
-    /// recent. A tenant that has no extent, while no other has more than one, takes the stalest.
+    /// Finds an extent for a class whose blocks are all pinned, being read or being written. The
+    /// extent comes from a tenant above its share, or else from the same tenant's least recently
+    /// used class that can spare one. If the tenant has no extent and no tenant is above its share,
+    /// any tenant's class may give one.
     pub(super) fn extent_for_starved(&mut self, class: u32, put: &Put<'_>) -> Option<u32> {
         let tenant = self.classes[class as usize].tenant;
         let own_extents = self.tenants.get(tenant).extents;
@@ -45,7 +46,7 @@ impl State {
             .find_map(|number| self.classes[number as usize].extent_to_give(&self.extents))
     }
 
-    /// The classes of all tenants that have extents, the one not used for longest last.
+    /// Returns every class that has extents, with the least recently used one last.
     fn all_classes_by_staleness(&mut self) -> Vec<u32> {
         let mut classes: Vec<u32> = (0..self.classes.len() as u32)
             .filter(|&number| !self.classes[number as usize].extents.is_empty())
@@ -54,13 +55,13 @@ impl State {
         classes
     }
 
-    /// An extent of a tenant above its share: one that nothing holds, from the class whose blocks
-    /// were not used for longest if a few looks find one there. Where every extent is held, timed
-    /// pins give way, as few as possible: one in each extent would keep all others out.
+    /// Picks an extent of a tenant that is above its share. It prefers an unpinned extent of the
+    /// least recently used class. Otherwise it takes the extent with the fewest timed pins, because
+    /// one pin in each extent would lock out every other tenant.
     fn extent_above_share(&mut self, donor: u32, put: &Put<'_>) -> Option<u32> {
         let stalest = self.stalest_class(donor, None)?;
         let given = self.classes[stalest as usize].extent_to_give(&self.extents);
-        // Once a put is stuck, looking at all of them for each further key would take too long.
+        // A stuck put skips the full search, which would be too slow to repeat for each key.
         if given.is_some() || put.stuck {
             return given;
         }
@@ -78,7 +79,7 @@ impl State {
             })
     }
 
-    /// Who gives to a tenant below its share.
+    /// Returns the tenant that must give an extent to `tenant`, if `tenant` is below its share.
     fn tenant_above_share(&self, tenant: u32, own_extents: u32) -> Option<u32> {
         let holders = self.tenants.holders().count() as u32 + u32::from(own_extents == 0);
         let share = (self.extents.len() / holders.max(1)).max(1);
@@ -110,7 +111,7 @@ impl State {
             .max_by_key(|&number| self.staleness(number))
     }
 
-    /// The tenant's classes that have blocks, the one not used for longest last.
+    /// Returns the tenant's classes that have blocks, with the least recently used one last.
     pub(super) fn classes_by_staleness(&mut self, tenant: u32) -> Vec<u32> {
         let mut classes = self.classes_with_extents(tenant);
         classes.retain(|&number| self.classes[number as usize].used > 0);

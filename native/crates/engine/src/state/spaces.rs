@@ -2,40 +2,38 @@ use crate::record::{SPACES_MAX, SpaceHandle};
 use crate::{Millis, SpaceSpec};
 use holdfast_index::NumberMap;
 
-/// Parts of its time to live to which the age of a block is known.
+/// A block's age is stored with a resolution of 1/N of its time to live.
 const AGE_PARTS: u64 = 64;
 /// Unit of age in a space without a time to live, milliseconds.
 const AGE_UNIT_MS: u64 = 60_000;
 
 /// Shortest time to live, milliseconds.
 const TTL_MS_MIN: u64 = 1000;
-/// Longest time to live, units: half of the cycle, so that an expired block is known as such for
-/// as long again.
+/// The longest time to live, in units of age. It is half the counter's cycle, so an expired block
+/// is recognized as expired for another full time to live.
 const TTL_UNITS_MAX: u16 = 1 << 15;
-/// Shortest pause after which a birth may be taken for a later one, milliseconds.
+/// The shortest pause, in milliseconds, after which a stored creation time may have wrapped around.
 pub(super) const PAUSE_MS_MIN: u64 = TTL_MS_MIN / AGE_PARTS * TTL_UNITS_MAX as u64;
 
-/// Dropped spaces whose last blocks are still to go, beyond which none gives way to a new one.
+/// Once this many dropped spaces still hold blocks, no further space is dropped to make room for a
+/// new one.
 const LEAVING_MAX: usize = 64;
 
-/// A space known to this engine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Space {
-    /// Its number in the cluster.
+    /// The space's cluster-wide number.
     pub(crate) number: u32,
-    /// Its tenant.
     pub(crate) tenant: u32,
-    /// Size of its blocks, bytes.
     pub(crate) block_bytes: u32,
     /// Class of its extents.
     pub(crate) class: u32,
-    /// Higher stays longer.
+    /// A higher priority keeps blocks longer.
     pub(crate) priority: u8,
-    /// Records that carry its handle, in whatever state.
+    /// The number of records with this space's handle, in any state.
     pub(crate) records: u64,
-    /// Those of them that are being written.
+    /// The number of those records that are being written.
     pub(crate) writing: u32,
-    /// Dropped: what is left of it is unreachable and goes first.
+    /// The space was dropped. Its remaining blocks are unreachable, and are evicted first.
     pub(crate) dropped: bool,
     /// Unit in which births are kept, milliseconds.
     unit_ms: u64,
@@ -55,8 +53,8 @@ impl Space {
         (now / self.unit_ms) as u16
     }
 
-    /// Birth of a block that was written `age_ms` ago, rounded down so that the block never
-    /// expires late. One that is over already stays so.
+    /// Returns the creation time of a block that was written `age_ms` ago. It is rounded down, so
+    /// that the block never expires late. An expired block stays expired.
     pub(crate) fn birth(&self, age_ms: u64, now: Millis) -> u16 {
         let before_unit_ms = age_ms.saturating_sub(now % self.unit_ms);
         let age_units = before_unit_ms
@@ -65,13 +63,12 @@ impl Space {
         self.units(now).wrapping_sub(age_units as u16)
     }
 
-    /// Whether a block born then is past its time at `now_units`.
+    /// Returns whether a block with this creation time has expired at `now_units`.
     #[inline]
     pub(crate) fn is_expired(&self, birth: u16, now_units: u16) -> bool {
         self.ttl_units != 0 && now_units.wrapping_sub(birth) >= self.ttl_units
     }
 
-    /// Age of a block, milliseconds.
     pub(crate) fn age_ms(&self, birth: u16, now: Millis) -> u64 {
         u64::from(self.units(now).wrapping_sub(birth)) * self.unit_ms
     }
@@ -83,11 +80,10 @@ impl Space {
     }
 }
 
-/// The spaces, by number and by handle.
 #[derive(Debug, Default)]
 pub(crate) struct Spaces {
     handles: NumberMap<u32, SpaceHandle>,
-    /// By handle minus one; `None` may be given out again.
+    /// Indexed by handle minus one. A `None` entry can be reused.
     list: Vec<Option<Space>>,
 }
 
@@ -104,7 +100,6 @@ impl Spaces {
         known.filter(|space| space.records > 0 && !space.dropped)
     }
 
-    /// The space of a handle that a record carries.
     #[inline]
     pub(crate) fn get(&self, handle: SpaceHandle) -> &Space {
         self.list[usize::from(handle) - 1]
@@ -112,14 +107,13 @@ impl Spaces {
             .expect("a record's space stays known as long as the record")
     }
 
-    /// As [`Spaces::get`], to be changed.
     pub(crate) fn get_mut(&mut self, handle: SpaceHandle) -> &mut Space {
         self.list[usize::from(handle) - 1]
             .as_mut()
             .expect("a record's space stays known as long as the record")
     }
 
-    /// Makes a space known; `None` when too many hold blocks already.
+    /// Registers a space. Returns `None` if too many spaces already hold blocks.
     pub(crate) fn register(&mut self, spec: &SpaceSpec, class: u32) -> Option<SpaceHandle> {
         let ttl_ms = u64::from(spec.ttl_s) * 1000;
         let mut space = Space {
@@ -149,14 +143,14 @@ impl Spaces {
         Some(handle)
     }
 
-    /// Takes over what may change of a known space.
+    /// Updates the priority and the time to live of a registered space.
     pub(crate) fn renew(&mut self, handle: SpaceHandle, spec: &SpaceSpec) {
         let space = self.get_mut(handle);
         space.priority = spec.priority;
         space.set_ttl(spec.ttl_s);
     }
 
-    /// An unused place, or that of a space without blocks.
+    /// Returns an unused index, or reclaims the index of a space that has no blocks.
     fn vacant_index(&mut self) -> Option<usize> {
         if self.list.len() < usize::from(SPACES_MAX) {
             return Some(self.list.len());
@@ -171,8 +165,8 @@ impl Spaces {
         Some(index)
     }
 
-    /// The space to drop when there is no place for a new one: the smallest of the tenant that has
-    /// most of them. One that is being written to stays.
+    /// Chooses a space to drop when the table is full: the smallest space of the tenant with the
+    /// most spaces. A space with a write in progress is never chosen.
     pub(crate) fn to_give_way(&self) -> Option<u32> {
         let known = || self.list.iter().flatten();
         if known().filter(|space| space.dropped).count() >= LEAVING_MAX {
@@ -206,8 +200,8 @@ impl Spaces {
         }
     }
 
-    /// Nothing was looked at for `pause_ms`: forgets the blocks of spaces in which the age of a
-    /// block is not known after that; all of them are past their time.
+    /// Drops each space whose creation times may have wrapped around during a pause of `pause_ms`.
+    /// All blocks of such a space have expired.
     pub(crate) fn renew_after_pause(&mut self, pause_ms: u64) {
         for entry in &mut self.list {
             if let Some(space) = entry
@@ -228,7 +222,6 @@ impl Spaces {
         Some(handle)
     }
 
-    /// Memory held, bytes.
     pub(crate) fn heap_bytes(&self) -> u64 {
         (self.list.capacity() * size_of::<Option<Space>>() + self.handles.capacity() * 8) as u64
     }

@@ -23,7 +23,6 @@ pub(crate) struct Counters {
 }
 
 impl State {
-    /// Counters and gauges.
     pub(crate) fn stats(&self) -> EngineStats {
         let counters = &self.counters;
         let tenants = self.tenants.stats(self.extent_bytes);
@@ -75,10 +74,10 @@ impl State {
             + size_of::<Self>() as u64
     }
 
-    /// Compares every account with what the records say; for tests.
+    /// Checks every counter against the records, for tests.
     ///
     /// # Panics
-    /// When one does not match.
+    /// Panics on a mismatch.
     #[doc(hidden)]
     pub(crate) fn verify(&self) {
         let mut used = holdfast_index::NumberMap::<u32, u64>::default();

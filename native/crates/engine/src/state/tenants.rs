@@ -1,32 +1,27 @@
 use crate::TenantStats;
 use holdfast_index::NumberMap;
 
-/// What one tenant holds and may hold.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Tenant {
     /// Slots in use, bytes.
     pub(crate) used_bytes: u64,
-    /// Extents held.
     pub(crate) extents: u32,
-    /// Most that it may use, bytes.
+    /// The tenant's quota, in bytes.
     pub(crate) limit_bytes: Option<u64>,
-    /// Under timed pins, bytes.
+    /// The bytes under timed pins.
     pub(crate) pinned_bytes: u64,
 }
 
-/// All tenants that hold something or have a limit.
 #[derive(Debug, Default)]
 pub(crate) struct Tenants {
     by_number: NumberMap<u32, Tenant>,
 }
 
 impl Tenants {
-    /// A tenant's account, empty at first.
     pub(crate) fn account(&mut self, tenant: u32) -> &mut Tenant {
         self.by_number.entry(tenant).or_default()
     }
 
-    /// A copy of a tenant's account.
     pub(crate) fn get(&self, tenant: u32) -> Tenant {
         self.by_number.get(&tenant).copied().unwrap_or_default()
     }
@@ -57,7 +52,6 @@ impl Tenants {
         stats
     }
 
-    /// Memory held, bytes.
     pub(crate) fn heap_bytes(&self) -> u64 {
         (self.by_number.capacity() * (size_of::<Tenant>() + 8)) as u64
     }

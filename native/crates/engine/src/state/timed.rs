@@ -2,13 +2,13 @@ use super::State;
 use crate::record::{Slot, SlotState};
 use crate::{BlockId, Millis};
 
-/// Timed pins whose end is noticed by one call.
+/// The most expired timed pins that one call removes.
 const ENDED_PER_CALL: usize = 64;
-/// Times that more of them are noticed before one block's pin is refused.
+/// The number of times that expired pins are removed before a new pin is refused.
 const REFUSAL_ROUNDS: usize = 64;
 
 impl State {
-    /// Holds live blocks until a time (0 ends the hold) within the tenant's bound.
+    /// Pins live blocks until `until`, within the tenant's limit. A past time removes the pin.
     pub(crate) fn pin(
         &mut self,
         space: u32,
@@ -54,8 +54,8 @@ impl State {
         true
     }
 
-    /// Whether a tenant may hold so many bytes more. Holds that are over do not count: they end
-    /// here if need be.
+    /// Returns whether a tenant may pin `slot_bytes` more. Expired pins are removed first if that
+    /// is needed.
     fn has_pin_capacity(&mut self, tenant: u32, slot_bytes: u64, now: Millis) -> bool {
         for _ in 0..REFUSAL_ROUNDS {
             if self.tenants.get(tenant).pinned_bytes + slot_bytes <= self.pin_bytes_max {
@@ -69,7 +69,7 @@ impl State {
         false
     }
 
-    /// Ends a slot's timed hold if it has one; readers keep holding it.
+    /// Removes a slot's timed pin, if it has one. Readers keep their pins.
     pub(super) fn end_timed_pin(&mut self, slot: Slot) {
         let pin = self.pins.get(slot);
         if pin.until == 0 {
@@ -85,7 +85,7 @@ impl State {
         }
     }
 
-    /// Ends timed holds that are over, a bounded number of them.
+    /// Removes a bounded number of expired timed pins.
     pub(super) fn expire_pins(&mut self, now: Millis) {
         for _ in 0..ENDED_PER_CALL {
             let Some(slot) = self.pins.ended(now) else {

@@ -5,10 +5,10 @@ use crate::extent::NO_CLASS;
 use crate::record::SlotState;
 use crate::{ListedBlock, Millis, eviction::position_of_class};
 
-/// Slots that one call of a walk looks at, at most, so that the lock is held for a bounded time.
+/// The most slots that one call examines, which bounds the time for which the lock is held.
 pub(crate) const LOOK_SLOTS_MAX: usize = 65_536;
 
-/// Where a walk over all slots stands: extent above, place below; 0 at the beginning and the end.
+/// The position of a walk over all slots. Its numeric form is 0 at both the start and the end.
 #[derive(Clone, Copy)]
 struct Cursor {
     extent: u32,
@@ -29,8 +29,9 @@ impl Cursor {
 }
 
 impl State {
-    /// Calls `visit` for up to `budget` slots from `cursor` that are in use; `visit` may drop the
-    /// slot and tells whether to go on. Returns the next cursor, 0 at the end.
+    /// Examines up to `budget` slots from `cursor`, and calls `visit` for each one in use. `visit`
+    /// may drop the slot, and returns whether to continue. Returns the next cursor, or 0 at the
+    /// end.
     fn walk(
         &mut self,
         cursor: u64,
@@ -62,7 +63,7 @@ impl State {
         0
     }
 
-    /// Drops what is past its time or left of a dropped space; goes on where the last call ended.
+    /// Drops expired blocks and those of dropped spaces, continuing where the last call stopped.
     pub(crate) fn sweep(&mut self, now: Millis, budget: usize) -> usize {
         self.expire_pins(now);
         let mut dropped = 0;
@@ -83,7 +84,7 @@ impl State {
         dropped
     }
 
-    /// Drops blocks whose space and group `keep` denies, and dooms writes of such.
+    /// Drops the blocks whose space and group `keep` rejects, and cancels writes of such blocks.
     pub(crate) fn retain_groups(
         &mut self,
         cursor: u64,
@@ -103,7 +104,6 @@ impl State {
         })
     }
 
-    /// Appends live blocks of wanted groups.
     pub(crate) fn list(
         &mut self,
         cursor: u64,
@@ -155,7 +155,6 @@ impl State {
         Some(owner.file.clone())
     }
 
-    /// Bounds a tenant's bytes.
     pub(crate) fn set_tenant_limit(&mut self, tenant: u32, bytes: Option<u64>) {
         self.tenants.account(tenant).limit_bytes = bytes;
     }

@@ -8,13 +8,12 @@ use crate::state::class::{Class, slot_bytes};
 use crate::{BlockId, BlockLocation, Millis, PutKey, RefusedReason, SpaceSpec};
 use holdfast_index::prefetch;
 
-/// Times that one put may let go of the lock; the keys that are left then are busy.
+/// A put may release the lock this many times. Its remaining keys are then reported as busy.
 const STEPS_MAX: u32 = 65_536;
 
-/// Classes kept although they hold nothing, in case their tenant puts again.
+/// Empty classes are kept for reuse until there are this many classes.
 const CLASSES_KEPT: usize = 1024;
 
-/// Result of a reservation as the state sees it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum KeyResult {
     Write {
@@ -28,40 +27,43 @@ pub(crate) enum KeyResult {
     Duplicate,
 }
 
-/// What a put needs before it can go on.
+/// The action that the caller must take before a put can continue.
 pub(crate) enum Step {
     /// All keys have a result.
     Done,
-    /// Let others have the lock for a moment, then go on.
+    /// Release the lock briefly for other threads, then continue.
     Again,
     /// Clear this extent outside the lock, then hand it back by [`State::finish_move`].
     Move(ExtentMove),
 }
 
-/// A batch of reservations on its way.
+/// A batch of reservations in progress.
 pub(crate) struct Put<'a> {
     spec: &'a SpaceSpec,
     writes: &'a [PutKey],
     write_id: u32,
     age_ms: u64,
-    /// Whether the blocks are copied from where they go on to be.
+    /// Whether the blocks are copies of blocks that remain stored elsewhere.
     copies: bool,
-    /// Whether a known space keeps its terms: those given may be older.
+    /// Whether `spec` may be outdated, and so must not update a registered space.
     keeps_terms: bool,
     now: Millis,
     deepest: u32,
-    /// Uses of each key's block before it was evicted; empty until the first step.
+    /// The use count that each key's block had before its eviction. It is filled in the first step.
     recalled: Vec<u8>,
     steps: u32,
-    /// Since the lock was taken nothing could be evicted for a key: nothing will be for the next.
+    /// Set when nothing could be evicted for a key, so that later keys do not try again under the
+    /// same lock.
     pub(super) stuck: bool,
-    /// Classes that give way at the tenant's limit, the stalest last; asked for once a lock hold.
+    /// The classes to evict from at the tenant's quota, least recently used last. Computed once per
+    /// lock.
     pub(super) sources: Option<Vec<u32>>,
-    /// Whether an extent could not be cleared for this put: it makes do with those of its class.
+    /// Set when an extent could not be cleared. The put then uses only the extents that its class
+    /// has.
     pub(super) stays: bool,
-    /// Extent whose blocks this put is evicting to take it over, and the class that gives it.
+    /// The extent that this put is emptying in order to take it over, and the class that owns it.
     pub(super) draining: Option<(u32, u32)>,
-    /// Slots reserved so far, once an id was met that may stand twice in the batch.
+    /// The slots reserved so far. The set is built only when an id may occur twice in the batch.
     own_slots: Option<HashSet<Slot>>,
     pub(crate) results: Vec<KeyResult>,
 }
@@ -94,7 +96,7 @@ impl<'a> Put<'a> {
         }
     }
 
-    /// The same put, of blocks that were written elsewhere this long ago.
+    /// Marks the blocks as copies of blocks that were written elsewhere `age_ms` ago.
     pub(crate) fn copying(self, age_ms: u64) -> Self {
         Self {
             age_ms,
@@ -103,7 +105,6 @@ impl<'a> Put<'a> {
         }
     }
 
-    /// The same put, by terms of the space that may be older than those known.
     pub(crate) fn keeping_terms(self) -> Self {
         Self {
             keeps_terms: true,
@@ -111,7 +112,6 @@ impl<'a> Put<'a> {
         }
     }
 
-    /// An extent that it asked for could not be cleared: it asks for no other.
     pub(crate) fn stay(&mut self) {
         self.stays = true;
     }
@@ -136,7 +136,7 @@ fn class_key(spec: &SpaceSpec) -> u64 {
 }
 
 impl State {
-    /// Goes on with a put as far as it can without waiting.
+    /// Advances a put as far as it can go while the lock is held.
     pub(crate) fn advance_put(&mut self, put: &mut Put<'_>) -> Step {
         put.steps += 1;
         put.stuck = false;
@@ -177,10 +177,11 @@ impl State {
         Step::Done
     }
 
-    /// Asks the policy what it remembers of each key's block.
+    /// Asks the policy for the use count that each key's block had before its eviction.
     ///
-    /// Whoever used a block used every block before it, so a block that the policy forgot is
-    /// given the uses of a deeper one that it remembers: a prefix is known whole or not at all.
+    /// A use of a block implies a use of every earlier block of its prefix. A block that the policy
+    /// has forgotten therefore inherits the count of a deeper block, so a prefix is recalled as a
+    /// whole.
     fn recall(&mut self, put: &mut Put<'_>, class: u32) {
         let policy = &mut self.classes[class as usize].policy;
         put.recalled.resize(put.writes.len(), 0);
@@ -191,7 +192,7 @@ impl State {
         let mut uses = 0;
         for (write, recalled) in put.writes.iter().zip(&mut put.recalled).rev() {
             if write.position >= deeper.position {
-                // Not before the last one: another prefix.
+                // The positions do not decrease here, so this key belongs to another prefix.
                 uses = 0;
             }
             uses = uses.max(policy.recall(self.hash.of(&write.id)));
@@ -220,7 +221,7 @@ impl State {
         }
     }
 
-    /// The handle of the put's space, made known if need be.
+    /// Returns the handle of the put's space, and registers the space if it is new.
     fn space_for(&mut self, put: &Put<'_>) -> Result<SpaceHandle, RefusedReason> {
         let spec = put.spec;
         self.check_size(spec)?;
@@ -262,7 +263,7 @@ impl State {
         Ok(())
     }
 
-    /// Why no block of a space can ever be held here, if that is so.
+    /// Checks that the engine could ever hold a block of this space.
     pub(crate) fn check_fits(&self, spec: &SpaceSpec) -> Result<(), RefusedReason> {
         self.check_size(spec)?;
         let needed = slot_bytes(spec.block_bytes, self.page_slots);
@@ -295,8 +296,8 @@ impl State {
         number
     }
 
-    /// Number for a new class: that of one without extents once there are many, so that tenants
-    /// that come and go leave nothing behind.
+    /// Returns the number for a new class. Once there are many classes, an empty one is reused, so
+    /// that departed tenants leave nothing behind.
     fn vacant_class(&mut self) -> u32 {
         let count = self.classes.len();
         let is_empty = |class: &Class| class.extents.is_empty();
@@ -346,7 +347,7 @@ impl State {
         }
     }
 
-    /// Makes a free slot stand for the block being written.
+    /// Fills in the record of a free slot for the block that is about to be written.
     fn begin_write(
         &mut self,
         put: &Put<'_>,
@@ -388,12 +389,12 @@ impl State {
         }
     }
 
-    /// Begins to fetch what ending a write will touch.
+    /// Prefetches the record that a commit or an abort will update.
     pub(crate) fn prefetch_slot(&self, slot: Slot) {
         prefetch(self.extents.record_address(slot));
     }
 
-    /// Whether a block that is being written was not dropped meanwhile.
+    /// Returns false if the block or its space was dropped during the write.
     pub(crate) fn is_wanted(&self, slot: Slot) -> bool {
         let record = self.extents.record(slot);
         let dropped = self.spaces.get(record.space()).dropped;
@@ -417,7 +418,7 @@ impl State {
         true
     }
 
-    /// Commits a block that was read from below, and holds it for so many readers.
+    /// Commits a block that was read from flash, and pins it once for each reader.
     pub(crate) fn commit_read(
         &mut self,
         slot: Slot,
@@ -442,12 +443,11 @@ impl State {
         })
     }
 
-    /// Whether an extent belongs to nobody.
     pub(crate) fn has_free_extents(&self) -> bool {
         !self.extents_free.is_empty()
     }
 
-    /// Whether one more block of a space would evict nothing.
+    /// Returns whether one more block of this space fits without an eviction.
     pub(crate) fn has_free_slot(&mut self, spec: &SpaceSpec) -> bool {
         let tenant = self.tenants.get(spec.tenant);
         let used_bytes = tenant.used_bytes + slot_bytes(spec.block_bytes, self.page_slots);
@@ -456,7 +456,6 @@ impl State {
             && (self.has_free_extents() || class.and_then(|it| self.partial_extent(it)).is_some())
     }
 
-    /// Gives up a write.
     pub(crate) fn abort(&mut self, slot: Slot) {
         self.counters.aborted += 1;
         self.end_write(slot);
@@ -475,7 +474,7 @@ impl State {
         self.release_if_empty(number);
     }
 
-    /// Whether a committed block is still the one that a put wrote; drops it if so.
+    /// Drops a committed block if it still has this write id, and returns whether it did.
     pub(crate) fn drop_corrupt(&mut self, space: u32, id: &BlockId, write_id: u32) -> bool {
         let slot = self
             .spaces

@@ -18,7 +18,7 @@ struct View(*mut libc::c_void);
 
 impl View {
     fn map(file: &impl AsRawFd, protection: i32) -> Option<Self> {
-        // SAFETY: a fresh mapping of a whole memory file at an address of the kernel's choice.
+        // SAFETY: The kernel chooses the address, so the mapping cannot replace another.
         let start = unsafe {
             libc::mmap(
                 ptr::null_mut(),
@@ -34,7 +34,7 @@ impl View {
 
     fn bytes(&self) -> Vec<u8> {
         let mut copy = vec![0; MIB as usize];
-        // SAFETY: the mapping is as long; a copy may be torn, which the test does not mind.
+        // SAFETY: The mapping is as long as `copy`. The test tolerates a torn copy.
         unsafe { ptr::copy_nonoverlapping(self.0.cast(), copy.as_mut_ptr(), copy.len()) };
         copy
     }
@@ -42,7 +42,7 @@ impl View {
 
 impl Drop for View {
     fn drop(&mut self) {
-        // SAFETY: mapped in `map` with this length.
+        // SAFETY: `map` created the mapping with this length.
         unsafe { libc::munmap(self.0, MIB as usize) };
     }
 }
@@ -85,7 +85,7 @@ fn a_view_is_read_only_and_shows_the_block() {
     let view = View::map(&*file, libc::PROT_READ).expect("a read-only mapping");
     let bytes = &view.bytes()[place.offset as usize..][..place.block_bytes as usize];
     assert!(crate::support::is_filled(bytes, 99));
-    // SAFETY: a descriptor that is open; shrinking must be refused.
+    // SAFETY: `file` is an open descriptor.
     assert_ne!(unsafe { libc::ftruncate(file.as_raw_fd(), 0) }, 0);
     assert!(
         engine.export_view(place.extent, place.view, 2).is_none(),

@@ -348,7 +348,7 @@ fn flipped_bytes_are_dropped_and_counted() {
         .expect("a block")
         .as_ptr()
         .cast_mut();
-    // SAFETY: inside of the arena, which the engine maps writable; nobody else uses the engine.
+    // SAFETY: The address is inside the writable arena, and nothing else uses the engine.
     unsafe { *address.add(1000) ^= 0x40 };
     assert!(
         !engine.drop_if_corrupt(1, &id(1), 77),

@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex};
 use super::{Action, Completion, Disk, Operation, Span};
 use crate::layout::PAGE_BYTES;
 
-/// Unit that a power failure leaves whole, bytes.
+/// The unit, in bytes, that a power failure cannot tear.
 const SECTOR_BYTES: usize = 512;
 
 /// Faults that a [`CrashDisk`] is told to have.
@@ -25,13 +25,13 @@ pub struct Faults {
     pub out_of_space: bool,
     /// So many of the next syncs fail.
     pub syncs_failing: u32,
-    /// After so many more operations the power is off: nothing completes any more.
+    /// The power fails after this many more operations, and nothing completes afterwards.
     pub operations_left: Option<u64>,
     /// Completions come late and in any order.
     pub slow: bool,
     /// Completions are held back altogether.
     pub stalled: bool,
-    /// Those of reads are; writes and syncs go on.
+    /// Completions of reads are held back, while writes and syncs continue.
     pub reads_stalled: bool,
 }
 
@@ -45,27 +45,27 @@ pub struct CrashDisk {
     pending: Vec<Pending>,
 }
 
-/// The memory behind a [`CrashDisk`], for whoever crashes it and opens it again.
+/// The contents of a [`CrashDisk`]. A test keeps them to crash the disk and open it again.
 #[derive(Clone)]
 pub struct CrashImage(Arc<Mutex<Image>>);
 
 struct Image {
     size_bytes: u64,
-    /// As a reader sees them.
+    /// The current contents, including unsynced writes.
     pages: BTreeMap<u64, Box<[u8; PAGE_BYTES]>>,
     /// Writes that no sync has covered yet, oldest first.
     unsynced: Vec<Unsynced>,
     writes: u64,
     faults: Faults,
     random: u64,
-    /// Grows with each crash; disks made before it are dead.
+    /// The number of crashes so far. A disk from before the last crash ignores all operations.
     life: u64,
 }
 
-/// What a crash may bring back of one write.
+/// The data needed to undo one unsynced write in a crash.
 struct Unsynced {
     write: u64,
-    /// Whether its completion was returned: a sync covers no other.
+    /// Whether the write's completion has been returned. A sync covers only such writes.
     completed: bool,
     /// Sectors as they were before.
     before: Vec<Sector>,
@@ -124,7 +124,8 @@ impl Image {
         let mut at = offset;
         let mut before = Vec::new();
         for piece in pieces {
-            // SAFETY: the operation's maker keeps the memory until the completion.
+            // SAFETY: The contract of `Operation::new` keeps this memory valid and unchanged until
+            // the completion.
             let bytes = unsafe { std::slice::from_raw_parts(piece.start(), piece.bytes()) };
             for page in bytes.chunks_exact(PAGE_BYTES) {
                 self.write_page(at / PAGE_BYTES as u64, page, &mut before);
@@ -229,7 +230,7 @@ impl CrashImage {
         })))
     }
 
-    /// A disk on this memory; those made before the last crash do nothing any more.
+    /// Returns a new disk on this image. It stops working at the next crash.
     #[must_use]
     pub fn disk(&self) -> CrashDisk {
         CrashDisk {
@@ -254,13 +255,13 @@ impl CrashImage {
         self.0.lock().faults.operations_left == Some(0)
     }
 
-    /// The power fails: of what was written since the last sync any sectors stay and any are as
-    /// they were. All faults end, and disks made before are dead.
+    /// Simulates a power failure. Each sector written since the last sync either keeps or loses its
+    /// new contents. All faults are cleared, and existing disks stop working.
     pub fn crash(&self, seed: u64) {
         let mut image = self.0.lock();
         image.random = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
         let unsynced = std::mem::take(&mut image.unsynced);
-        // From the last write to the first: what an earlier one brings back is older.
+        // Undo the writes from last to first, because an earlier write restores older contents.
         for write in unsynced.into_iter().rev() {
             let fate = image.next() % 3;
             for (sector, before) in write.before {
@@ -295,7 +296,7 @@ impl CrashImage {
 }
 
 impl CrashDisk {
-    /// Brings operations that may complete now to the front; how many there are.
+    /// Moves the operations that may complete now to the front, and returns their number.
     fn ready(&mut self) -> usize {
         let image = self.image.0.lock();
         if image.faults.stalled {
@@ -381,8 +382,9 @@ impl Pending {
     fn complete(self) -> Completion {
         let result = self.result.map(|bytes| {
             if let Some(into) = self.read {
-                // SAFETY: the operation's maker keeps the memory, as large as was read, until
-                // this completion is returned.
+                // SAFETY: `bytes` is a separate buffer of the span's length. The contract of
+                // `Operation::new` keeps the span valid and unaliased until this completion is
+                // returned.
                 unsafe {
                     into.start()
                         .copy_from_nonoverlapping(bytes.as_ptr(), bytes.len())

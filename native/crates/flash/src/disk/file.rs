@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::FlashError;
 
-/// How long a process that has just ended may keep the file.
+/// How long to wait for a process that has just exited to release the file's lock.
 const LOCK_DEADLINE: Duration = Duration::from_secs(3);
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
@@ -19,14 +19,15 @@ pub struct DiskFile {
     pub file: File,
     /// Its size, bytes.
     pub size_bytes: u64,
-    /// Whether reads and writes pass the page cache by; not every file system can.
+    /// Whether I/O bypasses the page cache. Not every file system supports this.
     pub direct: bool,
 }
 
-/// Opens a block device, or a file, which is created and given `bytes` of room at once.
+/// Opens a block device or a file. A file is created if necessary, and `bytes` are preallocated.
 ///
 /// # Errors
-/// The kernel refuses; [`FlashError::NoSpace`] when the file system is full.
+/// Returns [`FlashError::NoSpace`] if the file system is full, or another error if a system call
+/// fails.
 pub fn open_file(path: &Path, bytes: u64) -> Result<DiskFile, FlashError> {
     let refused = |step, source| FlashError::File {
         path: path.to_owned(),
@@ -80,12 +81,12 @@ fn open(path: &Path, flags: i32) -> io::Result<File> {
         .open(path)
 }
 
-/// Makes sure that nobody else uses the file. The kernel may let go of what a killed process had in
-/// flight a moment after the process.
+/// Locks the file against other processes. The lock of a killed process can last until the kernel
+/// has finished that process's I/O, so this waits briefly.
 fn lock(path: &Path, file: &File) -> Result<(), FlashError> {
     let until = Instant::now() + LOCK_DEADLINE;
     loop {
-        // SAFETY: a call on an open descriptor.
+        // SAFETY: `file` is an open descriptor, and the call takes no pointers.
         if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
             return Ok(());
         }
@@ -105,7 +106,7 @@ fn lock(path: &Path, file: &File) -> Result<(), FlashError> {
 
 fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     let length = libc::off_t::try_from(bytes).map_err(|_| io::ErrorKind::InvalidInput)?;
-    // SAFETY: a call on an open descriptor.
+    // SAFETY: `file` is an open descriptor, and the call takes no pointers.
     match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),

@@ -1,4 +1,5 @@
-//! The seam to the device: operations in, completions out, many at a time.
+//! The interface to the device, which takes many operations at a time and returns their
+//! completions.
 
 mod crash;
 mod file;
@@ -16,28 +17,30 @@ pub use file::{DiskFile, open_file};
 pub use threads::ThreadDisk;
 pub use uring::UringDisk;
 
-/// Where blocks lie: a file, a block device, or memory that loses what was not synced.
+/// The medium of a store: a file, a block device, or a simulated disk that loses unsynced writes.
 ///
-/// One thread owns a disk. Offsets, addresses and lengths of reads and writes are whole pages.
+/// One thread owns a disk. The offsets, addresses and lengths of all reads and writes are whole
+/// pages. An implementation must stop using the memory of its operations before its `drop` returns.
 pub trait Disk: Send {
     /// Size, bytes.
     fn size_bytes(&self) -> u64;
 
-    /// Begins operations from the front, as many as there is room for; the others stay.
+    /// Starts as many operations from the front of the queue as the disk has room for, and leaves
+    /// the rest.
     ///
     /// # Errors
-    /// The disk as a whole does not work; an operation that fails says so in its completion.
+    /// The whole disk has failed. The failure of one operation is reported in its completion.
     fn submit(&mut self, operations: &mut VecDeque<Operation>) -> io::Result<()>;
 
-    /// Adds what has ended to `completions`. Waits until there is something, until the disk's
-    /// waker was called since the last wait, or until `timeout` has passed. A signal may end it
-    /// earlier.
+    /// Waits for a completion, a wake-up or the timeout, and appends finished operations to
+    /// `completions`. A wake-up since the previous wait counts too, and a signal may end the wait
+    /// early.
     ///
     /// # Errors
-    /// The disk as a whole does not work.
+    /// The whole disk has failed.
     fn wait(&mut self, timeout: Duration, completions: &mut Vec<Completion>) -> io::Result<()>;
 
-    /// Ends a wait from another thread.
+    /// Returns a waker with which another thread can end a wait.
     fn waker(&self) -> Waker;
 }
 
@@ -48,7 +51,8 @@ pub struct Span {
     bytes: usize,
 }
 
-// SAFETY: an address and a length; whoever made the operation answers for the memory behind them.
+// SAFETY: A span is only an address and a length. It is dereferenced only as part of an operation,
+// whose creator keeps the memory valid; see `Operation::new`.
 unsafe impl Send for Span {}
 
 impl Span {
@@ -112,11 +116,12 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// An operation whose completion carries `token`.
+    /// Creates an operation whose completion will carry `token`.
     ///
     /// # Safety
-    /// The memory that the action names stays valid until its completion was returned or the disk
-    /// was dropped, and until then nobody writes what is written, or touches what is read into.
+    /// The caller must keep every span of `action` valid and at the same address until the disk has
+    /// returned the completion or has been dropped. Until then, nothing may modify the source of a
+    /// write, and nothing may read or modify the destination of a read.
     #[must_use]
     pub unsafe fn new(token: u64, action: Action) -> Self {
         Self { token, action }
@@ -135,16 +140,16 @@ impl Operation {
     }
 }
 
-/// The end of an operation.
+/// The result of a finished operation.
 #[derive(Debug)]
 pub struct Completion {
     /// The operation's token.
     pub token: u64,
-    /// Whether all of it was done.
+    /// `Ok` only if the whole operation succeeded.
     pub result: io::Result<()>,
 }
 
-/// An error when less was moved than asked for.
+/// Turns a short transfer into an error.
 fn whole(moved: usize, asked: usize) -> io::Result<()> {
     if moved == asked {
         return Ok(());

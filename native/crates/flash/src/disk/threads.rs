@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::{Action, Completion, Disk, Operation, Span, open_file, whole};
 use crate::FlashError;
 
-/// A file or block device behind a pool of threads, for where io_uring is refused.
+/// A disk that does blocking I/O on a pool of threads, for hosts that do not allow io_uring.
 pub struct ThreadDisk {
     work: Option<SyncSender<Operation>>,
     events: Receiver<Event>,
@@ -34,7 +34,7 @@ struct EventWaker(Mutex<Sender<Event>>);
 
 impl Wake for EventWaker {
     fn wake(self: Arc<Self>) {
-        // A disk that is gone waits for nothing.
+        // The send fails only if the disk has been dropped, and then nothing is waiting.
         let _ = self.0.lock().send(Event::Woken);
     }
 }
@@ -116,11 +116,11 @@ impl Disk for ThreadDisk {
 }
 
 impl Drop for ThreadDisk {
-    /// Waits until no thread uses any operation's memory.
+    /// Joins the threads, so that none of them uses an operation's memory afterwards.
     fn drop(&mut self) {
         self.work = None;
         for thread in self.threads.drain(..) {
-            // A thread that panicked uses no memory either.
+            // A thread that panicked has stopped using the memory too.
             let _ = thread.join();
         }
     }
@@ -156,7 +156,8 @@ fn perform_once(file: &File, action: &Action) -> io::Result<()> {
     match action {
         Action::Read { offset, into } => {
             let vector = [vector(into)];
-            // SAFETY: the vector names memory that the operation's maker keeps for it.
+            // SAFETY: `vector` describes the read's span, which the contract of `Operation::new`
+            // keeps valid and unaliased until the completion.
             let moved =
                 unsafe { libc::preadv(file.as_raw_fd(), vector.as_ptr(), 1, *offset as i64) };
             moved_all(moved, into.bytes())
@@ -164,7 +165,8 @@ fn perform_once(file: &File, action: &Action) -> io::Result<()> {
         Action::Write { offset, pieces } => {
             let vectors: Vec<libc::iovec> = pieces.iter().map(vector).collect();
             let count = vectors.len() as i32;
-            // SAFETY: as above.
+            // SAFETY: `vectors` has `count` entries. The contract of `Operation::new` keeps the
+            // spans that they describe valid and unchanged until the completion.
             let moved =
                 unsafe { libc::pwritev(file.as_raw_fd(), vectors.as_ptr(), count, *offset as i64) };
             moved_all(moved, pieces.iter().map(Span::bytes).sum())

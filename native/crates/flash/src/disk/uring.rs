@@ -13,7 +13,7 @@ use io_uring::{IoUring, opcode, squeue};
 use super::{Action, Completion, Disk, Operation, open_file, whole};
 use crate::FlashError;
 
-/// Token of the read of the event descriptor.
+/// The token of the read on the waker's eventfd.
 const WAKE_TOKEN: u64 = u64::MAX;
 /// The disk's file among the ring's registered ones.
 const FILE: Fixed = Fixed(0);
@@ -21,11 +21,11 @@ const FILE: Fixed = Fixed(0);
 /// A file or block device behind io_uring: one ring, used by the thread that owns the disk.
 pub struct UringDisk {
     ring: IoUring,
-    /// Operations that the kernel has, by the number that its completion carries.
+    /// The operations in flight, indexed by the user data of their completions.
     flights: Vec<Option<Flight>>,
     vacant: Vec<usize>,
     event: Arc<Event>,
-    /// Where the kernel puts the count of calls of the waker.
+    /// The buffer for the read on the eventfd. It is boxed so that its address is stable.
     woken: Box<u64>,
     size_bytes: u64,
     direct: bool,
@@ -36,15 +36,15 @@ struct Flight {
     token: u64,
     bytes: usize,
     _vectors: Vec<libc::iovec>,
-    /// What the kernel was asked, to ask again when it had no room just then.
+    /// The submission, which is repeated if the kernel returns `EAGAIN` or `EINTR`.
     entry: squeue::Entry,
     tries: u32,
 }
 
-/// Times that an operation is begun when the kernel says that it may work later.
+/// The most attempts of an operation that keeps failing with a transient error.
 const TRIES_MAX: u32 = 100;
 
-/// Whether the kernel only says that it has no room or time now.
+/// Returns whether an error is transient.
 fn is_passing(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
@@ -52,8 +52,8 @@ fn is_passing(error: &io::Error) -> bool {
     )
 }
 
-// SAFETY: the vectors name memory for which the operations' maker answers; nothing else in here is
-// bound to a thread.
+// SAFETY: Only the raw pointers in the I/O vectors are not `Send`. The contract of `Operation::new`
+// keeps their memory valid on any thread, and the ring is not tied to the thread that created it.
 unsafe impl Send for UringDisk {}
 
 struct Event(OwnedFd);
@@ -61,8 +61,8 @@ struct Event(OwnedFd);
 impl Wake for Event {
     fn wake(self: Arc<Self>) {
         let one = 1u64.to_ne_bytes();
-        // SAFETY: eight bytes of our own to an open event descriptor. It can only fail when the
-        // count is full, and then the wait ends anyway.
+        // SAFETY: The eventfd is open, and `one` is valid for eight bytes. The write can fail only
+        // if the counter is full, and a full counter ends the wait anyway.
         unsafe { libc::write(self.0.as_raw_fd(), one.as_ptr().cast(), one.len()) };
     }
 }
@@ -83,12 +83,12 @@ impl UringDisk {
         ring.submitter()
             .register_files(&[opened.file.as_raw_fd()])
             .map_err(refused)?;
-        // SAFETY: makes a descriptor, which the value below owns.
+        // SAFETY: `eventfd` takes no pointers and has no preconditions.
         let event = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
         if event < 0 {
             return Err(refused(io::Error::last_os_error()));
         }
-        // SAFETY: just made, owned by nobody else.
+        // SAFETY: `eventfd` has just returned this descriptor, so nothing else owns it.
         let event = Arc::new(Event(unsafe { OwnedFd::from_raw_fd(event) }));
         let count = entries as usize - 1;
         let mut disk = Self {
@@ -105,26 +105,30 @@ impl UringDisk {
         Ok(disk)
     }
 
-    /// Whether the page cache is passed by.
+    /// Returns whether I/O bypasses the page cache.
     #[must_use]
     pub fn is_direct(&self) -> bool {
         self.direct
     }
 
-    /// Waits for the waker, inside of the ring.
+    /// Queues a read on the eventfd, which completes when the waker is called.
     fn listen(&mut self) -> io::Result<()> {
         let into = (&raw mut *self.woken).cast::<u8>();
         let read = opcode::Read::new(Fd(self.event.0.as_raw_fd()), into, 8)
             .build()
             .user_data(WAKE_TOKEN);
-        // SAFETY: the count and the descriptor live as long as the ring; see `drop`.
+        // SAFETY: `woken` and the eventfd outlive the read, because `drop` waits for its
+        // completion.
         unsafe { self.push(&read) }
     }
 
+    /// Adds an entry to the submission queue.
+    ///
     /// # Safety
-    /// What the entry names stays valid until it has completed.
+    /// Every buffer and descriptor that `entry` refers to must stay valid until the entry
+    /// completes.
     unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
-        // SAFETY: as the caller says.
+        // SAFETY: The caller keeps the entry's buffers and descriptors valid until it completes.
         while unsafe { self.ring.submission().push(entry) }.is_err() {
             match self.ring.submit() {
                 Err(error) if !is_passing(&error) => return Err(error),
@@ -157,7 +161,7 @@ impl UringDisk {
             Action::Sync => opcode::Fsync::new(FILE).flags(FsyncFlags::DATASYNC).build(),
         };
         let entry = entry.user_data(place as u64);
-        // The vectors lie on the heap, so that they stay where they are when the flight moves.
+        // The vectors are on the heap, so their address does not change when the `Flight` moves.
         self.flights[place] = Some(Flight {
             token: operation.token,
             bytes,
@@ -165,13 +169,13 @@ impl UringDisk {
             entry: entry.clone(),
             tries: 1,
         });
-        // SAFETY: the vectors live in `flights` until the completion; the memory that they name
-        // does so by the operation's contract.
+        // SAFETY: `flights` keeps the vectors until the completion, and the contract of
+        // `Operation::new` keeps the memory that they describe.
         unsafe { self.push(&entry) }
     }
 
-    /// Moves completions out of the ring; whether the waker was called. Adds to `again` what the
-    /// kernel had no room for.
+    /// Collects completions, and returns whether the waker was called. Operations that failed with
+    /// a transient error are added to `again`.
     fn reap(&mut self, completions: &mut Vec<Completion>, again: &mut Vec<squeue::Entry>) -> bool {
         let mut woken = false;
         for entry in self.ring.completion() {
@@ -220,7 +224,8 @@ impl Disk for UringDisk {
             }
         }
         match self.ring.submit() {
-            // What the kernel has no room for now stays in the ring, and goes with the next call.
+            // After a transient error the entries stay in the queue, and the next call submits
+            // them.
             Err(error) if !is_passing(&error) => Err(error),
             _ => Ok(()),
         }
@@ -239,7 +244,8 @@ impl Disk for UringDisk {
             self.listen()?;
         }
         for entry in again {
-            // SAFETY: as when it was begun: it has not completed for whoever asked.
+            // SAFETY: The operation's completion has not been returned, so its vectors are still in
+            // `flights` and the contract of `Operation::new` still holds.
             unsafe { self.push(&entry)? };
         }
         Ok(())
@@ -251,19 +257,19 @@ impl Disk for UringDisk {
 }
 
 impl Drop for UringDisk {
-    /// Waits until the kernel has let go of all memory.
+    /// Waits until the kernel has finished every operation, and so uses none of their memory.
     fn drop(&mut self) {
         let mut completions = Vec::new();
         Arc::clone(&self.event).wake();
         let mut listening = true;
         while listening || self.flights.iter().any(Option::is_some) {
             match self.ring.submit_and_wait(1) {
-                // Nothing can be waited for: memory that the kernel may still write must not
-                // be used again.
+                // The kernel may still write to memory that is about to be freed, and there is no
+                // way to wait for it. Aborting is the only safe choice.
                 Err(error) if !is_passing(&error) => std::process::abort(),
                 _ => {}
             }
-            // What the kernel has no room for now is over.
+            // Operations that fail with a transient error are not retried any more.
             for flight in self.flights.iter_mut().flatten() {
                 flight.tries = TRIES_MAX;
             }

@@ -1,4 +1,5 @@
-//! The index: which slot holds a block, 32 bytes a record and some 5 for the table.
+//! The index from block ids to slots. A block takes 32 bytes for its record and about 5 in the hash
+//! table.
 
 mod place;
 mod reuse;
@@ -19,23 +20,21 @@ pub(crate) use spaces::{AGE_UNIT_MS, Space, SpaceConflict, Spaces};
 /// Ids looked up together, so that their cache misses overlap.
 const LOOKUP_KEYS: usize = 64;
 
-/// Part of an index in use above which it is short, percent.
+/// The index counts as nearly full from this percentage of `blocks_max`.
 const SHORT_PERCENT: u64 = 95;
 
-/// Records, their table and their spaces.
 #[derive(Debug)]
 pub(crate) struct Index {
     slots: Slots,
     table: Table,
     hash: IdHash,
     spaces: Spaces,
-    /// Records that can be read.
+    /// The number of readable blocks.
     blocks: u64,
     blocks_max: u64,
 }
 
 impl Index {
-    /// An empty index for so many blocks.
     pub(crate) fn new(blocks_max: u64) -> io::Result<Self> {
         Ok(Self {
             slots: Slots::new(blocks_max)?,
@@ -47,16 +46,16 @@ impl Index {
         })
     }
 
-    /// Whether so much of it is in use that blocks should go before others come.
+    /// Returns whether the index is so full that a segment should be reclaimed before more blocks
+    /// arrive.
     pub(crate) fn is_short(&self) -> bool {
         self.table.len() * 100 >= self.blocks_max * SHORT_PERCENT
     }
 
-    /// Makes room in the table for so many blocks at once, if nothing is in it: a table that grows
-    /// moves its entries about.
+    /// Presizes an empty table for `blocks` blocks, which avoids rehashing while it grows.
     ///
     /// # Errors
-    /// What the kernel said when it refused the address space.
+    /// The kernel refused the address space.
     pub(crate) fn expect(&mut self, blocks: u64) -> io::Result<()> {
         if self.table.is_empty() {
             self.table = Table::new(self.blocks_max, blocks.min(self.blocks_max), false)?;
@@ -64,42 +63,35 @@ impl Index {
         Ok(())
     }
 
-    /// Blocks that can be read; expired ones count until they are met.
+    /// The number of readable blocks. An expired block counts until it is noticed.
     pub(crate) fn blocks(&self) -> u64 {
         self.blocks
     }
 
-    /// Memory held, bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.slots.bytes() + self.table.bytes() + self.spaces.heap_bytes()
     }
 
-    /// Slots that were used at some time.
     pub(crate) fn slots_used(&self) -> u32 {
         self.slots.used()
     }
 
-    /// The record of a slot.
     pub(crate) fn record(&self, slot: Slot) -> &Record {
         self.slots.get(slot)
     }
 
-    /// The spaces.
     pub(crate) fn spaces(&self) -> &Spaces {
         &self.spaces
     }
 
-    /// The spaces, to be changed.
     pub(crate) fn spaces_mut(&mut self) -> &mut Spaces {
         &mut self.spaces
     }
 
-    /// The space of a record.
     pub(crate) fn space_of(&self, record: &Record) -> &Space {
         self.spaces.get(record.place.space())
     }
 
-    /// Seeded hash of an id.
     pub(crate) fn hash_of(&self, id: &BlockId) -> u64 {
         self.hash.of(id)
     }
@@ -109,7 +101,7 @@ impl Index {
         record.id == *id && record.place.space() == space
     }
 
-    /// Begins to fetch what [`Index::find`] looks at.
+    /// Prefetches the part of the table that [`Index::find`] will read.
     pub(crate) fn prefetch(&self, id: &BlockId) {
         self.table.probe(self.hash.of(id));
     }
@@ -149,7 +141,7 @@ impl Index {
         }
     }
 
-    /// Makes the space known; see [`Spaces::admit`].
+    /// Registers a space; see [`Spaces::admit`].
     pub(crate) fn admit_space(
         &mut self,
         spec: &SpaceSpec,
@@ -158,8 +150,8 @@ impl Index {
         self.spaces.admit(spec, kind)
     }
 
-    /// A record for a block that is about to be written; the caller knows that there is none.
-    /// `None` when the index is full.
+    /// Creates the record of a block that is about to be written. The caller must have checked that
+    /// the block has none. Returns `None` if the index is full.
     pub(crate) fn begin(
         &mut self,
         space: SpaceHandle,
@@ -184,15 +176,15 @@ impl Index {
         Some(slot)
     }
 
-    /// What the record says of the payload.
+    /// Sets a record's checksum and write id.
     pub(crate) fn describe(&mut self, slot: Slot, crc: u32, write_id: u32) {
         let record = self.slots.get_mut(slot);
         record.crc = crc;
         record.write_id = write_id;
     }
 
-    /// The block lies at this page now and can be read. False, and the record is gone, when it
-    /// was deleted or its space dropped meanwhile.
+    /// Makes the block readable at `page`. If it was deleted or its space was dropped during the
+    /// write, this removes the record and returns false.
     pub(crate) fn commit(&mut self, slot: Slot, page: u64) -> bool {
         let place = self.slots.get(slot).place;
         if place.is_doomed() || self.spaces.get(place.space()).dropped {
@@ -204,7 +196,7 @@ impl Index {
         true
     }
 
-    /// A block that was to be written is not.
+    /// Removes the record of a block whose write failed or was cancelled.
     pub(crate) fn abort(&mut self, slot: Slot) {
         let record = *self.slots.get(slot);
         debug_assert!(record.place.page().is_none());
@@ -214,7 +206,7 @@ impl Index {
         self.release(slot, record.place.space());
     }
 
-    /// A block that is being written is deleted: it cannot be found, and will not be committed.
+    /// Deletes a block that is being written. Lookups no longer find it, and its commit will fail.
     pub(crate) fn doom(&mut self, slot: Slot) {
         let record = *self.slots.get(slot);
         if !record.place.is_doomed() {
@@ -223,7 +215,7 @@ impl Index {
         }
     }
 
-    /// Forgets a block that could be read.
+    /// Removes a readable block.
     pub(crate) fn remove(&mut self, slot: Slot) {
         let record = *self.slots.get(slot);
         debug_assert!(record.place.page().is_some());
@@ -237,14 +229,14 @@ impl Index {
         self.slots.free(slot);
     }
 
-    /// The block lies elsewhere now.
+    /// Points a block's record at its new page.
     pub(crate) fn move_to(&mut self, slot: Slot, page: u64) {
         let record = self.slots.get_mut(slot);
         debug_assert!(record.place.page().is_some());
         record.place = record.place.at(page);
     }
 
-    /// The block is used at this tick.
+    /// Records a use of the block at `tick`.
     pub(crate) fn touch(&mut self, slot: Slot, tick: u8) {
         let record = self.slots.get_mut(slot);
         record.place = record.place.touched(tick);

@@ -1,19 +1,18 @@
 //! Measures how often a space's blocks are reused, which guides admission to flash.
 
-/// Ends of deepest blocks seen before they are judged.
+/// The store observes this many deepest blocks of a space before it may refuse them.
 const ENDS_MIN: u32 = 48;
-/// Deepest blocks are lost when used again less than this part as often as others.
+/// Deepest blocks are refused if their reuse rate is below this fraction of that of other blocks.
 const REUSE_PART: f64 = 0.2;
-/// One deepest block in so many is treated as others are, so that the verdict is judged by blocks
-/// that do not suffer it.
+/// One in N deepest blocks is always written, so that their reuse can still be measured.
 const SAMPLE_PARTS: u64 = 8;
-/// Ends after which old ones weigh half.
+/// All counts are halved when one of them reaches this value.
 const ENDS_MAX: u32 = 1 << 16;
 
-/// What became of the blocks of a space until their segment was reused for the first time: those
-/// with the largest position of their put, and the others.
+/// Counts how many of a space's blocks were used before their segment was first reclaimed. The
+/// deepest block of each put, the one with the largest position, is counted apart from the others.
 ///
-/// Callers that store a partly filled last block never ask for it again; such blocks need not be
+/// Some callers store a partly filled last block and never request it again, so it need not be
 /// written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ReuseStats {
@@ -39,7 +38,7 @@ impl ReuseCounts {
 }
 
 impl ReuseStats {
-    /// The first life of a block is over.
+    /// Counts a block whose segment is being reclaimed for the first time.
     pub(crate) fn ended(&mut self, deepest: bool, used: bool) {
         let fate = if deepest {
             &mut self.deepest

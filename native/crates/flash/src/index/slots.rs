@@ -5,17 +5,14 @@ use holdfast_index::{AnonymousMap, IdHash, Slot, SlotHashes, prefetch};
 
 use super::place::Place;
 
-/// All that is kept of one block beside the disk: half a cache line.
+/// The in-memory record of one block. It fills half a cache line.
 #[repr(C, align(32))]
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Record {
     /// The block's id; in a free record the first four bytes name the next free slot.
     pub(crate) id: [u8; 16],
-    /// CRC-32C of the payload.
     pub(crate) crc: u32,
-    /// The put that wrote it.
     pub(crate) write_id: u32,
-    /// Where it lies, and the rest.
     pub(crate) place: Place,
 }
 
@@ -29,13 +26,12 @@ const NONE: Slot = Slot::MAX;
 pub(crate) struct Slots {
     memory: AnonymousMap,
     slots_max: u32,
-    /// Slots from here on were never used.
+    /// The first slot that has never been used.
     fresh: u32,
     free: Slot,
 }
 
 impl Slots {
-    /// Room for so many records.
     pub(crate) fn new(slots_max: u64) -> io::Result<Self> {
         let bytes = slots_max as usize * size_of::<Record>();
         Ok(Self {
@@ -46,12 +42,10 @@ impl Slots {
         })
     }
 
-    /// Slots that were used at some time.
     pub(crate) fn used(&self) -> u32 {
         self.fresh
     }
 
-    /// Memory held, bytes.
     pub(crate) fn bytes(&self) -> u64 {
         let bytes = self.fresh as usize * size_of::<Record>();
         bytes.next_multiple_of(self.memory.page_bytes()) as u64
@@ -74,7 +68,6 @@ impl Slots {
         Some(slot)
     }
 
-    /// Gives a slot back.
     pub(crate) fn free(&mut self, slot: Slot) {
         let mut id = [0; 16];
         id[..4].copy_from_slice(&self.free.to_le_bytes());
@@ -94,28 +87,27 @@ impl Slots {
     /// The record of a slot that was used at some time.
     #[inline]
     pub(crate) fn get(&self, slot: Slot) -> &Record {
-        // SAFETY: so many records lie in the mapping, any bytes are a record, and the borrow of
-        // self guards them; the index is checked.
+        // SAFETY: `fresh` never exceeds the number of records in the page-aligned mapping, and
+        // every bit pattern is a valid record. The borrow of `self` excludes writers.
         unsafe { &slice::from_raw_parts(self.records(), self.fresh as usize)[slot as usize] }
     }
 
-    /// As [`Slots::get`], to be changed.
     #[inline]
     pub(crate) fn get_mut(&mut self, slot: Slot) -> &mut Record {
-        // SAFETY: as above, through an exclusive borrow of self.
+        // SAFETY: The mapping holds at least `fresh` valid records, and `&mut self` makes the
+        // access exclusive.
         unsafe {
             &mut slice::from_raw_parts_mut(self.records(), self.fresh as usize)[slot as usize]
         }
     }
 
-    /// Asks for the record to be fetched.
     #[inline]
     pub(crate) fn prefetch(&self, slot: Slot) {
         prefetch(self.records().wrapping_add(slot as usize));
     }
 }
 
-/// How the table learns the hash of a slot.
+/// Gives the hash table the hash of each slot's id.
 pub(super) struct RecordHashes<'a>(pub(super) &'a Slots, pub(super) IdHash);
 
 impl SlotHashes for RecordHashes<'_> {

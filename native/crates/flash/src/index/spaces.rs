@@ -5,34 +5,30 @@ use super::place::{SPACES_MAX, SpaceHandle};
 use super::reuse::ReuseStats;
 use crate::layout::SegmentKind;
 
-/// Parts of its time to live to which the age of a block is known.
+/// A block's age is stored with a resolution of 1/N of its time to live.
 const AGE_PARTS: u64 = 64;
 /// Unit of age in a space without a time to live, milliseconds.
 pub(crate) const AGE_UNIT_MS: u64 = 60_000;
-/// Longest time to live, units: half of the cycle, so that an expired block is known as such for
-/// as long again.
+/// The longest time to live, in units of age. It is half the counter's cycle, so an expired block
+/// is recognized as expired for another full time to live.
 const TTL_UNITS_MAX: u8 = 128;
 
-/// A space known to this store.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Space {
-    /// Its number in the cluster.
+    /// The space's cluster-wide number.
     pub(crate) number: u32,
-    /// Its tenant.
     pub(crate) tenant: u32,
-    /// Size of its blocks, bytes.
     pub(crate) block_bytes: u32,
     /// Time to live, seconds; 0 for none.
     pub(crate) ttl_s: u32,
-    /// Higher stays longer.
+    /// A higher priority keeps blocks longer.
     pub(crate) priority: u8,
-    /// What its segments are.
+    /// Whether the space's blocks go to cache or durable segments.
     pub(crate) kind: SegmentKind,
-    /// Records that carry its handle, in whatever state.
+    /// The number of records with this space's handle, in any state.
     pub(crate) records: u64,
-    /// What becomes of its blocks.
     pub(crate) reuse: ReuseStats,
-    /// Dropped: what is left of it is unreachable.
+    /// The space was dropped, and its remaining blocks are unreachable.
     pub(crate) dropped: bool,
     unit_ms: u64,
     ttl_units: u8,
@@ -69,30 +65,27 @@ impl Space {
         self.ttl_units = units.min(TTL_UNITS_MAX.into()) as u8;
     }
 
-    /// Birth of a block written at `born`, which is told apart for 256 units. One that is over
-    /// already stays so.
+    /// Converts the time `born` to the space's units, modulo 256. An expired block stays expired.
     pub(crate) fn birth(&self, born: Millis, now: Millis) -> u8 {
         let age_units = (now / self.unit_ms).saturating_sub(born / self.unit_ms);
         let age_units = age_units.min(self.ttl_units.into()) as u8;
         ((now / self.unit_ms) as u8).wrapping_sub(age_units)
     }
 
-    /// Unit in which the ages of its blocks are kept, if they end at all.
+    /// Returns the unit of age in milliseconds, or `None` if the space's blocks never expire.
     pub(crate) fn end_unit_ms(&self) -> Option<u64> {
         (self.ttl_units != 0).then_some(self.unit_ms)
     }
 
-    /// Whether the ages of its blocks mean nothing so long after a look at all of them.
+    /// Returns whether the stored ages may have wrapped around `pause_ms` after the last full pass.
     pub(crate) fn is_unsure_after(&self, pause_ms: u64) -> bool {
         self.ttl_units != 0 && pause_ms >= u64::from(TTL_UNITS_MAX) * self.unit_ms
     }
 
-    /// Age of a block of this birth, milliseconds.
     pub(crate) fn age_ms(&self, birth: u8, now: Millis) -> u64 {
         u64::from(((now / self.unit_ms) as u8).wrapping_sub(birth)) * self.unit_ms
     }
 
-    /// What the store knows of it.
     pub(crate) fn spec(&self) -> SpaceSpec {
         SpaceSpec {
             tenant: self.tenant,
@@ -103,7 +96,8 @@ impl Space {
         }
     }
 
-    /// Whether a block of this birth is past its time: up to a 64th of it early, never late.
+    /// Returns whether a block has expired. It expires up to a 64th of its time to live early, and
+    /// never late.
     #[inline]
     pub(crate) fn is_expired(&self, birth: u8, now: Millis) -> bool {
         self.ttl_units != 0 && ((now / self.unit_ms) as u8).wrapping_sub(birth) >= self.ttl_units
@@ -121,13 +115,12 @@ pub(crate) enum SpaceConflict {
     TooMany,
 }
 
-/// The spaces, by number and by handle.
 #[derive(Debug, Default)]
 pub(crate) struct Spaces {
     handles: NumberMap<u32, SpaceHandle>,
-    /// Those of dropped spaces that may still have records.
+    /// The handles of dropped spaces that may still have records.
     dropped: NumberMap<u32, SpaceHandle>,
-    /// By handle minus one; `None` may be given out again.
+    /// Indexed by handle minus one. A `None` entry can be reused.
     list: Vec<Option<Space>>,
 }
 
@@ -138,7 +131,7 @@ impl Spaces {
         self.handles.get(&number).copied()
     }
 
-    /// Handles of a space that records may carry: its own, and that of before it was dropped.
+    /// Returns the space's current handle, and the handle that it had before it was dropped.
     pub(crate) fn handles_with_dropped(&self, number: u32) -> [Option<SpaceHandle>; 2] {
         let dropped = self.dropped.get(&number).copied();
         [self.handle(number), dropped]
@@ -150,7 +143,6 @@ impl Spaces {
         known.filter(|space| space.records > 0 && !space.dropped)
     }
 
-    /// The space of a handle that a record carries.
     #[inline]
     pub(crate) fn get(&self, handle: SpaceHandle) -> &Space {
         self.list[usize::from(handle) - 1]
@@ -158,14 +150,13 @@ impl Spaces {
             .expect("a record's space stays known as long as the record")
     }
 
-    /// As [`Spaces::get`], to be changed.
     pub(crate) fn get_mut(&mut self, handle: SpaceHandle) -> &mut Space {
         self.list[usize::from(handle) - 1]
             .as_mut()
             .expect("a record's space stays known as long as the record")
     }
 
-    /// Handle of a space for a block of it; makes it known when it is not.
+    /// Returns the handle of a space for a new block, and registers the space if it is new.
     pub(crate) fn admit(
         &mut self,
         spec: &SpaceSpec,
@@ -201,7 +192,7 @@ impl Spaces {
         Ok(handle)
     }
 
-    /// An unused place, or that of a space without blocks.
+    /// Returns an unused index, or reclaims the index of a space that has no blocks.
     fn vacant_index(&mut self) -> Option<usize> {
         if self.list.len() < usize::from(SPACES_MAX) {
             return Some(self.list.len());
@@ -226,8 +217,8 @@ impl Spaces {
         }
     }
 
-    /// Shortest unit of age of spaces whose blocks end, or were dropped: these are to be forgotten.
-    /// 0 when there is none.
+    /// Returns the shortest unit of age among spaces whose blocks expire or were dropped, or 0 if
+    /// there is none.
     pub(crate) fn age_unit_ms_min(&self) -> u64 {
         let held = self.list.iter().flatten().filter(|space| space.records > 0);
         let unit = |space: &Space| {
@@ -237,12 +228,10 @@ impl Spaces {
         held.filter_map(unit).min().unwrap_or(0)
     }
 
-    /// Numbers of the spaces that are not dropped.
     pub(crate) fn numbers(&self) -> Vec<u32> {
         self.handles.keys().copied().collect()
     }
 
-    /// Memory held, bytes.
     pub(crate) fn heap_bytes(&self) -> u64 {
         (self.list.capacity() * size_of::<Option<Space>>() + self.handles.capacity() * 8) as u64
     }

@@ -8,11 +8,12 @@ const MAGIC: [u8; 4] = *b"HFBA";
 const CRC_AT: usize = HEAD_BYTES - 4;
 const WHAT: &str = "batch";
 
-/// Most entries of one batch: head and entries fill four pages, and the pieces of its write stay
-/// below what one vectored write may have.
+/// The most entries in one batch. The head and entries then fill four pages, and the batch stays
+/// within the limit on the buffers of one vectored write.
 pub const BATCH_ENTRIES_MAX: usize = 4 * PAGE_BYTES / ENTRY_BYTES - 1;
 
-/// Head of a batch: its entries follow, then the payloads, each from a page of its own on.
+/// The head of a batch. The entries follow it, and then the payloads, each starting on a page
+/// boundary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHead {
     /// The store.
@@ -27,8 +28,8 @@ pub struct BatchHead {
     pub entries: u32,
     /// Pages of head, entries and payloads together.
     pub pages: u32,
-    /// How many batches of the segment, from the first, were known to be on stable storage when
-    /// this one was written.
+    /// The number of the segment's leading batches that were known to be synced when this one was
+    /// written.
     pub synced: u32,
 }
 
@@ -40,11 +41,10 @@ impl BatchHead {
     }
 }
 
-/// Writes head and entries to `out`: whole pages of zeros, as many as [`BatchHead::head_pages`]
-/// says.
+/// Encodes the head and entries into `out`, which must be [`BatchHead::head_pages`] zeroed pages.
 ///
 /// # Panics
-/// `out` is too small, or the head names another number of entries.
+/// Panics if `out` is too small, or if the head's count differs from the number of entries.
 pub fn encode_batch(head: &BatchHead, entries: &[Entry], out: &mut [u8]) {
     assert_eq!(head.entries as usize, entries.len(), "entries of a batch");
     put(out, 0, &MAGIC);
@@ -63,11 +63,11 @@ pub fn encode_batch(head: &BatchHead, entries: &[Entry], out: &mut [u8]) {
     put(out, CRC_AT, &crc.to_le_bytes());
 }
 
-/// Reads head and entries of a batch; `bytes` may go on beyond them.
+/// Decodes a batch's head and entries from the start of `bytes`.
 ///
 /// # Errors
-/// It is not a batch, is damaged, of another version, says what no writer writes, or has more
-/// entries than `bytes` hold.
+/// The bytes are not a batch, are damaged or truncated, have an unknown version, or hold an invalid
+/// value.
 pub fn decode_batch(
     bytes: &[u8],
     geometry: &Geometry,

@@ -7,7 +7,7 @@ use super::{Geometry, LayoutError, pages_of};
 /// Size of an entry, bytes.
 pub const ENTRY_BYTES: usize = 64;
 
-/// The entry has no payload: the block is deleted.
+/// The entry is a tombstone. It has no payload and deletes the block.
 pub const FLAG_TOMBSTONE: u8 = 1;
 /// The block was appended as a durable one.
 pub const FLAG_DURABLE: u8 = 2;
@@ -28,7 +28,7 @@ const FLAGS_KNOWN: u8 =
     FLAG_TOMBSTONE | FLAG_DURABLE | FLAG_REINSERTED | FLAG_DEEPEST | FLAG_RESTAMP | FLAG_ENCRYPTED;
 const WHAT: &str = "entry";
 
-/// All that a store keeps of one record beside its payload.
+/// The on-disk description of one record: a block, a tombstone or a restamp.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Entry {
     /// The block's id.
@@ -49,9 +49,9 @@ pub struct Entry {
     pub page: u32,
     /// When the block was first appended, Unix seconds.
     pub birth_s: u32,
-    /// Time to live of its space then, seconds; 0 for none.
+    /// The space's time to live when the block was written, in seconds, or 0 for none.
     pub ttl_s: u32,
-    /// Priority of its space then.
+    /// The space's priority when the block was written.
     pub priority: u8,
     /// [`FLAG_TOMBSTONE`], [`FLAG_DURABLE`], [`FLAG_REINSERTED`], [`FLAG_DEEPEST`],
     /// [`FLAG_RESTAMP`], [`FLAG_ENCRYPTED`].
@@ -61,7 +61,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether it has no payload: it deletes the block, unless it is a restamp.
+    /// Returns whether the entry has no payload. Unless it is a restamp, it deletes the block.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.flags & FLAG_TOMBSTONE != 0

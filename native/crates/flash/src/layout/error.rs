@@ -13,7 +13,7 @@ pub enum LayoutError {
         /// Bytes that it has.
         needed: usize,
     },
-    /// Something else, or nothing.
+    /// The magic number is wrong.
     #[error("invalid {what}: wrong magic number")]
     Magic {
         /// The structure.
@@ -37,7 +37,7 @@ pub enum LayoutError {
         /// Newest version that this program reads.
         known: u16,
     },
-    /// A field holds what no writer writes.
+    /// A field holds a value that no writer produces.
     #[error("{field} of this {what} has the invalid value {value}")]
     Field {
         /// The structure.

@@ -4,35 +4,30 @@ use holdfast_checksum::crc32c;
 
 use super::{FORMAT_VERSION, LayoutError};
 
-/// The `N` bytes at `at`.
 pub(super) fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let mut out = [0; N];
     out.copy_from_slice(&bytes[at..at + N]);
     out
 }
 
-/// The 16-bit number at `at`.
 pub(super) fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes(bytes_at(bytes, at))
 }
 
-/// The 32-bit number at `at`.
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes_at(bytes, at))
 }
 
-/// The 64-bit number at `at`.
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes_at(bytes, at))
 }
 
-/// Writes a field.
 pub(super) fn put(bytes: &mut [u8], at: usize, field: &[u8]) {
     bytes[at..at + field.len()].copy_from_slice(field);
 }
 
-/// Checks magic, then the checksum of all bytes before `crc_at`, then the version: a structure of
-/// a later version keeps these three where they are.
+/// Checks the magic number, the checksum of the bytes before `crc_at`, and the version, in that
+/// order. Later versions of a structure must keep these three fields in place.
 pub(super) fn check(
     bytes: &[u8],
     magic: [u8; 4],
@@ -55,7 +50,7 @@ pub(super) fn check(
     version(bytes, what)
 }
 
-/// Checks the version, which lies behind every magic.
+/// Checks the version, which follows the magic number in every structure.
 pub(super) fn version(bytes: &[u8], what: &'static str) -> Result<(), LayoutError> {
     let found = u16_at(bytes, 4);
     if !(1..=FORMAT_VERSION).contains(&found) {

@@ -11,7 +11,7 @@ const CRC_AT: usize = HEAD_BYTES - 4;
 const ENTRIES_CRC_AT: usize = HEAD_BYTES - 8;
 const WHAT: &str = "footer";
 
-/// Last 64 bytes of a closed segment; the entries of all its records lie before them.
+/// The last 64 bytes of a closed segment. The entries of all the segment's records precede them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FooterTail {
     /// The store.
@@ -37,7 +37,7 @@ impl FooterTail {
         pages_of((entries * ENTRY_BYTES + HEAD_BYTES) as u64)
     }
 
-    /// Pages of the footer that this closes.
+    /// Returns the number of pages in the footer that ends with this tail.
     #[must_use]
     pub fn pages(&self) -> u32 {
         Self::footer_pages(self.entries as usize)
@@ -72,11 +72,11 @@ impl FooterTail {
     }
 }
 
-/// Writes the footer to `out`: whole pages of zeros, as many as [`FooterTail::footer_pages`]
-/// says. Number and checksum of the entries in `tail` are replaced.
+/// Encodes the footer into `out`, which must be [`FooterTail::footer_pages`] zeroed pages. The
+/// count and checksum of the entries are computed here, not taken from `tail`.
 ///
 /// # Panics
-/// `out` is too small.
+/// Panics if `out` is too small.
 pub fn encode_footer(tail: &FooterTail, entries: &[Entry], out: &mut [u8]) {
     let tail_at = out.len() - HEAD_BYTES;
     let start = tail_at - entries.len() * ENTRY_BYTES;
@@ -101,10 +101,11 @@ pub fn encode_footer(tail: &FooterTail, entries: &[Entry], out: &mut [u8]) {
     put(out, CRC_AT, &crc.to_le_bytes());
 }
 
-/// Reads the entries that `tail` closes from the last bytes of the segment, which hold them all.
+/// Decodes a footer's entries. `bytes` must end where the segment ends, and contain the whole
+/// footer.
 ///
 /// # Errors
-/// Too few bytes, damaged entries, or ones that no writer writes.
+/// The bytes are too few, or the entries are damaged or invalid.
 pub fn decode_footer(
     tail: &FooterTail,
     bytes: &[u8],

@@ -1,10 +1,8 @@
 use super::PAGE_BYTES;
 
-/// Smallest segment, bytes.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 << 20;
-/// Largest segment, bytes.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
-/// Pages that a record can name (34 bits, less the two values that name no page): 64 TiB.
+/// The most pages that a record can address, 64 TiB: 34 bits, less two reserved values.
 pub(crate) const PAGES_MAX: u64 = (1 << 34) - 2;
 
 /// The lead-in before segments whose size is no power of two, bytes.
@@ -21,8 +19,7 @@ pub struct Geometry {
 }
 
 impl Geometry {
-    /// So many segments of this size; `None` unless the size is whole pages and in range, and all
-    /// pages can be named.
+    /// Returns `None` unless the size is whole pages and in range, and every page can be addressed.
     #[must_use]
     pub fn new(segment_bytes: u64, segments: u32) -> Option<Self> {
         let sized = segment_bytes.is_multiple_of(PAGE_BYTES as u64)

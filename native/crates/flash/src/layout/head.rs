@@ -18,7 +18,6 @@ pub enum SegmentKind {
 }
 
 impl SegmentKind {
-    /// The kind of a stored number.
     pub(super) fn decode(value: u8, what: &'static str) -> Result<Self, LayoutError> {
         match value {
             1 => Ok(Self::Cache),
@@ -32,16 +31,17 @@ impl SegmentKind {
     }
 }
 
-/// First page of a segment. Its 64 bytes lie in one sector, so that a segment is either still the
-/// old one or the new one, whatever becomes of the write.
+/// The first page of a segment. Its 64 bytes lie in one sector, so a torn write leaves either the
+/// old head or the new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentHead {
     /// The store.
     pub store: StoreId,
     /// Number of the segment in the order in which segments were opened.
     pub sequence: u64,
-    /// Random number of this use of the segment, repeated in its batches and its footer. After a
-    /// crash that lost a segment's head its sequence is given out again.
+    /// A random number for this use of the segment, repeated in its batches and footer. The
+    /// sequence alone is not unique, because it is issued again if a crash loses the segment's
+    /// head.
     pub salt: u64,
     /// What it is for.
     pub kind: SegmentKind,

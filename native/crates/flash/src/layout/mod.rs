@@ -1,4 +1,5 @@
-//! The bytes of a store, as `docs/reference/formats.md` draws them: encoders and decoders, no I/O.
+//! Encoders and decoders for the on-disk format that `docs/reference/formats.md` describes. They do
+//! no I/O.
 
 mod batch;
 mod entry;

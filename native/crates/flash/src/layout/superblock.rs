@@ -12,7 +12,7 @@ const KEY_AT: usize = 80;
 const KEY_CRC_AT: usize = KEY_AT + size_of::<WrappedKey>();
 const WHAT: &str = "superblock";
 
-/// Whose store a disk holds, and how it is divided. Page 0; page 1 is a copy.
+/// The owner and geometry of a store. Page 0 holds the superblock, and page 1 a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Superblock {
     /// The cluster.

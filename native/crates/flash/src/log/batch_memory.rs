@@ -4,24 +4,24 @@ use crate::encryption::Encryption;
 use crate::layout::{PAGE_BYTES, SegmentHead};
 use crate::state::Pending;
 
-/// The memory of one batch beside the payloads themselves, and the pieces of its write in order.
+/// The buffers that one batch owns, and the spans of its write in order.
 pub(super) struct BatchMemory {
-    /// Head of the segment, with the first batch.
+    /// The segment's head, which is written with the first batch.
     head: Option<PageMemory>,
     /// Head and entries of the batch.
     entries: PageMemory,
-    /// Encrypted payloads, ends of payloads that are no whole pages, and payloads that lie at no
-    /// page's boundary.
+    /// Copies of encrypted payloads, of unaligned payloads, and of the partial last pages of the
+    /// others.
     copies: Vec<PageMemory>,
-    /// All of it and the payloads.
+    /// The spans of the buffers above and of the payloads that are written in place.
     pub(super) pieces: Vec<Span>,
 }
 
-// SAFETY: spans of memory that this value or the batch's payloads own.
+// SAFETY: The spans point into this value's own buffers or into the batch's payloads. Both are
+// `Send`, and neither moves in memory when its owner moves to another thread.
 unsafe impl Send for BatchMemory {}
 
 impl BatchMemory {
-    /// Puts the pieces of a batch together.
     pub(super) fn new(
         head: Option<SegmentHead>,
         entries: PageMemory,
@@ -58,7 +58,7 @@ impl BatchMemory {
         memory
     }
 
-    /// Adds a payload: in place as far as it is whole pages at a page's boundary.
+    /// Adds a payload. Its whole, aligned pages are written in place, and the rest is copied.
     fn add(&mut self, payload: &[u8]) {
         let aligned = (payload.as_ptr() as usize).is_multiple_of(PAGE_BYTES);
         let in_place = if aligned {

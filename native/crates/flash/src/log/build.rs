@@ -9,7 +9,7 @@ use crate::state::{
 };
 
 impl Log {
-    /// Makes batches of what waits: as soon as the disk is free, or a batch is full.
+    /// Builds batches from the queue whenever no write is in flight or a full batch is waiting.
     pub(super) fn build(&mut self, state: &mut State, kind: SegmentKind) {
         loop {
             self.discard_dead(state, kind);
@@ -30,7 +30,7 @@ impl Log {
         }
     }
 
-    /// Whether what is next in a queue is a caller's durable record that has to wait for cleaning.
+    /// Returns whether the next record is a caller's durable one that must wait for cleaning.
     fn must_wait(&self, state: &State, kind: SegmentKind) -> bool {
         kind == SegmentKind::Durable
             && state.queues[of_kind(kind)].moves.is_empty()
@@ -48,7 +48,7 @@ impl Log {
         self.writers.iter().position(open)
     }
 
-    /// Writes one batch; false when there is no room for it.
+    /// Starts one batch. Returns false if no segment has room for it.
     fn build_one(&mut self, state: &mut State, kind: SegmentKind) -> bool {
         let Some(at) = self.writer_for_first(state, kind) else {
             return false;
@@ -66,7 +66,7 @@ impl Log {
         true
     }
 
-    /// Puts the memory of new batches together and begins their writes, outside of the lock.
+    /// Assembles the buffers of new batches and starts their writes. This runs without the lock.
     pub(super) fn load_batches(&mut self) {
         let geometry = self.geometry;
         for (segment, number) in std::mem::take(&mut self.unloaded) {
@@ -85,7 +85,8 @@ impl Log {
         }
     }
 
-    /// The open segment of a kind, if the next item fits there, or a new one.
+    /// Returns the open segment of this kind if the next record fits there, and otherwise opens a
+    /// new one.
     fn writer_for_first(&mut self, state: &mut State, kind: SegmentKind) -> Option<usize> {
         let queue = &state.queues[of_kind(kind)];
         let moving = !queue.moves.is_empty();
@@ -102,8 +103,8 @@ impl Log {
             }
             self.writers[at].stage = Stage::Closing;
         }
-        // Only what is moved may take the last free segments, and a durable one too many: both
-        // are given back when the move is over.
+        // Only moved records may use the reserve, or exceed the durable limit by one segment. The
+        // reclaimed segment repays both when the move is over.
         let durable_full = kind == SegmentKind::Durable
             && state.segments.in_use(kind) >= state.durable_segments_max();
         if durable_full && !moving {
@@ -122,13 +123,13 @@ impl Log {
         Some(self.writers.len() - 1)
     }
 
-    /// A number that no other use of a segment has.
+    /// Returns a salt that no other use of a segment has.
     fn next_salt(&mut self) -> u64 {
         self.salt = self.salt.wrapping_add(1);
         self.salt
     }
 
-    /// Takes as many items as one batch of the segment holds, at least one.
+    /// Takes as many queued records as fit in one batch, and always at least one.
     fn take_items(&mut self, state: &mut State, kind: SegmentKind, at: usize) -> Vec<Pending> {
         let pages_max = state.config.batch_pages_max();
         let mut items: Vec<Pending> = Vec::new();
@@ -145,7 +146,8 @@ impl Log {
             let (writer, count) = (&self.writers[at], items.len() + 1);
             let more = next.entry.payload_pages();
             let fits = writer.fits(&self.geometry, count, pages + more);
-            // Heads included: a write a little longer than a disk takes at once would be two.
+            // The limit includes the heads, because a write just over the device's largest request
+            // becomes two.
             let full = writer.write_pages(count, pages + more) > pages_max;
             if !items.is_empty() && (full || !fits) {
                 return items;
@@ -160,18 +162,20 @@ impl Log {
         }
     }
 
-    /// Drops moves at the front that must not be written any more.
+    /// Discards the moves at the front of the queue that have become obsolete.
     fn discard_dead(&mut self, state: &mut State, kind: SegmentKind) {
         while let Some(next) = state.queues[of_kind(kind)].moves.front() {
             let target = next.target;
             let well = match target {
-                // Deleted meanwhile.
+                // The block was deleted after it was read.
                 Target::Moved(slot, page) if !state.is_at(slot, page) => true,
                 Target::MovedTombstone if !next.entry.is_restamp() => match state.find(&next.entry)
                 {
-                    // Appended again: written now, the tombstone would hide that record too.
+                    // The key was appended again, and a tombstone written now would hide the new
+                    // record too.
                     Some(slot) if state.index.record(slot).place.page().is_some() => true,
-                    // The same, if that record is on its way before the tombstone.
+                    // The new record is still in flight, and would also precede the tombstone in
+                    // the log.
                     Some(_) if self.is_flying(&next.entry) => false,
                     _ => return,
                 },
@@ -189,7 +193,7 @@ impl Log {
         batches.any(|batch| batch.items.iter().any(same))
     }
 
-    /// When nothing that is under way will make room for what waits, it ends.
+    /// Fails the waiting records if no operation in progress can make room for them.
     fn refuse_stuck(&mut self, state: &mut State, kind: SegmentKind) {
         let others = self.flights.len() - self.reads_flying as usize;
         let is_writing = self.writers.iter().any(Writer::is_busy);
@@ -217,7 +221,7 @@ impl Log {
         }
     }
 
-    /// Writes the footers of segments whose batches are all on stable storage, outside of the
+    /// Writes the footers of closing segments whose batches are all synced. This runs without the
     /// lock.
     pub(super) fn begin_footers(&mut self, closed_at: u64) {
         let geometry = self.geometry;
@@ -239,7 +243,7 @@ impl Log {
         }
     }
 
-    /// A segment's footer was written, or was not.
+    /// Handles the completion of a footer's write.
     pub(super) fn end_footer(&mut self, state: &mut State, segment: u32, written: bool) {
         let Some(at) = self
             .writers
@@ -258,23 +262,22 @@ impl Log {
     }
 }
 
-/// Whether a durable segment stays open although a caller's record of so many pages does not fit.
-/// Without a successor, its end is kept for what cleaning moves and for tombstones, unless the
-/// segment is to be cleaned itself.
+/// Returns whether a durable segment stays open although a caller's record of `pages` pages does
+/// not fit. If no new segment can be opened, the remaining space is kept for cleaning and for
+/// tombstones, unless this segment should be cleaned itself.
 fn stays_open(writer: &Writer, state: &State, pages: u32) -> bool {
     let segments = &state.segments;
     let is_victim =
         segments.is_worth_cleaning(segments.get(writer.segment), Cleaning::For { pages });
-    // While it is being written, its blocks do not count as live yet.
+    // A busy segment cannot be judged yet, because blocks in flight do not count as live.
     !state.may_open_durable() && (writer.is_busy() || !is_victim)
 }
 
-/// What is written next.
 fn first(queue: &Queue) -> Option<&Pending> {
     queue.moves.front().or_else(|| queue.front())
 }
 
-/// Counts what a batch carries; its payload, bytes.
+/// Adds a batch to the counters, and returns its payload bytes.
 fn count(state: &mut State, kind: SegmentKind, items: &[Pending]) -> u64 {
     let mut payload_bytes = 0;
     for item in items {

@@ -15,7 +15,6 @@ fn failure_of(error: &io::Error) -> AppendFailure {
 }
 
 impl Log {
-    /// Ends one operation.
     pub(super) fn complete(&mut self, completion: Completion) {
         let Some(flight) = self.flights.take(completion.token) else {
             return;
@@ -57,7 +56,7 @@ impl Log {
         }
     }
 
-    /// Counts a write that failed; after too many in a row the disk is given up.
+    /// Counts consecutive write errors, and disables the store after too many.
     fn count_write(&mut self, state: &mut State, result: &io::Result<()>) {
         if result.is_ok() {
             self.write_errors = 0;
@@ -70,7 +69,6 @@ impl Log {
         }
     }
 
-    /// The write of a batch has ended.
     fn end_batch(&mut self, state: &mut State, segment: u32, number: u32, result: io::Result<()>) {
         self.count_write(state, &result);
         let Some(writer) = self
@@ -118,7 +116,7 @@ impl Log {
         self.end_broken(state);
     }
 
-    /// Lets go of segments to which a write failed, as far as nothing is under way there.
+    /// Closes the segments that had a write error, once none of their operations is in flight.
     pub(super) fn end_broken(&mut self, state: &mut State) {
         let mut at = 0;
         while at < self.writers.len() {

@@ -3,9 +3,9 @@ use std::time::{Duration, Instant};
 use crate::PageMemory;
 use crate::state::QueuedRead;
 
-/// What an operation on the disk is for, and the memory that it uses.
+/// The purpose of a disk operation, and the memory that must outlive it.
 pub(super) enum Flight {
-    /// A batch of a segment; its memory is the writer's.
+    /// The write of a batch. The segment's writer owns the memory.
     Batch { segment: u32, number: u32 },
     /// A segment's footer.
     Footer { segment: u32, memory: PageMemory },
@@ -20,16 +20,16 @@ pub(super) enum Flight {
         covered: Vec<(u32, u32)>,
         wiped: Vec<u32>,
     },
-    /// A block for a caller; it lies in this segment. An encrypted one is read into `sealed`,
-    /// because the caller's buffer has no room for its trailer.
+    /// A caller's read from this segment. An encrypted block is read into `sealed`, because the
+    /// caller's buffer has no room for the trailer.
     Read {
         queued: QueuedRead,
         segment: u32,
         sealed: Option<PageMemory>,
     },
-    /// Last pages of a segment that is reused.
+    /// The read of the footer of a segment that is being reclaimed.
     Footing { memory: PageMemory },
-    /// A block of a segment that is reused, by its place in the group that is read.
+    /// The read of a block that reclaim moves. `place` is its index in the current group.
     Moving { place: usize, memory: PageMemory },
 }
 
@@ -41,23 +41,21 @@ pub(super) struct Flights {
 }
 
 impl Flights {
-    /// Whether nothing is under way.
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// How many are under way.
     pub(super) fn len(&self) -> usize {
         self.list.len() - self.vacant.len()
     }
 
-    /// How long the oldest is under way.
+    /// Returns how long the oldest operation has been in flight.
     pub(super) fn oldest(&self) -> Option<Duration> {
         let begun = self.list.iter().flatten().map(|(_, begun)| *begun);
         begun.min().map(|begun| begun.elapsed())
     }
 
-    /// The reads for callers among them.
+    /// Returns the callers' reads that are still in flight.
     pub(super) fn into_reads(self) -> impl Iterator<Item = QueuedRead> {
         self.list
             .into_iter()
@@ -68,7 +66,7 @@ impl Flights {
             })
     }
 
-    /// Gives out a token.
+    /// Registers an operation and returns its token.
     pub(super) fn add(&mut self, flight: Flight) -> u64 {
         let place = self.vacant.pop().unwrap_or_else(|| {
             self.list.push(None);
@@ -78,7 +76,7 @@ impl Flights {
         place as u64
     }
 
-    /// Takes back what a token stands for.
+    /// Removes and returns the operation with this token.
     pub(super) fn take(&mut self, token: u64) -> Option<Flight> {
         let (flight, _) = self.list.get_mut(token as usize)?.take()?;
         self.vacant.push(token as usize);

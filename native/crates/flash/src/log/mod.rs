@@ -1,5 +1,5 @@
-//! The log: what one thread does with the disk. Takes what the state has queued, makes operations
-//! of it, and changes the state as they complete.
+//! The log runs on the store's thread. It turns queued work into disk operations, and updates the
+//! state as they complete.
 
 mod batch_memory;
 mod build;
@@ -36,23 +36,23 @@ use reclaim::Reclaim;
 use victim::Rotation;
 use writer::{Stage, Writer};
 
-/// Writes that may fail one after another before the disk is given up.
+/// The store is disabled after this many consecutive write errors.
 const WRITE_ERRORS_MAX: u32 = 3;
-/// Reads that may fail one after another before nothing is read any more.
+/// The store stops reading after this many consecutive read errors.
 const READ_ERRORS_MAX: u32 = 64;
-/// Times that a durable block is read before the disk counts as unable to.
+/// The number of attempts to read a durable block before it counts as unreadable.
 const READ_TRIES_MAX: u32 = 4;
-/// Between two steps of a look at all records.
+/// The pause between two steps of an expiry pass.
 const AGING_PAUSE: Duration = Duration::from_millis(1);
 
-/// What the store and its thread share.
 pub(crate) struct Shared {
     pub(crate) state: Mutex<State>,
 }
 
 /// The part of a store that owns the disk.
 pub struct Log {
-    // First, so that it is dropped first: then no operation uses any memory below.
+    // The disk must be the first field. It is then dropped first, which ends all I/O on the memory
+    // below.
     disk: Box<dyn Disk>,
     shared: Arc<Shared>,
     geometry: Geometry,
@@ -63,17 +63,17 @@ pub struct Log {
     /// Operations that the disk had no room for.
     operations: VecDeque<Operation>,
     flights: Flights,
-    /// Batches (segment, number) whose memory is not put together yet.
+    /// The batches, as (segment, number), whose buffers have not been assembled yet.
     unloaded: Vec<(u32, u32)>,
-    /// Segments that are written to, oldest first; at most one of a kind takes more batches.
+    /// The segments being written, oldest first. At most one of each kind accepts new batches.
     writers: Vec<Writer>,
     reclaim: Option<Reclaim>,
     rotation: Rotation,
-    /// Pages of cache blocks that may be written again.
+    /// The remaining budget for rewriting cache blocks, in pages.
     moves_saved_pages: u64,
     /// Segments whose head was zeroed, which the next sync frees.
     wiped: Vec<u32>,
-    /// Durable segments cannot be cleaned until one is freed: there is nowhere to move to.
+    /// Set when cleaning had nowhere to move blocks to. It is cleared when a segment is freed.
     cleaning_hopeless: bool,
     sync_flying: bool,
     reads_flying: u32,
@@ -81,21 +81,22 @@ pub struct Log {
     write_errors: u32,
     /// Reads that failed one after another.
     read_errors: u32,
-    /// When the disk completed something for the last time.
+    /// The time of the disk's latest completion.
     answered_at: Instant,
     completions: Vec<Completion>,
-    /// Written payloads, let go of once the lock is free.
+    /// Written payloads, which are dropped after the lock is released.
     let_go: Vec<Payload>,
-    /// Memory of blocks that were moved, for those that are moved next: one group's at most.
+    /// Buffers of moved blocks, kept for the next group. They never exceed one group.
     spare: Vec<PageMemory>,
-    /// Made once the lock is free, and before anybody is told: the disk has failed.
+    /// The marker file of a disk failure. It is created outside the lock, before any caller is
+    /// notified.
     failed_file: Option<PathBuf>,
-    /// Told once the lock is free.
+    /// Results that are delivered to callers after the lock is released.
     ended: Ended,
     reads_ended: Vec<(ReadDone, ReadEnd)>,
 }
 
-/// Makes an empty file, unless there is one, that is found after a crash.
+/// Creates an empty file unless it exists, and syncs it and its directory.
 fn make_durably(path: &Path) -> io::Result<()> {
     let mut options = File::options();
     options.create(true).write(true).truncate(false);
@@ -105,7 +106,6 @@ fn make_durably(path: &Path) -> io::Result<()> {
 }
 
 impl Log {
-    /// A log that goes on from this state.
     pub(crate) fn new(disk: Box<dyn Disk>, shared: Arc<Shared>) -> Self {
         let (geometry, store, encryption) = {
             let state = shared.state.lock();
@@ -142,7 +142,7 @@ impl Log {
         }
     }
 
-    /// Whether something is under way, or a turn would begin something.
+    /// Returns whether an operation is in flight, or whether a turn would start one.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         let state = self.shared.state.lock();
@@ -156,15 +156,15 @@ impl Log {
             || state.queues.iter().any(|queue| !queue.is_empty())
     }
 
-    /// Whether the store was closed and the time for what was left is over.
+    /// Returns whether the store was closed and the deadline for its remaining work has passed.
     #[must_use]
     pub fn is_overdue(&self) -> bool {
         let close_by = self.shared.state.lock().close_by;
         close_by.is_some_and(|close_by| Instant::now() >= close_by)
     }
 
-    /// Begins what can begin, waits for something to end, at most `timeout`, and ends it. False
-    /// once the store was closed and nothing is left to do.
+    /// Starts all possible operations, waits up to `timeout` for completions, and handles them.
+    /// Returns false once the store is closed and idle, or the disk has failed as a whole.
     pub fn turn(&mut self, timeout: Duration) -> bool {
         let stopping = self.begin();
         if self.disk.submit(&mut self.operations).is_err() {
@@ -175,7 +175,8 @@ impl Log {
         if stopping && !self.is_busy() {
             return false;
         }
-        // With nothing under way, whatever else there is to do can be done at once.
+        // With nothing in flight there is no completion to wait for, so pending work continues at
+        // once.
         let idle = self.flights.is_empty() && self.is_busy();
         let timeout = if idle || self.may_step() {
             Duration::ZERO
@@ -196,7 +197,7 @@ impl Log {
         true
     }
 
-    /// How long nothing needs to be looked at.
+    /// Returns the longest time for which the thread may sleep.
     fn longest_wait(&self) -> Duration {
         let state = self.shared.state.lock();
         if state.aging.is_passing() {
@@ -205,7 +206,7 @@ impl Log {
         Duration::from_millis(u64::from(state.config.unresponsive_after_ms) / 2)
     }
 
-    /// Notes whether the disk answers at all.
+    /// Marks the disk as unresponsive while operations are overdue and nothing completes.
     fn watch(&mut self, answered: bool) {
         if answered {
             self.answered_at = Instant::now();
@@ -219,7 +220,7 @@ impl Log {
         state.unresponsive = unresponsive;
     }
 
-    /// Begins what can begin; whether the store is being closed.
+    /// Starts all possible operations, and returns whether the store is closing.
     fn begin(&mut self) -> bool {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
@@ -229,7 +230,7 @@ impl Log {
             self.refuse_all(&mut state);
             return state.stopping;
         }
-        // Before reclaim, which makes room for the record that is written next.
+        // Admit writes before reclaim, which makes room for whichever record is next.
         state.admit_writes(&mut self.let_go, &mut self.ended);
         self.step_reclaim(&mut state);
         self.build(&mut state, SegmentKind::Durable);
@@ -246,7 +247,7 @@ impl Log {
         stopping
     }
 
-    /// Segments that are written to get their footers.
+    /// Closes every open segment, so that it gets its footer.
     fn close_writers(&mut self) {
         for writer in &mut self.writers {
             if writer.stage == Stage::Open {
@@ -255,7 +256,7 @@ impl Log {
         }
     }
 
-    /// Ends what waits to be written by a store that writes nothing any more.
+    /// Fails all queued writes.
     fn refuse_all(&mut self, state: &mut State) {
         for kind in [SegmentKind::Cache, SegmentKind::Durable] {
             let failure = AppendFailure::Failed;
@@ -263,19 +264,20 @@ impl Log {
         }
     }
 
-    /// Hands an operation to the disk.
     fn fly(&mut self, flight: Flight, action: Action) {
         let token = self.flights.add(flight);
-        // SAFETY: the memory belongs to the flight, or to the batch or the read that it names;
-        // these are kept until the operation has completed, and the disk is dropped before them.
+        // SAFETY: The action's memory belongs to `flight`, or to the batch that `flight` names.
+        // Both are kept until the operation completes, and the disk is dropped before either of
+        // them.
         self.operations
             .push_back(unsafe { Operation::new(token, action) });
     }
 
-    /// Calls whoever waits for an end, outside of the lock.
+    /// Runs the callers' completion callbacks. This runs without the lock.
     fn tell(&mut self) {
         if let Some(path) = self.failed_file.take() {
-            // Where that fails, whoever watches the store's figures has to note it.
+            // If this fails, the owner still sees the failure in the store's statistics and must
+            // record it.
             let _ = make_durably(&path);
         }
         self.reuse_memory();
@@ -287,7 +289,7 @@ impl Log {
         }
     }
 
-    /// The disk as a whole does not work: nothing more can be read or written.
+    /// Handles a failure of the whole disk, after which nothing can be read or written.
     fn give_up(&mut self) {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
@@ -301,7 +303,7 @@ impl Log {
         self.tell();
     }
 
-    /// Ends everything that is left: the log does nothing any more.
+    /// Stops the log and fails all of its remaining work.
     pub fn abandon(mut self) {
         self.give_up();
         let Self {
@@ -313,7 +315,7 @@ impl Log {
             mut ended,
             ..
         } = self;
-        // From here on nobody uses any memory of an operation.
+        // Dropping the disk ends all I/O, so the operations' memory can be released below.
         drop(disk);
         let mut state = shared.state.lock();
         for writer in writers {

@@ -1,4 +1,4 @@
-//! Blocks of a segment that is reused, on their way to another one.
+//! Moves the live blocks of a reclaimed segment to another segment.
 
 use std::io;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::state::{End, Payload, Pending, State, Target, of_kind};
 /// A record that is written again.
 pub(super) struct Moving {
     entry: Entry,
-    /// Of a block; none of a tombstone.
+    /// The block's slot, or `None` for a tombstone.
     slot: Option<Slot>,
     /// Its payload, once it was read.
     memory: Option<PageMemory>,
-    /// How often it was read in vain.
+    /// The number of failed reads.
     failures: u32,
 }
 
@@ -39,7 +39,8 @@ impl Moving {
 }
 
 impl Log {
-    /// Begins to read the blocks of a new group, outside of the lock: their memory is zeroed.
+    /// Starts the reads of a new group. This runs without the lock, because it zeroes their
+    /// buffers.
     pub(super) fn read_group(&mut self) {
         let Some(reclaim) = &mut self.reclaim else {
             return;
@@ -60,7 +61,7 @@ impl Log {
         }
     }
 
-    /// Lets go of memory that was written; that of moved blocks is used for the next ones.
+    /// Drops written payloads, and keeps the buffers of moved blocks for the next group.
     pub(super) fn reuse_memory(&mut self) {
         let moved = self.let_go.drain(..).filter_map(|payload| match payload {
             Payload::Moved(memory) => Some(memory),
@@ -85,7 +86,7 @@ impl Log {
         );
     }
 
-    /// A block that is moved was read, or was not. It is summed outside of the lock.
+    /// Handles the read of a block that is being moved. The checksum is verified without the lock.
     pub(super) fn end_moving(
         &mut self,
         shared: &Arc<Shared>,
@@ -98,7 +99,7 @@ impl Log {
             return;
         };
         let moving = &mut reclaim.group[place];
-        // A disk that fails for a moment must not cost a durable block, which goes with its
+        // A transient read error must not lose a durable block, which would be erased with its
         // segment.
         let stays = result.is_err() && reclaim.kind == SegmentKind::Durable;
         moving.failures += u32::from(result.is_err());
@@ -125,7 +126,7 @@ impl Log {
         self.move_group(&mut state);
     }
 
-    /// Queues what was read to be written, once all of the group was read.
+    /// Queues a group's records for writing once all of them have been read.
     pub(super) fn move_group(&mut self, state: &mut State) {
         let Some(reclaim) = &mut self.reclaim else {
             return;
@@ -151,8 +152,8 @@ impl Log {
                 entry,
                 payload,
                 target,
-                // The old record goes when its segment does: the new one must be there by then,
-                // unless it may be lost.
+                // The old record is erased with its segment, so the new one must be synced by then.
+                // Only a cache block may be lost.
                 wants_sync: kind == SegmentKind::Durable || target == Target::MovedTombstone,
                 end: End::Nobody,
             });

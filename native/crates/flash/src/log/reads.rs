@@ -13,13 +13,12 @@ use crate::layout::{PAGE_BYTES, SegmentKind};
 use crate::state::{Health, QueuedRead, State};
 use crate::types::{ReadEnd, ReadInto};
 
-/// Bytes that are read at a time, beyond one block. More would keep no disk busier, but end all
-/// reads late instead of the first ones early, whose blocks are sent meanwhile.
+/// No further read starts while this many bytes are in flight. A deeper queue adds no throughput,
+/// and it delays the first blocks, which could already be on their way to the client.
 const BYTES_FLYING_MAX: u64 = 16 << 20;
-/// What a read costs at least in fair queueing: a disk also has a limit on operations.
+/// The smallest cost of a read in fair queueing, because a disk also limits operations per second.
 const READ_COST_BYTES_MIN: u64 = 16 << 10;
 
-/// The end of a read.
 pub(crate) fn end(read: ReadInto, result: Result<(), ReadFailure>) -> ReadEnd {
     ReadEnd {
         tag: read.tag,
@@ -30,7 +29,7 @@ pub(crate) fn end(read: ReadInto, result: Result<(), ReadFailure>) -> ReadEnd {
 }
 
 impl Log {
-    /// Begins as many of the queued reads as may be under way.
+    /// Starts queued reads, up to the limits on operations and bytes in flight.
     pub(super) fn begin_reads(&mut self, state: &mut State) {
         let reads_max = state.config.reads_in_flight_max;
         while self.reads_flying < reads_max && self.read_bytes_flying < BYTES_FLYING_MAX {
@@ -45,7 +44,7 @@ impl Log {
 
     fn begin_read(&mut self, state: &mut State, mut queued: QueuedRead) {
         if !state.lies_at(&queued.read.location) {
-            // A block that was in use has moved on from a segment that is used again.
+            // The segment was reclaimed after the lookup, but the block may have been moved.
             let Some(moved) = state.find_again(&queued.read.location) else {
                 let gone = end(queued.read, Err(ReadFailure::Gone));
                 self.reads_ended.push((queued.done, gone));
@@ -73,7 +72,7 @@ impl Log {
         );
     }
 
-    /// A read has ended. Summing happens outside of the lock.
+    /// Handles the completion of a caller's read. The checksum is verified without the lock.
     pub(super) fn end_read(
         &mut self,
         shared: &Arc<Shared>,
@@ -97,7 +96,8 @@ impl Log {
             Ok(()) if !is_authentic => Err(ReadFailure::Corrupt),
             Ok(()) if read.verify => {
                 let bytes = &read.buffer.as_mut_slice()[..location.payload_bytes as usize];
-                // By pieces, which reads long memory that no cache holds at several places at once.
+                // The streaming checksum reads several places at once, which is faster on uncached
+                // memory.
                 let mut checksum = Crc32c::new();
                 checksum.update(bytes);
                 if checksum.value() == location.crc {
@@ -146,8 +146,8 @@ impl Log {
     }
 }
 
-/// Queues a read that failed once more; gives back what has ended. A block that cannot be read is
-/// forgotten, and a disk that fails for a moment must not cost a durable one.
+/// Requeues a failed read of a durable block and returns `None`; returns any other read. An
+/// unreadable block is dropped, and a transient error must not lose a durable one.
 fn read_again(
     shared: &Shared,
     mut queued: QueuedRead,
@@ -167,7 +167,7 @@ fn read_again(
     None
 }
 
-/// Whether memory is as the disk needs it for a block.
+/// Checks that a read's buffer is page-aligned and large enough.
 pub(crate) fn check_capacity(read: &mut ReadInto) -> Result<(), ReadFailure> {
     let needed = read.location.buffer_bytes();
     let buffer = read.buffer.as_mut_slice();

@@ -12,25 +12,27 @@ use crate::state::{GROUP_BYTES_MAX, Health, ReuseCounts, SegmentState, State, Ta
 pub(crate) const FOOTER_READ_PAGES: u32 = 8;
 /// Records that are looked at for one group.
 const GROUP_ENTRIES_MAX: usize = 1024;
-/// Most of the cache blocks' payload that is written again, percent: reclaim must gain something.
+/// At most this percentage of reclaimed cache payload is rewritten, so that reclaim always frees
+/// space.
 const MOVED_PERCENT_MAX: u64 = 75;
-/// Segments' worth of that which one segment after another may save up: a single one may be moved
-/// whole, so that a prefix is not torn for the sake of the limit.
+/// The rewrite budget can accumulate up to this many segments. One segment can then be moved whole,
+/// so the limit does not break up a prefix.
 const MOVES_SAVED_SEGMENTS: u64 = 16;
 
-/// A segment whose live blocks are moved out of it. One at a time, so that the reserve suffices.
+/// A segment whose live blocks are being moved out. Only one is reclaimed at a time, so the reserve
+/// suffices.
 pub(super) struct Reclaim {
     pub(super) segment: u32,
     pub(super) kind: SegmentKind,
     phase: Phase,
-    /// Whether it has no footer.
+    /// Whether the segment has no footer.
     broken: bool,
     entries: Vec<Entry>,
     next: usize,
     pub(super) group: Vec<Moving>,
-    /// Reads of the group that have not ended.
+    /// The number of the group's reads that have not completed.
     pub(super) reading: usize,
-    /// They have not begun.
+    /// Whether the group's reads have yet to be started.
     pub(super) unread: bool,
     /// Moves that are queued or being written.
     pub(super) outstanding: usize,
@@ -38,7 +40,7 @@ pub(super) struct Reclaim {
     pub(super) unreadable: bool,
     /// A block could not be moved.
     failed: bool,
-    /// A tombstone could not.
+    /// A tombstone could not be moved.
     failed_tombstone: bool,
 }
 
@@ -50,7 +52,7 @@ enum Phase {
 }
 
 impl Reclaim {
-    /// Something that was moved has ended.
+    /// Records the outcome of one move.
     fn settled(&mut self, target: Target, well: bool) {
         match target {
             Target::Moved(..) => self.failed |= !well,
@@ -62,14 +64,14 @@ impl Reclaim {
 }
 
 impl Log {
-    /// Something that may have been moved has ended.
+    /// Reports a write's outcome to the current reclaim, which ignores everything but moves.
     pub(super) fn settle_move(&mut self, target: Target, well: bool) {
         if let Some(reclaim) = &mut self.reclaim {
             reclaim.settled(target, well);
         }
     }
 
-    /// Goes on with the segment that is reclaimed, or chooses one when free ones run short.
+    /// Advances the current reclaim, or starts one when free segments run short.
     pub(super) fn step_reclaim(&mut self, state: &mut State) {
         if self.reclaim.is_none() && !state.stopping {
             self.restore_reserve(state);
@@ -81,14 +83,14 @@ impl Log {
         while self.step(state) {}
     }
 
-    /// Whether the segment that is reclaimed has more records to look at, and nothing to wait for.
+    /// Returns whether the current reclaim can examine more records without waiting for I/O.
     pub(super) fn may_step(&self) -> bool {
         self.reclaim.as_ref().is_some_and(|reclaim| {
             reclaim.phase == Phase::Moving && reclaim.reading == 0 && reclaim.outstanding == 0
         })
     }
 
-    /// Whether a segment could be reclaimed for what waits.
+    /// Returns whether any segment could be reclaimed for the waiting records.
     pub(super) fn may_reclaim(&self, state: &State) -> bool {
         !state.stopping && self.choose(state).is_some()
     }
@@ -132,7 +134,7 @@ impl Log {
         self.fly(Flight::Footing { memory }, Action::Read { offset, into });
     }
 
-    /// A footer was read, or its first part.
+    /// Handles a read of the footer, and reads again if the footer is longer than what was read.
     pub(super) fn end_footing(
         &mut self,
         state: &mut State,
@@ -167,14 +169,15 @@ impl Log {
         }
     }
 
-    /// Leaves a durable segment that cannot be read whole alone until the next start: what can be
-    /// read stays, and what cannot may be read then.
+    /// Excludes a partly unreadable durable segment from cleaning until the next start. Its
+    /// readable blocks stay available, and the others may be readable then.
     fn leave_alone(&mut self, state: &mut State, segment: u32) {
         state.segments.set_state(segment, SegmentState::Broken);
         self.reclaim = None;
     }
 
-    /// Nobody knows what lies in a segment: cache blocks are given up, durable ones stay.
+    /// Handles an unreadable footer. The blocks of a cache segment are dropped, and a durable
+    /// segment is kept.
     fn without_footer(&mut self, state: &mut State, segment: u32) {
         if state.segments.get(segment).kind == SegmentKind::Durable {
             return self.leave_alone(state, segment);
@@ -185,7 +188,7 @@ impl Log {
         }
     }
 
-    /// One step; whether there may be another at once.
+    /// Takes one step of the reclaim, and returns whether another can follow at once.
     fn step(&mut self, state: &mut State) -> bool {
         let Some(reclaim) = &mut self.reclaim else {
             return false;
@@ -208,7 +211,8 @@ impl Log {
                 true
             }
             Phase::Moving => {
-                // One group at a time, also when nothing of it is moved: callers wait for the lock.
+                // Take only one group per turn, even if nothing in it moves, because callers wait
+                // for the lock.
                 self.begin_group(state);
                 false
             }
@@ -219,7 +223,8 @@ impl Log {
         }
     }
 
-    /// Leaves the segment as it is, to be tried again.
+    /// Abandons the current reclaim and restores the segment's state, so that it can be tried
+    /// again.
     fn stand_back(&mut self, state: &mut State) {
         if let Some(reclaim) = self.reclaim.take() {
             let back = if reclaim.broken {
@@ -234,7 +239,7 @@ impl Log {
         }
     }
 
-    /// Decides about the next records; those that are moved are read next.
+    /// Decides which of the next records survive, and collects those into a group to be read.
     fn begin_group(&mut self, state: &mut State) {
         let Some(reclaim) = &mut self.reclaim else {
             return;
@@ -265,7 +270,7 @@ impl Log {
         self.move_group(state);
     }
 
-    /// Nothing is left to move: empties the segment once nobody reads it.
+    /// Wipes the segment once all moves are done and no read uses it.
     fn drain(&mut self, state: &mut State) {
         let Some(reclaim) = &self.reclaim else {
             return;
@@ -276,12 +281,14 @@ impl Log {
         }
         let durable = state.segments.get(segment).kind == SegmentKind::Durable;
         if state.segments.get(segment).live_pages > 0 {
-            // Cache blocks that could not be moved; durable ones only if their time is over.
+            // Drop the cache blocks that could not be moved. In a durable segment, drop only
+            // expired blocks.
             state.forget_segment(segment, durable);
         }
         let left = state.segments.get(segment).live_pages > 0;
-        // Without an older segment there is nothing that a cache tombstone hides: it was to tell of
-        // a delete, which is forgotten then. The stamp of a durable key must not be forgotten.
+        // A tombstone that could not be moved keeps its segment if an older segment may hold the
+        // deleted block, or if it carries the stamp of a durable key. Otherwise it only reported a
+        // delete, and may be lost.
         let has_records = || {
             reclaim
                 .entries
@@ -291,7 +298,7 @@ impl Log {
         let shows =
             reclaim.failed_tombstone && (state.segments.has_older(segment) || has_records());
         if left || shows {
-            // Not to be tried again before something has changed.
+            // Cleaning is not tried again until a segment has been freed.
             self.cleaning_hopeless |= left && durable;
             self.stand_back(state);
             return;
@@ -321,8 +328,9 @@ impl Log {
         );
     }
 
-    /// A page of an empty segment was zeroed, or was not: first its last page, so that a free
-    /// segment whose head rots is not taken for what it was before, then its head.
+    /// Handles the zeroing of a page of an empty segment. The footer's last page is zeroed before
+    /// the head, so that a free segment with a damaged head cannot be recovered from its old
+    /// footer.
     pub(super) fn end_wipe(&mut self, state: &mut State, segment: u32, page: u32, well: bool) {
         if state.health != Health::Serving {
             return;

@@ -8,7 +8,8 @@ use crate::failures::AppendFailure;
 use crate::state::{Health, State};
 
 impl Log {
-    /// Begins a sync when something waits for one: it covers all batches that are written by now.
+    /// Starts a sync if anything waits for one. The sync covers the batches that have completed by
+    /// now.
     pub(super) fn begin_sync(&mut self, state: &mut State) {
         let wanted =
             !self.wiped.is_empty() || self.writers.iter().any(|writer| writer.wants_sync());
@@ -26,7 +27,6 @@ impl Log {
         self.fly(Flight::Sync { covered, wiped }, Action::Sync);
     }
 
-    /// A sync has ended.
     pub(super) fn end_sync(
         &mut self,
         state: &mut State,
@@ -62,7 +62,7 @@ impl Log {
         self.end_broken(state);
     }
 
-    /// The disk is not trusted any more: nothing is acknowledged, nothing is written.
+    /// Disables the store after a disk failure. Nothing is written or acknowledged afterwards.
     pub(super) fn fail_store(&mut self, state: &mut State) {
         if state.health == Health::Serving {
             state.health = Health::Failed;
@@ -74,8 +74,8 @@ impl Log {
         self.end_broken(state);
     }
 
-    /// Ends everything that is being written without knowing what became of it. Memory that the
-    /// disk still uses is kept.
+    /// Fails every written record that awaits a sync, with an unknown outcome. Batches in flight
+    /// are left alone, because the disk still uses their memory.
     pub(super) fn fail_writers(&mut self, state: &mut State) {
         for writer in &mut self.writers {
             let kind = writer.kind;

@@ -5,17 +5,17 @@ use super::writer::{Stage, Writer};
 use crate::layout::SegmentKind::{Cache, Durable};
 use crate::state::{Cleaning, State, of_kind};
 
-/// Free segments below which one is reclaimed.
+/// A segment is reclaimed when fewer than this many are free.
 const FREE_SEGMENTS_TARGET: u32 = 2;
 
-/// A pass that cleans every durable segment, the oldest first. A tombstone stays as long as an
-/// older segment exists, so only this order lets tombstones end beside blocks that are never
-/// deleted.
+/// A pass that cleans every durable segment, oldest first. A tombstone must stay while an older
+/// segment exists, so only this order can drop tombstones when some blocks are never deleted.
 #[derive(Debug, Default)]
 pub(super) struct Rotation {
     /// Segments with a lower sequence are still to be cleaned; 0 while there is no pass.
     end_sequence: u64,
-    /// Fewest obsolete tombstones since the last pass began. Another pass would leave them as well.
+    /// The lowest count of obsolete tombstones since the last pass began. Another pass would not
+    /// remove these.
     left_tombstones: u64,
 }
 
@@ -39,7 +39,7 @@ impl Log {
     fn choose_durable(&self, state: &State, may_evict: bool) -> Option<u32> {
         let segments = &state.segments;
         if segments.is_wiping(Durable) {
-            // The room that the last cleaning gains has not arrived yet.
+            // The segment that the last cleaning emptied is not free yet.
             return None;
         }
         if self.cleaning_hopeless {
@@ -61,7 +61,7 @@ impl Log {
         segments.emptiest_durable(cleaning)
     }
 
-    /// Payload pages of the durable record that is next, if there is no room for it.
+    /// Returns the payload pages of the next durable record, if there is no room for it.
     fn blocked_pages(&self, state: &State) -> Option<u32> {
         let next = state.queues[of_kind(Durable)].front()?;
         let pages = next.entry.payload_pages();
@@ -70,9 +70,9 @@ impl Log {
         (!fits && !state.may_open_durable()).then_some(pages)
     }
 
-    /// Whether callers' durable records must wait, because cleaning has borrowed the segment that
-    /// is written to. The blocks that it moves need the room, and a start after a crash relies on
-    /// the last free segment holding nothing else.
+    /// Returns whether callers' durable records must wait because cleaning has borrowed the open
+    /// segment. The moved blocks need its space, and crash recovery assumes that the last free
+    /// segment holds only them.
     pub(super) fn holds_back_callers(&self, state: &State) -> bool {
         let segments = &state.segments;
         let is_cleaning = (self.reclaim.as_ref()).is_some_and(|it| it.kind == Durable);
@@ -82,8 +82,8 @@ impl Log {
         is_cleaning && segments.in_use(Durable) > state.durable_segments_max()
     }
 
-    /// Begins a rotation when obsolete tombstones have grown by a quarter of the slack, and ends
-    /// one that has passed all its segments.
+    /// Starts a rotation when obsolete tombstones have grown by a quarter of the slack, and ends a
+    /// rotation that has cleaned all of its segments.
     pub(super) fn plan_rotation(&mut self, state: &State) {
         let segments = &state.segments;
         let current = state.records.tombstone_count();
@@ -112,8 +112,8 @@ impl Log {
         }
     }
 
-    /// Closes the open cache segment if nothing else will yield a free one, so that it can be
-    /// evicted.
+    /// Closes the open cache segment, so that it can be evicted, if nothing else can free a
+    /// segment.
     pub(super) fn restore_reserve(&mut self, state: &State) {
         let segments = &state.segments;
         if segments.free_count() == 0

@@ -10,7 +10,7 @@ use crate::layout::{
 use crate::state::Pending;
 use crate::{PageMemory, disk::Span};
 
-/// How far a segment that is written to has come.
+/// The stage of a segment that is being written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// More batches may come.
@@ -23,7 +23,6 @@ pub(super) enum Stage {
     Broken,
 }
 
-/// How far a batch has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BatchStage {
     Flying,
@@ -35,17 +34,17 @@ pub(super) enum BatchStage {
 pub(super) struct Batch {
     pub(super) number: u32,
     pub(super) stage: BatchStage,
-    /// What has not ended: everything while it flies, then what wants a sync.
+    /// The unfinished records: all of them during the write, and afterwards those that await a
+    /// sync.
     pub(super) items: Vec<Pending>,
-    /// Its entries among the segment's.
+    /// The batch's range in the writer's `entries`.
     entries: Range<usize>,
-    /// Where it begins, pages from the beginning of the segment.
+    /// The batch's first page within the segment.
     start: u32,
-    /// Memory of the write while it flies.
+    /// The buffers of the write, which must live until it completes.
     pub(super) memory: Option<BatchMemory>,
 }
 
-/// A segment that is written to.
 pub(super) struct Writer {
     pub(super) segment: u32,
     pub(super) kind: SegmentKind,
@@ -55,12 +54,11 @@ pub(super) struct Writer {
     entries: Vec<Entry>,
     pub(super) batches: VecDeque<Batch>,
     batch_next: u32,
-    /// Batches on stable storage, from the first.
+    /// The number of leading batches that are synced.
     synced: u32,
 }
 
 impl Writer {
-    /// Begins a segment.
     pub(super) fn new(segment: u32, head: SegmentHead) -> Self {
         Self {
             segment,
@@ -75,26 +73,25 @@ impl Writer {
         }
     }
 
-    /// Whether a batch of so many entries and payload pages fits before the footer.
+    /// Returns whether a batch with these entries and payload pages fits before the footer.
     pub(super) fn fits(&self, geometry: &Geometry, entries: usize, payload_pages: u32) -> bool {
         let footer = FooterTail::footer_pages(self.entries.len() + entries);
         let batch = BatchHead::head_pages(entries) + payload_pages;
         entries <= BATCH_ENTRIES_MAX && self.page_next + batch + footer <= geometry.segment_pages()
     }
 
-    /// Pages of the write of a next batch; with the first goes the segment's head.
+    /// Returns the pages of the next batch's write. The first batch includes the segment's head.
     pub(super) fn write_pages(&self, entries: usize, payload_pages: u32) -> u32 {
         BatchHead::head_pages(entries) + payload_pages + u32::from(self.batch_next == 0)
     }
 
-    /// Batches under way.
     pub(super) fn flying(&self) -> usize {
         let flying = |batch: &&Batch| batch.stage == BatchStage::Flying;
         self.batches.iter().filter(flying).count()
     }
 
-    /// Gives the items their pages and makes a batch of them, which fits. Returns its number and
-    /// the pages of its write.
+    /// Assigns pages to the items, which must fit, and forms a batch. Returns its number and its
+    /// size in pages.
     pub(super) fn begin(&mut self, mut items: Vec<Pending>) -> (u32, u32) {
         let start = self.page_next;
         let mut page = start + BatchHead::head_pages(items.len());
@@ -119,8 +116,8 @@ impl Writer {
         (number, pages)
     }
 
-    /// Puts the memory of a batch together: the pieces of its write, and where it begins, pages
-    /// from the beginning of the segment. The segment's head goes along with the first batch.
+    /// Assembles a batch's buffers. Returns the spans to write and their first page within the
+    /// segment. The first batch includes the segment's head.
     pub(super) fn load(
         &mut self,
         store: StoreId,
@@ -157,18 +154,18 @@ impl Writer {
         Some((pieces, if first { 0 } else { batch.start }))
     }
 
-    /// The batch of this number.
     pub(super) fn batch(&mut self, number: u32) -> Option<&mut Batch> {
         self.batches.iter_mut().find(|batch| batch.number == number)
     }
 
-    /// How many batches, from the first, a sync that begins now covers.
+    /// Returns the number of leading batches that a sync would cover if it started now.
     pub(super) fn coverable(&self) -> u32 {
         let written = |batch: &&Batch| batch.stage == BatchStage::Written;
         self.synced + self.batches.iter().take_while(written).count() as u32
     }
 
-    /// Whether a sync that begins now would end something.
+    /// Returns whether a sync that starts now would complete a record, or allow the footer to be
+    /// written.
     pub(super) fn wants_sync(&self) -> bool {
         let written = |batch: &&Batch| batch.stage == BatchStage::Written;
         let mut covered = self.batches.iter().take_while(written);
@@ -176,12 +173,12 @@ impl Writer {
         (closing && !self.batches.is_empty()) || covered.any(|batch| !batch.items.is_empty())
     }
 
-    /// Whether something of it is under way or about to begin.
+    /// Returns whether the segment has an operation in flight or due.
     pub(super) fn is_busy(&self) -> bool {
         self.flying() > 0 || self.wants_sync() || self.stage != Stage::Open
     }
 
-    /// So many batches, from the first, are on stable storage: what waited for that.
+    /// Marks the first `covered` batches as synced, and returns the records that waited for that.
     pub(super) fn synced(&mut self, covered: u32) -> Vec<Pending> {
         let mut items = Vec::new();
         while self.synced < covered {
@@ -200,7 +197,7 @@ impl Writer {
         self.stage == Stage::Closing && self.batches.is_empty()
     }
 
-    /// The footer and where it begins, pages from the beginning of the segment.
+    /// Returns the encoded footer and its first page within the segment.
     pub(super) fn footer(
         &self,
         geometry: &Geometry,
@@ -224,13 +221,13 @@ impl Writer {
         (memory, geometry.segment_pages() - pages)
     }
 
-    /// All entries: of a segment whose footer could not be written.
+    /// Returns all entries, which must stay in memory if the footer could not be written.
     pub(super) fn into_entries(self) -> Vec<Entry> {
         self.entries
     }
 
-    /// Takes what is left of a broken segment once nothing flies and nothing before the failed
-    /// batch waits for a sync: items that fail, and entries of what can be read.
+    /// Returns a broken segment's failed records and its readable entries. Returns `None` while a
+    /// write is in flight, or while a batch before the failed one awaits a sync.
     pub(super) fn take_broken(&mut self) -> Option<(Vec<Pending>, Vec<Entry>)> {
         if self.stage != Stage::Broken || self.flying() > 0 || self.wants_sync() {
             return None;

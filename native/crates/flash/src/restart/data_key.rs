@@ -16,8 +16,9 @@ pub(super) fn create(master_keys: &[Key]) -> (Encryption, Option<WrappedKey>) {
     (Encryption(Some(key)), Some(wrapped))
 }
 
-/// Returns the data key, and what the superblock is to hold: the key wrapped by the first master
-/// key. The superblock's `copies` differ after a crash during a rotation, and either one serves.
+/// Returns the data key, and that key wrapped by the first master key for the superblock. A crash
+/// during a key rotation leaves the superblock's `copies` different, and either one can unlock the
+/// store.
 pub(super) fn unlock(
     master_keys: &[Key],
     copies: &[Superblock],

@@ -1,4 +1,4 @@
-//! Reads and writes that are waited for, before the log takes the disk over.
+//! Blocking reads and writes, which are used before the log takes over the disk.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,16 +8,18 @@ use crate::disk::{Action, Completion, Disk, Operation, Span};
 use crate::layout::PAGE_BYTES;
 use crate::{FlashError, PageMemory};
 
-/// Longest time without any completion.
+/// The disk counts as failed after this long without a completion.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Performs actions, many at a time; their results in order.
+/// Runs the actions concurrently, and returns their results in order.
 ///
 /// # Safety
-/// As of [`Operation::new`], until this returns; when it fails, for ever.
+/// The caller must uphold the contract of [`Operation::new`] for every action until this function
+/// returns `Ok`. If it returns `Err`, operations may still be in flight, so the caller must leak
+/// their memory.
 unsafe fn perform(disk: &mut dyn Disk, actions: Vec<Action>) -> io::Result<Vec<io::Result<()>>> {
     let count = actions.len();
-    // SAFETY: as the caller says.
+    // SAFETY: The caller keeps each action's memory valid until all have completed, or leaks it.
     let mut operations: VecDeque<Operation> = (0..)
         .zip(actions)
         .map(|(token, action)| unsafe { Operation::new(token, action) })
@@ -44,10 +46,10 @@ unsafe fn perform(disk: &mut dyn Disk, actions: Vec<Action>) -> io::Result<Vec<i
     Ok(results.into_iter().flatten().collect())
 }
 
-/// Reads `pages` pages from each offset on.
+/// Reads the given number of pages at each offset.
 ///
 /// # Errors
-/// The disk as a whole does not work; a single read that fails says so in its place.
+/// The whole disk has failed. The failure of one read is returned in that read's place.
 pub(super) fn read_all(
     disk: &mut dyn Disk,
     reads: &[(u64, u32)],
@@ -64,7 +66,8 @@ pub(super) fn read_all(
             Action::Read { offset, into }
         });
     let actions = actions.collect();
-    // SAFETY: the memories outlive the call; when it fails they are leaked.
+    // SAFETY: `memories` is not touched until `perform` returns, and it is leaked if `perform`
+    // fails.
     match unsafe { perform(disk, actions) } {
         Ok(results) => Ok(results
             .into_iter()
@@ -82,10 +85,7 @@ pub(super) fn read_all(
     }
 }
 
-/// Writes memory at each offset, then syncs.
-///
-/// # Errors
-/// Any of it failed.
+/// Writes each buffer at its offset, and then syncs the disk.
 pub(super) fn write_all(
     disk: &mut dyn Disk,
     writes: Vec<(u64, PageMemory)>,
@@ -94,10 +94,7 @@ pub(super) fn write_all(
     sync(disk)
 }
 
-/// Writes memory at each offset.
-///
-/// # Errors
-/// Any of it failed.
+/// Writes each buffer at its offset, and fails if any write does.
 pub(super) fn write(disk: &mut dyn Disk, writes: Vec<(u64, PageMemory)>) -> Result<(), FlashError> {
     let offsets: Vec<u64> = writes.iter().map(|&(offset, _)| offset).collect();
     let actions = writes.iter().map(|(offset, memory)| Action::Write {
@@ -105,7 +102,7 @@ pub(super) fn write(disk: &mut dyn Disk, writes: Vec<(u64, PageMemory)>) -> Resu
         pieces: vec![Span::of(memory)],
     });
     let actions = actions.collect();
-    // SAFETY: the memories outlive the call; when it fails they are leaked.
+    // SAFETY: `writes` is not touched until `perform` returns, and it is leaked if `perform` fails.
     let results = match unsafe { perform(disk, actions) } {
         Ok(results) => results,
         Err(source) => {
@@ -123,12 +120,8 @@ pub(super) fn write(disk: &mut dyn Disk, writes: Vec<(u64, PageMemory)>) -> Resu
     Ok(())
 }
 
-/// Puts what was written on stable storage.
-///
-/// # Errors
-/// The disk cannot.
 pub(super) fn sync(disk: &mut dyn Disk) -> Result<(), FlashError> {
-    // SAFETY: a sync uses no memory.
+    // SAFETY: A sync refers to no memory.
     let results = unsafe { perform(disk, vec![Action::Sync]) };
     let results = results.map_err(|source| failed("sync", 0, source))?;
     for result in results {

@@ -1,4 +1,5 @@
-//! Opening a store: superblock, heads and footers are read, not data.
+//! Opens a store from its superblock, segment heads and footers. Only segments without a footer are
+//! scanned.
 
 mod data_key;
 mod disk_calls;
@@ -44,13 +45,13 @@ pub struct OpenReport {
     pub segments_durable: u32,
     /// Segments without a footer, which were read batch by batch.
     pub segments_scanned: u32,
-    /// Those among them of which the disk failed to read some: the next start tries again, and what
-    /// lies there is not found until then.
+    /// Scanned segments that had a read error. Their unread blocks are missing until a later start
+    /// reads them.
     pub segments_truncated: u32,
     /// Segments whose head could not be read and whose footer could.
     pub segments_headless: u32,
-    /// Segments whose head could not be read, and no footer either. What lay there is lost if it is
-    /// rotten, and the segment free; where the disk refused to read, the next start tries again.
+    /// Segments with neither a readable head nor a footer. If the head is corrupt, the contents are
+    /// lost and the segment is freed. After a read error, the next start tries again.
     pub segments_unreadable: u32,
     /// Entries read.
     pub entries: u64,
@@ -58,7 +59,7 @@ pub struct OpenReport {
     pub tombstones: u64,
     /// Blocks that can be read.
     pub blocks: u64,
-    /// Records whose time was over.
+    /// Records that had expired.
     pub expired: u64,
     /// Records that were written in part only.
     pub torn: u64,
@@ -67,7 +68,7 @@ pub struct OpenReport {
 }
 
 impl OpenReport {
-    /// A number that stands for the store, never 0.
+    /// Returns a nonzero number that identifies the store.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         let half = |half: &[u8]| {
@@ -78,7 +79,6 @@ impl OpenReport {
     }
 }
 
-/// A segment that is in use.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Used {
     segment: u32,
@@ -87,7 +87,7 @@ pub(crate) struct Used {
     salt: u64,
 }
 
-/// The state of the store on a disk.
+/// Rebuilds the state from the disk, or creates a store on an empty disk.
 pub(crate) fn open_state(
     config: &FlashConfig,
     disk: &mut dyn Disk,
@@ -128,14 +128,13 @@ struct Opening<'a> {
     store: StoreId,
     state: &'a mut State,
     report: &'a mut OpenReport,
-    /// Segments that no start will ever read.
+    /// The segments with a corrupt head and no footer, which can never be recovered.
     rotten: Vec<u32>,
 }
 
 impl Opening<'_> {
-    /// Segments in use: cache before durable, each in the order in which they were opened.
-    /// With `only_durable` the heads of all others are zeroed, and they are free; but for those
-    /// that the disk does not read just now, which may be durable.
+    /// Returns the segments in use, cache segments first, each kind in the order of opening. With
+    /// `only_durable`, all other segments are freed, except unreadable ones, which may be durable.
     fn read_heads(&mut self, only_durable: bool) -> Result<Vec<Used>, FlashError> {
         let mut used = Vec::new();
         let segments = self.geometry.segments();
@@ -190,14 +189,14 @@ impl Opening<'_> {
                 sequence: head.sequence,
                 salt: head.salt,
             })),
-            // Of a store that was here before.
+            // The segment is free, or its head is left over from an earlier store on this disk.
             Ok(_) => Ok(None),
             Err(source @ LayoutError::Version { .. }) => Err(FlashError::Version { source }),
             Err(_) => self.take_headless(segment, was_read),
         }
     }
 
-    /// A segment whose head is rotten: its footer says as much. A free segment has none.
+    /// Identifies a segment with an unreadable head by its footer. A free segment has no footer.
     fn take_headless(&mut self, segment: u32, was_read: bool) -> Result<Option<Used>, FlashError> {
         let last = self.geometry.segment_pages() - 1;
         let read = read_all(self.disk, &[(self.geometry.offset(segment, last), 1)])?;
@@ -222,7 +221,8 @@ impl Opening<'_> {
         Ok(None)
     }
 
-    /// Zeroes the heads of rotten segments: as long as anybody might read one, no tombstone may go.
+    /// Frees the corrupt segments. No tombstone can be dropped while such a segment might still be
+    /// read.
     fn free_rotten(&mut self) -> Result<(), FlashError> {
         if self.rotten.is_empty() {
             return Ok(());
@@ -241,9 +241,9 @@ impl Opening<'_> {
         sync(self.disk)
     }
 
-    /// Frees the segment that an interrupted cleaning wrote to, if every segment is durable:
-    /// nothing could be cleaned otherwise. No segment was freed since the newest one was opened, so
-    /// the originals of the records that were moved there still exist.
+    /// Frees the segment that an interrupted cleaning wrote to, if every segment is durable,
+    /// because cleaning could never resume otherwise. No segment has been freed since that one was
+    /// opened, so the originals of its records still exist.
     fn undo_cleaning(&mut self, used: &mut Vec<Used>) -> Result<(), FlashError> {
         let is_jammed = self.report.segments_durable == self.geometry.segments();
         let Some(newest) = used.last().copied().filter(|_| is_jammed) else {
@@ -284,7 +284,8 @@ impl Opening<'_> {
             }
         }
         if !scanned.is_empty() {
-            // What a crash left may be on no stable storage; whoever finds it here counts on that.
+            // The recovered records may not have been synced before the crash, and callers will now
+            // rely on them.
             sync(self.disk)?;
         }
         for (used, found) in scanned {
@@ -293,7 +294,7 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// Makes room in the index for as many blocks as there will be, by the first window.
+    /// Presizes the index by extrapolating from the first window of footers.
     fn expect(&mut self, footers: &[Option<Vec<Entry>>], used: usize) -> Result<(), FlashError> {
         let known: Vec<usize> = footers.iter().flatten().map(Vec::len).collect();
         if self.report.entries > 0 || known.is_empty() {
@@ -306,7 +307,8 @@ impl Opening<'_> {
             .map_err(|source| FlashError::Index { source })
     }
 
-    /// Entries of each segment of a window; `None` for those without a footer of theirs.
+    /// Returns the entries of each segment in the window, or `None` for a segment without a valid
+    /// footer.
     fn read_window(&mut self, window: &[Used]) -> Result<Vec<Option<Vec<Entry>>>, FlashError> {
         let geometry = self.geometry;
         let pages = geometry.segment_pages();
@@ -347,15 +349,15 @@ impl Opening<'_> {
             .collect())
     }
 
-    /// The tail of a segment's last pages, if it is this segment's as it is now.
+    /// Decodes a footer's tail, and returns it only if it belongs to the segment's current use.
     fn tail_of(&self, used: &Used, memory: PageMemory) -> Option<(FooterTail, PageMemory)> {
         let tail = FooterTail::decode(&memory, &self.geometry).ok()?;
         let own = (tail.sequence, tail.salt, tail.kind) == (used.sequence, used.salt, used.kind);
         (own && tail.store == self.store).then_some((tail, memory))
     }
 
-    /// Gives a segment that was read batch by batch its footer, so that it is read that way once.
-    /// None where more may lie: that would be lost for good.
+    /// Writes a footer for a scanned segment, so that it is scanned only once. After a read error
+    /// no footer is written, because the unread records would be lost for good.
     fn close(&mut self, used: Used, found: Scanned) {
         let pages = FooterTail::footer_pages(found.entries.len());
         let mut memory = PageMemory::new(pages as usize * PAGE_BYTES);

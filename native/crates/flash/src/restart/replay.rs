@@ -5,11 +5,12 @@ use crate::index::SpaceHandle;
 use crate::layout::{Entry, SegmentKind};
 use crate::state::State;
 
-/// Entries whose places in the table are fetched ahead.
+/// The number of entries whose hash table positions are prefetched together.
 const AHEAD: usize = 16;
 
 impl State {
-    /// Takes over the records of a segment, which is newer than all before of its kind.
+    /// Replays a segment's records. The segment must be newer than all replayed segments of its
+    /// kind.
     pub(super) fn replay(&mut self, segment: u32, entries: &[Entry], report: &mut OpenReport) {
         let kind = self.segments.get(segment).kind;
         let mut pages = 1;
@@ -77,7 +78,8 @@ impl State {
         }
     }
 
-    /// The space of a record, as the record knows it: what older ones say is over.
+    /// Registers a record's space. If older records describe the space differently, they are
+    /// dropped.
     fn replay_space(&mut self, kind: SegmentKind, entry: &Entry) -> Option<SpaceHandle> {
         let spec = SpaceSpec {
             tenant: entry.tenant,

@@ -10,22 +10,23 @@ use crate::{FlashError, PageMemory};
 
 /// Pages that are read at a time.
 const WINDOW_PAGES: u32 = 1024;
-/// Payload that is summed at a time, pages.
+/// The pages of payload that are verified at a time.
 const CHECKSUMMED_PAGES: u32 = 4096;
 /// Pages of the longest head of a batch.
 const HEAD_PAGES_MAX: u32 = ((HEAD_BYTES + BATCH_ENTRIES_MAX * ENTRY_BYTES) / PAGE_BYTES) as u32;
 
-/// What a segment without a footer holds.
+/// The result of scanning a segment that has no footer.
 pub(super) struct Scanned {
     /// Records whose payload is there.
     pub(super) entries: Vec<Entry>,
     /// Records that were written in part only.
     pub(super) torn: u64,
-    /// The disk failed to read some of it: there may be more records.
+    /// A read failed, so the segment may hold more records.
     pub(super) cut: bool,
 }
 
-/// Reads a segment batch by batch, up to the first that is not its own next one.
+/// Reads a segment's batches in order, and stops at the first one that does not continue the
+/// sequence.
 pub(super) fn scan(disk: &mut dyn Disk, state: &State, used: &Used) -> Result<Scanned, FlashError> {
     let (geometry, store) = (&state.geometry, state.store);
     let segment = used.segment;
@@ -36,7 +37,8 @@ pub(super) fn scan(disk: &mut dyn Disk, state: &State, used: &Used) -> Result<Sc
     let mut cut = false;
     while page < geometry.segment_pages() {
         let Some(bytes) = window.at(disk, geometry, segment, page)? else {
-            // Cache blocks may go, and a segment that nobody closes keeps tombstones alive.
+            // A cache segment is closed despite the error: its blocks may be lost, and a segment
+            // that stays unclosed keeps tombstones alive.
             cut = used.kind == SegmentKind::Durable;
             break;
         };
@@ -115,7 +117,7 @@ fn keep_whole(
             };
             match payload.map(|mut pages| state.encryption.open_and_check(entry, &mut pages)) {
                 Some(true) => scanned.entries.push(*entry),
-                // It may have been acknowledged, and may be read another time.
+                // The record may have been acknowledged, and a later start may be able to read it.
                 None if used.kind == SegmentKind::Durable => scanned.cut = true,
                 _ => scanned.torn += 1,
             }
@@ -130,13 +132,13 @@ fn keep_whole(
 struct Window {
     start: u32,
     memory: Option<PageMemory>,
-    /// Up to this page nothing but heads is read: payload there cannot be.
+    /// A large read failed in the range up to this page, so only batch heads are read there.
     heads_until: u32,
 }
 
 impl Window {
-    /// The bytes from a page on, at least as many as the head and the entries of the batch there
-    /// have, or up to the end of the segment; `None` when they cannot be read.
+    /// Returns the bytes from `page` onward, or `None` after a read error. They include at least
+    /// the head and entries of the batch at that page, unless the segment ends first.
     fn at(
         &mut self,
         disk: &mut dyn Disk,
@@ -169,7 +171,7 @@ impl Window {
     }
 }
 
-/// Head and entries of the batch at a page, and as little else as can be.
+/// Reads only the head and entries of the batch at `page`.
 fn read_head(
     disk: &mut dyn Disk,
     geometry: &Geometry,

@@ -10,7 +10,7 @@ use crate::{FlashConfig, FlashError, PageMemory};
 /// Heads that are zeroed at a time.
 const WINDOW: u32 = 256;
 
-/// The superblock of the disk, its data key, and whether it was made just now.
+/// Returns the disk's superblock, its data key, and whether this call created the store.
 pub(super) fn find_or_create(
     config: &FlashConfig,
     disk: &mut dyn Disk,
@@ -23,7 +23,7 @@ pub(super) fn find_or_create(
     let second = pages.pop().and_then(Result::ok);
     let first = match pages.pop() {
         Some(Ok(page)) => Some(page),
-        // An unreadable first page is what the copy is for.
+        // A read error is fatal only if the copy is unreadable too.
         Some(Err(source)) if second.is_none() => {
             return Err(FlashError::Io {
                 step: "read",
@@ -71,7 +71,7 @@ fn upgrade(
     if !found.iter().any(is_older) {
         return Ok(());
     }
-    // A damaged page goes first, so that the only whole one is not at risk.
+    // Rewrite a damaged page first, so that the only intact copy is never at risk.
     let mut offsets = [PAGE_BYTES as u64, 0];
     if Superblock::decode(&found[0]).is_err() {
         offsets.reverse();
@@ -136,7 +136,7 @@ fn too_small(config: &FlashConfig, disk: &dyn Disk) -> FlashError {
     }
 }
 
-/// Makes a store: every segment free, then the superblock.
+/// Creates a store. It marks every segment as free before it writes the superblock.
 fn create(
     config: &FlashConfig,
     disk: &mut dyn Disk,
@@ -173,7 +173,6 @@ fn create(
     Ok((superblock, encryption))
 }
 
-/// Sixteen bytes that no other store has.
 fn random_id() -> StoreId {
     let mut id = [0; 16];
     for half in id.chunks_exact_mut(8) {

@@ -6,27 +6,28 @@ use crate::index::Spaces;
 
 /// Records that one step of a pass looks at.
 const STEP_SLOTS: u32 = 8192;
-/// From the beginning of one pass to that of the next, units of age.
+/// The interval between the starts of two passes, in units of age.
 const PASS_UNITS: u64 = 16;
-/// Time since a pass after which all is looked at before anything else happens, units of age.
+/// If the last complete pass began this many units of age ago, a full pass runs before any other
+/// work.
 const LATE_UNITS: u64 = 64;
 
-/// Passes over all records that forget those whose time is over.
+/// Periodic passes over all records, which drop expired blocks.
 ///
-/// The age of a block is kept modulo 256 units. A block that a pass has left was alive when the
-/// pass began, at an age of 128 units at most: for as many further units nobody can take it for a
-/// younger one. So nothing is done later than that without another pass.
+/// A block's age is stored modulo 256 units. A block that survives a pass was at most 128 units old
+/// when the pass began, so its age cannot wrap around for another 128 units. The store therefore
+/// never serves a call later than that without running another pass.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Aging {
-    /// Where the pass goes on; 0 while there is none.
+    /// The next slot of the current pass, or 0 between passes.
     next: Slot,
     /// When the newest pass began.
     begun: Millis,
     /// When the newest complete pass began.
     sure: Millis,
-    /// Shortest unit of age, milliseconds; 0 while no block has an end.
+    /// The shortest unit of age in milliseconds, or 0 while no block can expire.
     unit_ms: u64,
-    /// Whether a pass is to begin at once: a space was dropped, whose room somebody may need.
+    /// Set when a space is dropped, so that a pass starts at once and frees its capacity.
     hurried: bool,
 }
 
@@ -41,12 +42,12 @@ impl Aging {
         }
     }
 
-    /// Whether there is something to do for a pass now.
+    /// Returns whether a pass is running or requested.
     pub(crate) fn is_passing(&self) -> bool {
         self.next != 0 || self.hurried
     }
 
-    /// Has a pass begin at once, or after the one that is under way.
+    /// Requests a pass, which starts at once or after the current one.
     pub(crate) fn hurry(&mut self) {
         self.hurried = true;
     }
@@ -63,7 +64,7 @@ impl Aging {
 }
 
 impl State {
-    /// Notes the time; it does not go back.
+    /// Advances the store's time, which never goes backward.
     pub(crate) fn note(&mut self, now: Millis) {
         self.now = self.now.max(now);
         if self.aging.is_late(self.now) {
@@ -71,13 +72,13 @@ impl State {
         }
     }
 
-    /// Every record was looked at just now.
+    /// Starts the schedule of passes after recovery, which has just checked every record.
     pub(crate) fn begin_aging(&mut self) {
         self.aging = Aging::new(self.now);
         self.aging.complete(self.index.spaces());
     }
 
-    /// A block with an end is about to be stored.
+    /// Lowers the shortest unit of age for a new block that can expire.
     pub(crate) fn note_unit(&mut self, unit_ms: u64) {
         let known = self.aging.unit_ms;
         if known == 0 || unit_ms < known {
@@ -88,7 +89,7 @@ impl State {
         }
     }
 
-    /// Looks at all records at once: there was a pause, or too many records for the steps.
+    /// Runs a whole pass at once, because the store was idle or the incremental pass fell behind.
     fn forget_over(&mut self) {
         let pause_ms = self.now.saturating_sub(self.aging.sure);
         self.aging.begun = self.now;
@@ -97,8 +98,8 @@ impl State {
             if record.place.space() == 0 || record.place.page().is_none() {
                 continue;
             }
-            // After a pause as long as this nothing has been stored since the last call, which came
-            // within the time that the pass before allowed: all blocks of the space are over.
+            // After so long a pause the ages may have wrapped around. Nothing was stored during the
+            // pause, so every block of the space has expired.
             let unsure = self.index.space_of(&record).is_unsure_after(pause_ms);
             if unsure || self.is_over(&record) {
                 self.counters.expired += 1;
@@ -125,8 +126,8 @@ impl State {
         }
     }
 
-    /// Looks at so many slots from `from` on and forgets blocks whose time is over or whose space
-    /// was dropped. Returns where to go on; 0 after the last.
+    /// Drops the expired blocks, and those of dropped spaces, among `slots` slots starting at
+    /// `from`. Returns the next slot, or 0 at the end.
     fn forget_some(&mut self, from: Slot, slots: u32) -> Slot {
         let used = self.index.slots_used();
         let end = from.saturating_add(slots).min(used);
@@ -141,7 +142,6 @@ impl State {
         if end >= used { 0 } else { end }
     }
 
-    /// As [`crate::FlashStore::sweep`].
     pub(crate) fn sweep(&mut self, now: Millis, from: Slot, slots: u32) -> Slot {
         self.note(now);
         self.forget_some(from, slots)

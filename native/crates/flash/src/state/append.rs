@@ -9,30 +9,29 @@ use crate::index::SpaceConflict;
 use crate::layout::{Entry, FLAG_DEEPEST, FLAG_DURABLE, FLAG_ENCRYPTED, SegmentKind};
 use crate::types::{Append, AppendDone, Appended, Durability};
 
-/// What became of the attempt to reserve a record.
+/// The result of reserving a record for a block.
 pub(crate) enum Reserved {
     /// A record for the block, which cannot be read yet.
     Slot(Slot),
-    /// As [`Appended`] has them.
+    /// This variant and those below mean the same as in [`Appended`].
     Present,
     Busy,
     Refused(AppendRefused),
 }
 
-/// A block that gets its first place.
+/// A caller's block, as opposed to one that reclaim moves.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NewBlock {
     pub(crate) key: PutKey,
     pub(crate) durability: Durability,
-    /// When it was written first.
+    /// The time at which the block was first written, on any node.
     pub(crate) born: Millis,
-    /// It has the largest position of its put.
+    /// Whether the block has the largest position of its put.
     pub(crate) deepest: bool,
     pub(crate) stamp: Stamp,
     pub(crate) flow: Flow,
 }
 
-/// The kind of segment for blocks of this durability.
 pub(crate) fn kind_of(durability: Durability) -> SegmentKind {
     match durability {
         Durability::Cache => SegmentKind::Cache,
@@ -41,8 +40,8 @@ pub(crate) fn kind_of(durability: Durability) -> SegmentKind {
 }
 
 impl State {
-    /// Takes a block into the queue, or tells why not. `deepest` says that it has the largest
-    /// position of its put.
+    /// Queues a block, or returns why it was not queued. `deepest` marks the largest position of
+    /// the put.
     pub(crate) fn append(
         &mut self,
         spec: &SpaceSpec,
@@ -101,7 +100,7 @@ impl State {
         Appended::Queued
     }
 
-    /// Whether a cache block that has a record now is worth its write.
+    /// Applies the admission rules to a cache block whose record is already reserved.
     fn is_worth_writing(&mut self, slot: Slot, deepest: bool) -> Result<(), AppendRefused> {
         let record = *self.index.record(slot);
         let hash = self.index.hash_of(&record.id);
@@ -116,7 +115,6 @@ impl State {
         Ok(())
     }
 
-    /// Counts a refusal.
     pub(crate) fn refused(&mut self, reason: AppendRefused) -> Appended {
         let counter = match reason {
             AppendRefused::QueueFull { .. } => &mut self.counters.refused_queue,
@@ -142,7 +140,7 @@ impl State {
         }
     }
 
-    /// Whether the store writes blocks of this size now, however full it is.
+    /// Checks the block size and the store's health, but not its free space.
     pub(super) fn takes_blocks_of(&self, block_bytes: u32) -> Result<(), AppendRefused> {
         if block_bytes == 0 {
             return Err(AppendRefused::Empty);
@@ -166,8 +164,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether the queue takes one more cache block of this size. Durable ones have no such bound
-    /// and do not count: else no cache block would be written while many of them wait.
+    /// Checks that the queue has room for one more cache block. Durable blocks do not count against
+    /// this limit, or a backlog of them would keep every cache block out.
     fn has_cache_capacity(&self, block_bytes: u32) -> Result<(), AppendRefused> {
         let queued_bytes = self.queued_bytes[of_kind(SegmentKind::Cache)];
         let bytes_max = self.config.write_queue_bytes_max;
@@ -180,7 +178,7 @@ impl State {
         Ok(())
     }
 
-    /// A record for a block, unless there is one.
+    /// Reserves a record for a block, unless the block already has one.
     pub(crate) fn reserve(
         &mut self,
         spec: &SpaceSpec,
@@ -201,7 +199,7 @@ impl State {
                 return Reserved::Busy;
             }
             if !self.is_over(&record) {
-                // Whoever writes a block again has just used it.
+                // A repeated put counts as a use of the block.
                 let tick = self.tick();
                 self.index.touch(slot, tick);
                 return Reserved::Present;
@@ -221,7 +219,7 @@ impl State {
         )
     }
 
-    /// Puts a block with a record into the queue.
+    /// Queues a block whose record is reserved.
     pub(crate) fn enqueue(
         &mut self,
         spec: &SpaceSpec,

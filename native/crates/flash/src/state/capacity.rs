@@ -1,8 +1,8 @@
-//! How much durable data a store takes.
+//! The capacity of a store for durable blocks.
 //!
-//! Blocks are charged what they take in segments that are packed tightly, and the charges may add
-//! up to less than the durable segments hold. Cleaning can therefore make room for every block that
-//! was admitted, as long as blocks of different sizes pack no worse than blocks of one size.
+//! Each block is charged the space that it takes in a tightly packed segment, and the charges must
+//! add up to less than the durable segments hold. Cleaning can therefore make room for every
+//! admitted block, as long as blocks of mixed sizes pack no worse than blocks of one size.
 
 use holdfast_engine::SpaceSpec;
 
@@ -11,14 +11,14 @@ use super::{RESERVE_SEGMENTS, State};
 use crate::failures::AppendRefused;
 use crate::layout::{PAGE_BYTES, SegmentKind};
 
-/// Segments that stay for cache blocks and their tombstones, however many durable blocks there are.
+/// The segments that durable blocks must leave for cache blocks and their tombstones.
 const CACHE_SEGMENTS_MIN: u32 = 1;
 /// Fewest durable segments of a store that takes durable blocks at all.
 const DURABLE_SEGMENTS_MIN: u32 = 3;
-/// Part of their share of the segments that durable blocks may fill, percent. The rest bounds what
-/// cleaning rewrites in a full store.
+/// The percentage of their segments that durable blocks may fill. The slack bounds how much
+/// cleaning must rewrite in a full store.
 const FILL_PERCENT: u64 = 91;
-/// Part of the capacity that only repair and rebalancing may use, percent.
+/// The percentage of the capacity that only repair and rebalancing may use.
 const REPAIR_PERCENT: u64 = 3;
 /// Block size for which a store without durable blocks states its capacity, bytes.
 const NOMINAL_BLOCK_BYTES: u32 = 1 << 20;
@@ -34,7 +34,7 @@ impl State {
         (share as u32).max(DURABLE_SEGMENTS_MIN)
     }
 
-    /// Durable segments that there may be, apart from one that cleaning writes to.
+    /// Returns the most durable segments, not counting the one that cleaning may borrow.
     pub(crate) fn durable_segments_max(&self) -> u32 {
         let others = RESERVE_SEGMENTS + CACHE_SEGMENTS_MIN;
         let available = self.geometry.segments().saturating_sub(others);
@@ -47,7 +47,7 @@ impl State {
             && self.segments.free_count() > RESERVE_SEGMENTS
     }
 
-    /// What the charges of all durable blocks may add up to, bytes.
+    /// Returns the limit on the total charge of durable blocks, in bytes.
     fn charge_bytes_max(&self, is_repair: bool) -> u64 {
         let usable_bytes = self.segments.packing().usable_bytes;
         let filled = u64::from(self.durable_share()) * usable_bytes * FILL_PERCENT / 100;
@@ -60,7 +60,7 @@ impl State {
         (bytes * percent / 100).saturating_sub(tombstones * RECORD_BYTES)
     }
 
-    /// Tombstones that would fill the room which blocks must leave free, roughly.
+    /// Returns roughly how many tombstones would fill the slack that blocks must leave free.
     pub(crate) fn slack_records(&self) -> u64 {
         let usable_bytes = self.segments.packing().usable_bytes;
         let share_bytes = u64::from(self.durable_share()) * usable_bytes;
@@ -70,7 +70,7 @@ impl State {
         slack_bytes.max(usable_bytes) / RECORD_BYTES
     }
 
-    /// Pages and charges of the durable blocks that are live or on their way.
+    /// Returns the pages and the charged bytes of the durable blocks that are live or queued.
     fn durable_used(&self) -> (u64, u64) {
         (
             self.segments.live_pages(SegmentKind::Durable) + self.durable_queued_pages,
@@ -78,8 +78,8 @@ impl State {
         )
     }
 
-    /// Bytes of whole pages that durable blocks may take, if further ones have the sizes of those
-    /// that are there.
+    /// Returns the capacity in bytes of whole pages, assuming that future blocks are sized like the
+    /// stored ones.
     pub(crate) fn durable_limit_bytes(&self, is_repair: bool) -> u64 {
         let (pages, charge_bytes) = match self.durable_used() {
             (0, _) => {
@@ -93,11 +93,11 @@ impl State {
         (scaled / u128::from(charge_bytes)) as u64 * PAGE_BYTES as u64
     }
 
-    /// Whether the capacity has room for one more durable block of this size.
+    /// Checks that there is capacity for one more durable block of this size.
     ///
-    /// Nothing else bounds their queue. It holds no memory but that of its callers, who have all of
-    /// a put's bytes when they come here: on a data node in slots of the arena, charged to a tenant
-    /// from before the bytes were sent until they are synced. A refusal would have them sent again.
+    /// The durable queue has no other limit, because it holds only its callers' memory. On a data
+    /// node that is arena slots, which are charged to the tenant until the sync. The bytes have
+    /// already arrived, so a refusal would only make the client send them again.
     pub(super) fn has_durable_capacity(
         &self,
         block_bytes: u32,
@@ -114,7 +114,8 @@ impl State {
         Ok(())
     }
 
-    /// How many more durable blocks of a space callers may put, and what refuses the next one.
+    /// Returns how many more durable blocks of a space callers may put, and the refusal that the
+    /// next would get.
     pub(crate) fn durable_capacity(&self, spec: &SpaceSpec) -> (u64, AppendRefused) {
         if let Err(reason) = self.takes_blocks_of(spec.block_bytes) {
             return (0, reason);

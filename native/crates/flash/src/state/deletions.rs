@@ -3,15 +3,15 @@ use std::mem;
 use crate::layout::Entry;
 use crate::types::{DELETIONS_MAX, Deletion};
 
-/// What callers deleted before the start, as tombstones name it: the newest.
+/// The most recent deletes from before the restart, recovered from tombstones.
 #[derive(Debug, Default)]
 pub(crate) struct Deletions {
-    /// With the second of each delete.
+    /// Each delete with its time in Unix seconds.
     found: Vec<(u32, Deletion)>,
 }
 
 impl Deletions {
-    /// Takes a tombstone's, if it names a write.
+    /// Adds a tombstone's delete, if the tombstone names a write id.
     pub(crate) fn add(&mut self, tombstone: &Entry) {
         if tombstone.write_id == 0 {
             return;
@@ -27,14 +27,14 @@ impl Deletions {
         }
     }
 
-    /// Those found, the oldest first; they are not kept.
+    /// Removes and returns the deletes, oldest first.
     pub(crate) fn take(&mut self) -> Vec<Deletion> {
         self.arrange();
         let found = mem::take(&mut self.found).into_iter();
         found.map(|(_, deletion)| deletion).collect()
     }
 
-    /// Tombstones lie in another order where segments were reused.
+    /// Sorts the deletes by time, because reclaim reorders tombstones, and keeps the newest.
     fn arrange(&mut self) {
         self.found.sort_by_key(|(deleted_s, _)| *deleted_s);
         let excess = self.found.len().saturating_sub(DELETIONS_MAX);

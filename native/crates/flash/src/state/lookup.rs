@@ -80,7 +80,7 @@ impl State {
         }
     }
 
-    /// Whether the segment of a location is still the one that it was told of.
+    /// Returns whether a location's segment has not been reclaimed since the lookup.
     pub(crate) fn lies_at(&self, location: &Location) -> bool {
         let segment = self.segments.get(self.geometry.split(location.page).0);
         let emptied = matches!(
@@ -90,7 +90,8 @@ impl State {
         !emptied && segment.sequence == location.sequence
     }
 
-    /// Where the block of a location lies by now: the same write of it.
+    /// Returns the current location of a block that reclaim may have moved, if it is still the same
+    /// write.
     pub(crate) fn find_again(&self, location: &Location) -> Option<Location> {
         let space = self.index.spaces().handle(location.spec.space)?;
         let found = self.locate_slot(self.index.find(space, &location.id)?)?;
@@ -99,7 +100,6 @@ impl State {
         (same && self.lies_at(&moved)).then_some(moved)
     }
 
-    /// Counts a use of blocks.
     pub(crate) fn note_use(&mut self, space: u32, ids: &[BlockId]) {
         let Some(handle) = self.index.spaces().handle(space) else {
             return;
@@ -112,7 +112,6 @@ impl State {
         });
     }
 
-    /// Whether the block that a put wrote can be read.
     pub(crate) fn holds(&self, space: u32, id: &BlockId, write_id: u32) -> bool {
         let handle = self.index.spaces().handle(space);
         let slot = handle.and_then(|handle| self.index.find(handle, id));
@@ -123,7 +122,6 @@ impl State {
         })
     }
 
-    /// Whether a block lies in a durable segment.
     pub(crate) fn holds_durably(&self, space: u32, id: &BlockId) -> bool {
         let handle = self.index.spaces().handle(space);
         let slot = handle.and_then(|handle| self.index.find(handle, id));
@@ -134,7 +132,7 @@ impl State {
         })
     }
 
-    /// The put that wrote each block, whether it can be read just now or not.
+    /// Returns the write id of each block, even while the disk is unresponsive or has failed.
     pub(crate) fn written_by(&self, space: u32, ids: &[BlockId]) -> Vec<Option<u32>> {
         let handle = self.index.spaces().handle(space);
         let find = |id| self.index.find(handle?, id);
@@ -144,7 +142,7 @@ impl State {
             .collect()
     }
 
-    /// Drops blocks that are still those of the given writes; for each whether it was there.
+    /// Deletes each block only if it still has the given write id, and reports whether it did.
     pub(crate) fn delete_writes(
         &mut self,
         space: u32,
@@ -161,10 +159,12 @@ impl State {
         }
     }
 
-    /// Drops blocks and queues their tombstones; for each id whether it was there. `named`: the
-    /// writes of them that tombstones are to name, 0 or nothing for none. `done` is told when all
-    /// tombstones are on stable storage, and then even ids that are not there have one; it is given
-    /// back when there is none to be written, or nobody writes tombstones any more.
+    /// Deletes blocks, queues their tombstones, and reports for each id whether it was stored.
+    ///
+    /// `named` holds the write id that each tombstone records; 0 or a missing element means none.
+    /// With `done`, even absent blocks of a known space get a tombstone, and `done` is called once
+    /// all are synced. `done` is returned uncalled if there is no tombstone to write or the log has
+    /// ended.
     pub(crate) fn delete(
         &mut self,
         space: u32,
@@ -187,7 +187,7 @@ impl State {
         if self.has_ended() {
             return done;
         }
-        // Nothing of a space that is not known here has come to a durable segment.
+        // An unknown space has no block in a durable segment.
         let kind = handle.map_or(SegmentKind::Cache, |handle| {
             self.index.spaces().get(handle).kind
         });
@@ -213,7 +213,7 @@ impl State {
         self.segments.in_use(kind) > 0
     }
 
-    /// Whether a tombstone has something to hide.
+    /// Removes a block from the index, and returns whether it needs a tombstone.
     fn delete_one(
         &mut self,
         space: SpaceHandle,
@@ -229,8 +229,8 @@ impl State {
                 self.counters.deleted += 1;
             }
             Some(slot) => self.doom(slot),
-            // It may lie in a segment that was reused but not overwritten yet, or that could not be
-            // read, or the tombstone of an earlier delete may still be on its way.
+            // The block may remain in a segment that is reclaimed but not yet wiped, or that was
+            // unreadable. The tombstone of an earlier delete may also be unsynced.
             None => return durable || self.has_segments_of(space),
         }
         true
@@ -272,7 +272,7 @@ impl State {
         })
     }
 
-    /// Drops every space but these: after a restart, those that the cluster still knows.
+    /// Drops every space except those in `alive`, which are the spaces that the cluster still has.
     pub(crate) fn keep_spaces(&mut self, alive: &[u32]) {
         let alive: HashSet<u32> = alive.iter().copied().collect();
         (self.records).retain_tombstones(|key| alive.contains(&key.space));
@@ -283,7 +283,7 @@ impl State {
         }
     }
 
-    /// Makes a space unreachable; its records go as they are met.
+    /// Makes a space unreachable, and requests a pass that frees its records.
     pub(crate) fn drop_space(&mut self, space: u32) {
         self.index.spaces_mut().drop_space(space);
         self.records.retain_tombstones(|key| key.space != space);

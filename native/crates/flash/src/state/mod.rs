@@ -1,5 +1,5 @@
-//! What the store's lock guards: index, segments, queues, counters. No payload byte is touched
-//! here, nothing waits.
+//! The state behind the store's lock: index, segments, queues and counters. This code never touches
+//! payload bytes and never blocks.
 
 mod aging;
 mod append;
@@ -45,36 +45,30 @@ use tenants::Tenants;
 
 /// Ticks of the reuse clock in one residence time.
 pub(crate) const TICKS_PER_RESIDENCE: f64 = 16.0;
-/// Segments that stay free for what reclaim moves.
+/// The free segments that only reclaim may use, for the records that it moves.
 pub(crate) const RESERVE_SEGMENTS: u32 = 1;
 
-/// Whether the store still does everything.
+/// The operations that the store still performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Health {
-    /// It does.
+    /// The store reads and writes.
     Serving,
-    /// It reads, and writes nothing any more.
+    /// The store reads but no longer writes.
     Failed,
-    /// It does nothing any more.
+    /// The store neither reads nor writes.
     Lost,
 }
 
-/// The reads for others that a pausing flow keeps its claim on, bytes.
+/// The most credit, in bytes, that an idle flow keeps in the fair queue of reads.
 const READ_CREDIT_BYTES: u64 = 16 << 20;
 
-/// A read that waits.
 pub(crate) struct QueuedRead {
-    /// Whose share of the disk it takes.
     pub(crate) flow: Flow,
-    /// What is read, and where to.
     pub(crate) read: ReadInto,
-    /// Who is told.
     pub(crate) done: ReadDone,
-    /// How often it failed.
     pub(crate) failures: u32,
 }
 
-/// Everything behind the lock.
 pub(crate) struct State {
     pub(crate) config: FlashConfig,
     pub(crate) geometry: Geometry,
@@ -86,7 +80,7 @@ pub(crate) struct State {
     pub(crate) queues: [Queue; 2],
     /// Payload of appends that are queued or being written, bytes, for each kind.
     pub(crate) queued_bytes: [u64; 2],
-    /// How many they are.
+    /// The number of blocks that are queued or being written.
     pub(crate) queued_blocks: usize,
     /// Pages of durable blocks that were admitted and have not been synced yet.
     durable_queued_pages: u64,
@@ -96,23 +90,23 @@ pub(crate) struct State {
     pub(crate) admission: Admission,
     pub(crate) counters: Counters,
     pub(crate) health: Health,
-    /// The disk does not answer now.
+    /// Whether the disk is currently unresponsive.
     pub(crate) unresponsive: bool,
-    /// No more is taken.
+    /// The store is closing, and accepts no new work.
     pub(crate) stopping: bool,
-    /// What does not end by then when the store is closed is given up.
+    /// The deadline after which a closing store abandons its remaining work.
     pub(crate) close_by: Option<Instant>,
     pub(crate) aging: Aging,
     pub(crate) tenants: Tenants,
-    /// Found at start, until somebody asks for them.
+    /// The deletes recovered at startup, kept until the owner takes them.
     pub(crate) deletions: Deletions,
     /// The latest time that was passed in.
     pub(crate) now: Millis,
-    /// Ticks of the reuse clock: it goes on as cache segments are written.
+    /// The reuse clock in ticks. It advances as cache segments are written.
     clock: f64,
 }
 
-/// Place of a kind in a pair of things.
+/// Returns a kind's index in the arrays that have one element per kind.
 pub(crate) fn of_kind(kind: SegmentKind) -> usize {
     match kind {
         SegmentKind::Cache => 0,
@@ -121,7 +115,6 @@ pub(crate) fn of_kind(kind: SegmentKind) -> usize {
 }
 
 impl State {
-    /// The state of a store without blocks.
     pub(crate) fn new(
         config: &FlashConfig,
         geometry: Geometry,
@@ -159,7 +152,7 @@ impl State {
         })
     }
 
-    /// Whether blocks can be had: what is in the index is of no use while the disk is away.
+    /// Returns whether the disk can serve reads now.
     pub(crate) fn is_readable(&self) -> bool {
         self.health != Health::Lost && !self.unresponsive
     }
@@ -169,22 +162,23 @@ impl State {
         self.queues.iter().map(Queue::waiting).sum()
     }
 
-    /// Tombstones that wait to be written, but for as many as blocks are being written now.
+    /// Returns a lower bound on the queued tombstones. It is too low by the number of blocks in
+    /// flight.
     pub(crate) fn waiting_tombstones(&self) -> usize {
         self.waiting().saturating_sub(self.queued_blocks)
     }
 
-    /// Whether the log has ended, or is about to: what is queued now would stay there.
+    /// Returns whether the log has stopped or is about to, so that newly queued work would never
+    /// run.
     pub(crate) fn has_ended(&self) -> bool {
         self.stopping && self.health == Health::Lost
     }
 
-    /// Tick of the reuse clock.
     pub(crate) fn tick(&self) -> u8 {
         (self.clock as u64 % 64) as u8
     }
 
-    /// So many pages were written to cache segments.
+    /// Advances the reuse clock for `pages` pages written to cache segments.
     pub(crate) fn advance_clock(&mut self, pages: u32) {
         let durable = self.segments.in_use(SegmentKind::Durable);
         let segments = self.geometry.segments().saturating_sub(durable).max(1);
@@ -192,13 +186,12 @@ impl State {
         self.clock += f64::from(pages) * TICKS_PER_RESIDENCE / capacity;
     }
 
-    /// Pages of a block's payload.
     pub(crate) fn pages_of_record(&self, record: &Record) -> u32 {
         self.config
             .stored_pages(self.index.space_of(record).block_bytes)
     }
 
-    /// Forgets a block that could be read.
+    /// Removes a readable block from the index and from all accounts.
     pub(crate) fn forget(&mut self, slot: Slot) {
         let record = *self.index.record(slot);
         let pages = self.pages_of_record(&record);
@@ -218,7 +211,7 @@ impl State {
         (space.kind == SegmentKind::Durable).then(|| RecordKey::new(space.number, &record.id))
     }
 
-    /// Forgets the block of a slot, which cannot be read, if it still lies at `page`.
+    /// Drops an unreadable block if it is still at `page`, and notes a durable one for repair.
     pub(crate) fn forget_at(&mut self, slot: Slot, page: u64) -> bool {
         let there = slot < self.index.slots_used()
             && self.index.record(slot).place.space() != 0
@@ -232,13 +225,12 @@ impl State {
         there
     }
 
-    /// Whether a record's time is over, or its space dropped.
+    /// Returns whether a block has expired or its space was dropped.
     pub(crate) fn is_over(&self, record: &Record) -> bool {
         let space = self.index.space_of(record);
         space.dropped || space.is_expired(record.place.birth(), self.now)
     }
 
-    /// Counters and gauges.
     pub(crate) fn stats(&self) -> FlashStats {
         let kind = |kind| {
             let mut stats = KindStats {

@@ -3,8 +3,8 @@
 use crate::layout::{ENTRY_BYTES, PAGE_BYTES};
 
 const PAGE: u64 = PAGE_BYTES as u64;
-/// Bytes that each record takes beside its payload: its entries in the head of a batch and in the
-/// footer, and its part of the unused ends of heads.
+/// The bytes that a record takes besides its payload: its entries in the batch head and the footer,
+/// and its share of the heads' padding.
 pub(super) const RECORD_BYTES: u64 = 2 * ENTRY_BYTES as u64 + 12;
 /// Bytes of each segment that no record is charged for: its head, the unused end of its footer and
 /// the heads of two batches that are not full.
@@ -12,7 +12,7 @@ const SEGMENT_OVERHEAD_BYTES: u64 = 4 * PAGE;
 /// Payload that cleaning moves at a time, bytes. The last batch of each such group may not be full.
 pub(crate) const GROUP_BYTES_MAX: u64 = 8 << 20;
 
-/// Upper estimates of the room that blocks take.
+/// Upper estimates of the space that blocks take.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Packing {
     /// Bytes of a segment that records can take.
@@ -28,7 +28,7 @@ impl Packing {
         }
     }
 
-    /// Bytes that a block takes with its entries and its part of the head of its batch.
+    /// Returns the bytes that a block takes, with its entries and its share of a batch head.
     pub(super) fn footprint_bytes(&self, pages: u32) -> u64 {
         let payload_bytes = u64::from(pages) * PAGE;
         let per_batch = (self.batch_bytes - 2 * PAGE) / (payload_bytes + ENTRY_BYTES as u64);

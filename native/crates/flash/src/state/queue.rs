@@ -11,24 +11,21 @@ use crate::failures::AppendFailure;
 use crate::layout::{BATCH_ENTRIES_MAX, BatchHead, Entry, PAGE_BYTES};
 use crate::types::{AppendDone, DeleteDone};
 
-/// The writes for others that a pausing flow keeps its claim on, bytes.
+/// The most credit, in bytes, that an idle flow keeps in the fair queue of writes.
 const WRITE_CREDIT_BYTES: u64 = 16 << 20;
 
-/// Something that waits to be written, until it is.
+/// A record that is queued, being written, or waiting for a sync.
 pub(crate) struct Pending {
-    /// Its entry; the page is filled in when it has a place.
+    /// The record's entry. Its page is set when the record joins a batch.
     pub(crate) entry: Entry,
-    /// Its bytes; none in a tombstone, and none once they are written.
+    /// The payload, which is `None` for a tombstone and after the write.
     pub(crate) payload: Option<Payload>,
-    /// What changes in the index when it is written.
     pub(crate) target: Target,
-    /// It counts only once it is on stable storage.
+    /// Whether the record is complete only after a sync.
     pub(crate) wants_sync: bool,
-    /// Who is told.
     pub(crate) end: End,
 }
 
-/// Bytes to be written.
 pub(crate) enum Payload {
     /// The caller's memory.
     Caller(Box<dyn StoredBlock>),
@@ -37,7 +34,7 @@ pub(crate) enum Payload {
 }
 
 impl Payload {
-    /// The bytes; moved ones to the end of their last page.
+    /// Returns the payload. A moved payload includes the padding of its last page.
     pub(crate) fn as_slice(&self) -> &[u8] {
         match self {
             Self::Caller(block) => block.as_slice(),
@@ -46,30 +43,29 @@ impl Payload {
     }
 }
 
-/// What changes in the index when something is written.
+/// The change to the index when a record has been written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// The block of this slot can be read.
+    /// The block in this slot becomes readable.
     Block(Slot),
-    /// The block of this slot lies elsewhere, if it still lies at this page.
+    /// The block in this slot gets its new page, provided that it is still at the given old page.
     Moved(Slot, u64),
-    /// Nothing.
+    /// A caller's tombstone, which does not change the index.
     Tombstone,
-    /// Nothing: the tombstone of a segment that is reused.
+    /// A tombstone that reclaim moves, which does not change the index.
     MovedTombstone,
 }
 
-/// Who is told of an end.
+/// The callback that receives a record's result.
 pub(crate) enum End {
-    /// Nobody.
     Nobody,
-    /// The appender.
+    /// The callback of an append, with the block's tag.
     Append(u64, AppendDone),
-    /// The deleter, when all its tombstones have ended.
+    /// The callback of a delete, which runs after the last of its tombstones.
     Delete(Arc<DeleteEnd>),
 }
 
-/// The end of a delete of several blocks: that of its last tombstone.
+/// Collects the results of a delete's tombstones, and runs the callback after the last one.
 pub(crate) struct DeleteEnd(Mutex<Deleting>);
 
 struct Deleting {
@@ -79,7 +75,6 @@ struct Deleting {
 }
 
 impl DeleteEnd {
-    /// An end that comes after so many.
     pub(crate) fn new(left: usize, done: DeleteDone) -> Arc<Self> {
         Arc::new(Self(Mutex::new(Deleting {
             left,
@@ -102,7 +97,6 @@ impl DeleteEnd {
 }
 
 impl End {
-    /// Tells.
     pub(crate) fn tell(self, result: Result<(), AppendFailure>) {
         match self {
             Self::Nobody => {}
@@ -118,13 +112,13 @@ impl End {
 /// once, so no later block passes it. It would pass an earlier block of its key in the backlog, so
 /// that block is cancelled. The index allows a key only one waiting block that is not deleted.
 pub(crate) struct Queue {
-    /// Out of segments that are reused: first, since they make room.
+    /// Records from reclaimed segments. They are written first, because they free space.
     pub(crate) moves: VecDeque<Pending>,
     /// Callers' records, in the order in which they will be written.
     items: VecDeque<Pending>,
     /// The payload of `items`, pages.
     item_pages: u64,
-    /// Durable blocks that have no place in that order yet.
+    /// Durable blocks that wait for their flow's turn to join `items`.
     backlog: FairQueue<Pending>,
     /// Whether the backlog may hold a deleted block, which must not be admitted.
     pub(super) has_deleted: bool,
@@ -179,31 +173,27 @@ impl Queue {
         deleted
     }
 
-    /// The callers' record that is written next.
     pub(crate) fn front(&self) -> Option<&Pending> {
         self.items.front()
     }
 
-    /// Takes the callers' record that is written next.
     pub(crate) fn pop_front(&mut self) -> Option<Pending> {
         let pending = self.items.pop_front()?;
         self.item_pages -= u64::from(pending.entry.payload_pages());
         Some(pending)
     }
 
-    /// Takes out everything that waits.
     pub(crate) fn take_all(&mut self) -> Vec<Pending> {
         self.item_pages = 0;
         let ordered = self.moves.drain(..).chain(self.items.drain(..));
         ordered.chain(self.backlog.drain()).collect()
     }
 
-    /// The number of callers' records.
     pub(crate) fn waiting(&self) -> usize {
         self.items.len() + self.backlog.len()
     }
 
-    /// Whether what is ordered makes a whole batch of so many pages, its head included.
+    /// Returns whether the ordered records fill a batch of `batch_pages` pages, head included.
     pub(crate) fn fills_batch(&self, batch_pages: u32) -> bool {
         let all = self.moves.iter().chain(&self.items);
         let (mut count, mut pages) = (0, 0);
@@ -214,7 +204,6 @@ impl Queue {
         count == BATCH_ENTRIES_MAX || BatchHead::head_pages(count) + pages >= batch_pages
     }
 
-    /// Whether nothing waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.moves.is_empty() && self.waiting() == 0
     }

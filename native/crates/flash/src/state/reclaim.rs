@@ -4,16 +4,16 @@ use super::{State, TICKS_PER_RESIDENCE};
 use crate::index::{Record, TOUCHES_MAX};
 use crate::layout::{Entry, FLAG_DEEPEST, FLAG_REINSERTED, SegmentKind};
 
-/// Longest time without a use after which any block goes, ticks: the next look at it comes within
-/// a residence time, before its time of last use repeats.
+/// A block that is idle for this many ticks is always evicted. Reclaim sees each block at least
+/// once per residence time, so the tick of its last use cannot wrap around unnoticed.
 const IDLE_TICKS_MAX: f64 = 40.0;
-/// What a step of priority is worth, residence times.
+/// One step of priority keeps a block for this many more residence times.
 const PRIORITY_RESIDENCE: f64 = 0.5;
 
-/// What becomes of a record whose segment is reused.
+/// The fate of a record whose segment is reclaimed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReuseCounts {
-    /// Nothing names it any more, or nothing does from now on.
+    /// The record is obsolete or evicted.
     Gone,
     /// The block of this slot is written again.
     Move(Slot),
@@ -22,9 +22,9 @@ pub(crate) enum ReuseCounts {
 }
 
 impl State {
-    /// Decides about a record of a segment that is reused, and forgets the block if it goes.
-    /// `has_older` is as of [`Segments::has_older`](super::Segments::has_older), which looks at all
-    /// segments: once for many records.
+    /// Decides the fate of a record in a reclaimed segment, and drops the block if it is not moved.
+    /// The caller passes in [`Segments::has_older`](super::Segments::has_older), which is too slow
+    /// to call per record.
     pub(crate) fn fate(
         &mut self,
         segment: u32,
@@ -58,7 +58,7 @@ impl State {
         ReuseCounts::Gone
     }
 
-    /// The slot of the block if it lies where the entry says, also when its space was dropped.
+    /// Returns the block's slot if the index points at this entry, even in a dropped space.
     pub(crate) fn live_slot(&self, segment: u32, entry: &Entry) -> Option<Slot> {
         let page = self.geometry.page(segment, entry.page);
         let handles = self.index.spaces().handles_with_dropped(entry.space);
@@ -69,8 +69,8 @@ impl State {
             .find(|&slot| self.index.record(slot).place.page() == Some(page))
     }
 
-    /// Forgets every block that lies in a segment, or those whose time is over: a walk over all
-    /// records, for what the entries do not tell.
+    /// Drops every block of a segment, or only the expired ones. This walks the whole index, so it
+    /// works without the segment's entries.
     pub(crate) fn forget_segment(&mut self, segment: u32, only_over: bool) {
         for slot in 0..self.index.slots_used() {
             let record = *self.index.record(slot);
@@ -89,9 +89,9 @@ impl State {
         self.index.find(space, &entry.id)
     }
 
-    /// A tombstone stays as long as it may hide something, and longer where it is to tell other
-    /// nodes of a delete. When the id was appended again, that newer record hides as much; the
-    /// tombstone, written again, would hide that one too.
+    /// A tombstone is kept while it may hide an older record, or while it must report a delete to
+    /// other nodes. It is dropped if the id was appended again, because a rewritten tombstone would
+    /// hide the new record.
     fn fate_of_tombstone(&mut self, segment: u32, entry: &Entry, has_older: bool) -> ReuseCounts {
         let is_current = self.records.depends_on(entry);
         if entry.is_restamp() {
@@ -111,7 +111,8 @@ impl State {
         }
     }
 
-    /// Whether a cache block was used recently enough, for as often as it was used.
+    /// Returns whether a cache block was used recently enough to be kept, given its use count and
+    /// priority.
     fn is_wanted(&self, record: &Record) -> bool {
         let config = &self.config.reclaim;
         let priority = f64::from(self.index.space_of(record).priority);

@@ -1,8 +1,8 @@
-//! Stamps of durable blocks, and tombstones: the ordered state of every key of a durable space.
+//! The stamps of durable blocks and tombstones, which order the writes of each durable key.
 //!
-//! A block's stamp is in its log entry. A tombstone, and a newer stamp for a block that is already
-//! stored, are entries without payload. Reclaim keeps such an entry for as long as it is the only
-//! place on the disk that says what the tables here say.
+//! A block's stamp is in its log entry. A tombstone, or a newer stamp for a stored block, is an
+//! entry without payload. Reclaim keeps such an entry while it is the only record of that fact on
+//! the disk.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,9 @@ use super::{DeleteEnd, End, Health, Pending, State, Target, of_kind};
 use crate::layout::{Entry, FLAG_RESTAMP, FLAG_TOMBSTONE, PAGE_BYTES, SegmentKind};
 use crate::types::{DeleteDone, RecordChange};
 
-/// Bounds of the number of tombstones; between them a store may have one for each durable page.
+/// The lower and upper bounds of the tombstone limit, which is otherwise one per durable page.
 const TOMBSTONES_MAX: (u64, u64) = (1 << 14, 1 << 22);
-/// Keys of damaged blocks that are remembered until somebody asks for them.
+/// The most keys of damaged blocks that are kept until repair takes them.
 const DAMAGED_MAX: usize = 1 << 16;
 
 #[derive(Debug, Clone, Copy)]
@@ -184,8 +184,8 @@ impl Records {
 }
 
 impl State {
-    /// Tombstones from which on deletes of keys that are not stored here are refused. Deletes of
-    /// stored blocks may take the number to twice as many.
+    /// Returns the number of tombstones at which deletes of absent keys are refused. Deletes of
+    /// stored blocks are allowed up to twice that number.
     pub(crate) fn tombstones_max(&self) -> u64 {
         let pages = self.geometry.disk_bytes() / PAGE_BYTES as u64;
         (pages * u64::from(self.config.durable_percent) / 100)

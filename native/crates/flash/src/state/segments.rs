@@ -3,29 +3,28 @@ use std::collections::BTreeMap;
 use super::packing::{Packing, RECORD_BYTES};
 use crate::layout::{ENTRY_BYTES, Entry, Geometry, PAGE_BYTES, SegmentKind};
 
-/// Part of a durable segment that cleaning must gain while nothing waits for it, percent: more than
-/// is left over at the end of a segment that was filled with what was moved, or that one would be
-/// cleaned again at once.
+/// The percentage of a durable segment that cleaning must free when no write is waiting. It exceeds
+/// the unused end of a freshly cleaned segment, which would otherwise be cleaned again at once.
 const GAIN_PERCENT_MIN: u64 = 30;
 
-/// Part of a segment that tombstones may fill which stay only because they name a caller's delete.
+/// Tombstones that are kept only to report a caller's delete may fill 1/N of a segment.
 const REMEMBERED_PART: u64 = 16;
 
 /// Which durable segments are worth cleaning. Each kind includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cleaning {
-    /// Those of which much is dead or was never written: each restart closes one half empty.
+    /// Segments that are largely dead or unwritten, such as the one that each restart closes early.
     Sparse,
-    /// Those of which a hundredth is dead. Small gains add up in the open segment.
+    /// Segments that are at least 1 % dead. The small gains add up in the open segment.
     Dead,
-    /// Those whose live records leave room for a waiting record with so many pages of payload.
+    /// Segments whose cleaning makes room for a waiting record with this many pages of payload.
     For { pages: u32 },
 }
 
-/// What may be done with a segment.
+/// The stage of a segment's life cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SegmentState {
-    /// Nothing in it; its head is zeroed on stable storage.
+    /// The segment is empty, and its zeroed head is synced.
     Free,
     /// Written to, or waiting for its footer.
     Open,
@@ -37,41 +36,37 @@ pub(crate) enum SegmentState {
     Reclaiming,
     /// Empty; its head is being zeroed.
     Wiping,
-    /// Empty, and never used again until the store is opened again.
+    /// The segment is out of use until the store is reopened.
     Retired,
 }
 
-/// What is known of a segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Segment {
-    /// Its place in the order of segments; of a free one, anything.
+    /// The segment's position in the order of opening. It is meaningless for a free segment.
     pub(crate) sequence: u64,
-    /// What it is for; of a free one, anything.
+    /// The segment's kind. It is meaningless for a free segment.
     pub(crate) kind: SegmentKind,
-    /// What may be done with it.
     pub(crate) state: SegmentState,
-    /// Pages of payloads of blocks that the index names.
+    /// The payload pages of the blocks that the index refers to.
     pub(crate) live_pages: u32,
     /// What those blocks take when they are rewritten, bytes; 0 in a cache segment.
     footprint_bytes: u64,
     /// Pages of payloads that were written.
     pub(crate) payload_pages: u32,
-    /// Tombstones that were written.
     pub(crate) tombstones: u32,
-    /// Those of them that name a caller's delete, as long as nobody has passed them on.
+    /// The tombstones that name a caller's delete, less those that reclaim has already handled.
     pub(crate) deletions: u32,
     /// Reads under way.
     pub(crate) readers: u32,
 }
 
 impl Segment {
-    /// What cleaning rewrites of a durable segment at most, bytes.
+    /// Returns an upper bound on the bytes that cleaning this durable segment would rewrite.
     fn kept_bytes(&self) -> u64 {
         self.footprint_bytes + u64::from(self.tombstones) * RECORD_BYTES
     }
 }
 
-/// The table of segments.
 #[derive(Debug)]
 pub(crate) struct Segments {
     geometry: Geometry,
@@ -103,7 +98,6 @@ fn index(kind: SegmentKind) -> usize {
 }
 
 impl Segments {
-    /// All of them free.
     pub(crate) fn new(geometry: Geometry, packing: Packing) -> Self {
         let free = Segment {
             sequence: 0,
@@ -124,7 +118,7 @@ impl Segments {
             tombstones: [0; 2],
             wiping: [0; 2],
             list: vec![free; count as usize],
-            // The last is taken first.
+            // Segments are popped from the end, so the first segment is used first.
             free: (0..count).rev().collect(),
             sequence_next: 1,
             entries: BTreeMap::new(),
@@ -134,38 +128,33 @@ impl Segments {
         }
     }
 
-    /// One of them.
     #[inline]
     pub(crate) fn get(&self, segment: u32) -> &Segment {
         &self.list[segment as usize]
     }
 
-    /// One of them, to be changed; its state is changed by [`Segments::set_state`].
+    /// Returns a segment for modification. Use [`Segments::set_state`] to change its state.
     pub(crate) fn get_mut(&mut self, segment: u32) -> &mut Segment {
         &mut self.list[segment as usize]
     }
 
-    /// All of them with their numbers.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &Segment)> {
         (0..).zip(&self.list)
     }
 
-    /// Free ones.
     pub(crate) fn free_count(&self) -> u32 {
         self.free.len() as u32
     }
 
-    /// Those of a kind that are not free.
+    /// Returns the number of segments of a kind that are not free.
     pub(crate) fn in_use(&self, kind: SegmentKind) -> u32 {
         self.in_use[index(kind)]
     }
 
-    /// Live pages of a kind.
     pub(crate) fn live_pages(&self, kind: SegmentKind) -> u64 {
         self.live_pages[index(kind)]
     }
 
-    /// The estimates by which durable blocks are charged.
     pub(super) fn packing(&self) -> &Packing {
         &self.packing
     }
@@ -180,7 +169,6 @@ impl Segments {
         self.tombstones[index(SegmentKind::Durable)]
     }
 
-    /// The sequence of the segment that is opened next.
     pub(crate) fn sequence_next(&self) -> u64 {
         self.sequence_next
     }
@@ -190,7 +178,7 @@ impl Segments {
         self.wiping[index(kind)] > 0
     }
 
-    /// Opens a free one, unless only `reserve` are left.
+    /// Opens a free segment, unless only `reserve` free segments remain.
     pub(crate) fn open(&mut self, kind: SegmentKind, reserve: u32) -> Option<u32> {
         if self.free_count() <= reserve {
             return None;
@@ -212,7 +200,7 @@ impl Segments {
         Some(segment)
     }
 
-    /// Takes over one that was found at start.
+    /// Registers a segment that recovery found in use.
     pub(crate) fn found(&mut self, segment: u32, kind: SegmentKind, sequence: u64) {
         self.free.retain(|&free| free != segment);
         self.adopt(segment, kind, sequence);
@@ -234,7 +222,7 @@ impl Segments {
         self.sequence_next = self.sequence_next.max(sequence + 1);
     }
 
-    /// As [`Segments::found`], for many at a time.
+    /// Registers many recovered segments in linear time.
     pub(crate) fn found_all(&mut self, found: &[(u32, SegmentKind, u64)]) {
         let mut used = vec![false; self.list.len()];
         for &(segment, kind, sequence) in found {
@@ -244,7 +232,7 @@ impl Segments {
         self.free.retain(|&segment| !used[segment as usize]);
     }
 
-    /// Changes the state of one that is and stays in use.
+    /// Changes the state of a segment that remains in use.
     pub(crate) fn set_state(&mut self, segment: u32, state: SegmentState) {
         debug_assert_ne!(state, SegmentState::Free);
         self.change_state(segment, state);
@@ -258,13 +246,13 @@ impl Segments {
         changed.state = state;
     }
 
-    /// Takes one that cannot be read out of use.
+    /// Takes an unreadable segment out of use.
     pub(crate) fn retire_unread(&mut self, segment: u32) {
         self.found(segment, SegmentKind::Cache, 0);
         self.set_state(segment, SegmentState::Retired);
     }
 
-    /// Gives one back for use.
+    /// Returns a wiped segment to the free list.
     pub(crate) fn free(&mut self, segment: u32) {
         self.change_state(segment, SegmentState::Free);
         let freed = &self.list[segment as usize];
@@ -275,7 +263,7 @@ impl Segments {
         self.free.insert(0, segment);
     }
 
-    /// A block of so many pages at `page` is named by the index now. Returns its kind.
+    /// Counts a block of `pages` pages at `page` as live, and returns its segment's kind.
     pub(crate) fn add_live(&mut self, page: u64, pages: u32) -> SegmentKind {
         let (segment, _) = self.geometry.split(page);
         let found = &mut self.list[segment as usize];
@@ -288,7 +276,7 @@ impl Segments {
         found.kind
     }
 
-    /// It no longer is.
+    /// Reverses [`Segments::add_live`].
     pub(crate) fn remove_live(&mut self, page: u64, pages: u32) -> SegmentKind {
         let (segment, _) = self.geometry.split(page);
         let found = &mut self.list[segment as usize];
@@ -301,7 +289,7 @@ impl Segments {
         found.kind
     }
 
-    /// Counts the tombstones among entries that lie in a segment now.
+    /// Counts the tombstones among entries that were written to a segment.
     pub(crate) fn add_tombstones<'a>(
         &mut self,
         segment: u32,
@@ -318,12 +306,12 @@ impl Segments {
         }
     }
 
-    /// Takes the next delete that a reused segment names off the count; whether it has to be handed
-    /// on, because few others are left.
+    /// Uncounts one delete of a reclaimed segment. Returns whether its tombstone must be rewritten,
+    /// which is the case while few other deletes are remembered.
     pub(crate) fn pass_deletion(&mut self, segment: u32) -> bool {
         let passed = &mut self.list[segment as usize];
         let left = &mut self.deletions[index(passed.kind)];
-        // A segment that is looked through once more has none to take off.
+        // The count is already zero if an earlier attempt to reclaim this segment was abandoned.
         if passed.deletions > 0 {
             passed.deletions -= 1;
             *left -= 1;
@@ -336,13 +324,12 @@ impl Segments {
         self.entries.insert(segment, entries);
     }
 
-    /// The entries of a segment without a footer.
     pub(crate) fn take_entries(&mut self, segment: u32) -> Option<Vec<Entry>> {
         self.entries.remove(&segment)
     }
 
-    /// Whether any other segment of the kind whose head is not zeroed is older: it may hold what
-    /// a tombstone of this one hides.
+    /// Returns whether an older segment of the same kind, or an unreadable one, is still in use.
+    /// Such a segment may hold a block that a tombstone in this segment hides.
     pub(crate) fn has_older(&self, segment: u32) -> bool {
         let this = self.get(segment);
         self.iter().any(|(_, other)| {
@@ -362,8 +349,8 @@ impl Segments {
             .map(|(number, _)| number)
     }
 
-    /// The durable segments that may be cleaned. One to which a write failed is not used again, so
-    /// moving its blocks must not take the last free segment.
+    /// Returns the durable segments that may be cleaned. A broken segment is not reused afterwards,
+    /// so moving its blocks must not consume the last free segment.
     fn cleanable(&self) -> impl Iterator<Item = (u32, &Segment)> {
         self.iter().filter(|&(number, segment)| {
             let comes_back = segment.state == SegmentState::Closed;
@@ -384,7 +371,7 @@ impl Segments {
             .map(|(number, _)| number)
     }
 
-    /// Of the durable segments that are worth cleaning, the one of which least is moved.
+    /// Returns the durable segment with the least to move, among those that are worth cleaning.
     pub(crate) fn emptiest_durable(&self, cleaning: Cleaning) -> Option<u32> {
         self.cleanable()
             .filter(|(_, segment)| self.is_worth_cleaning(segment, cleaning))
@@ -413,7 +400,7 @@ impl Segments {
         }
     }
 
-    /// A durable segment of which nothing must be moved.
+    /// Returns a durable segment that has neither live blocks nor tombstones.
     pub(crate) fn dead_durable(&self) -> Option<u32> {
         self.iter()
             .find(|&(number, segment)| {
@@ -424,7 +411,8 @@ impl Segments {
             .map(|(number, _)| number)
     }
 
-    /// Whether it may be reclaimed: it is not written to, and its entries can be had.
+    /// Returns whether a segment can be reclaimed: it is no longer written to, and its entries are
+    /// available.
     fn is_complete(&self, number: u32, segment: &Segment) -> bool {
         match segment.state {
             SegmentState::Closed => true,

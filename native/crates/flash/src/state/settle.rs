@@ -2,12 +2,12 @@ use super::{End, Health, Payload, Pending, State, Target, of_kind};
 use crate::failures::AppendFailure;
 use crate::layout::{Entry, SegmentKind};
 
-/// Ends that are to be told once the lock is free.
+/// Results that are delivered to callers after the lock is released.
 pub(crate) type Ended = Vec<(End, Result<(), AppendFailure>)>;
 
 impl State {
-    /// The payload of an append is not needed any more. The caller lets go of it without the lock:
-    /// that may enter locks of its owner.
+    /// Takes a record's payload and uncounts it. The caller must drop the payload after releasing
+    /// the lock, because dropping it may take its owner's locks.
     pub(crate) fn release(&mut self, pending: &mut Pending, kind: SegmentKind) -> Option<Payload> {
         if let Target::Block(_) = pending.target {
             self.queued_bytes[of_kind(kind)] -= u64::from(pending.entry.payload_bytes);
@@ -16,7 +16,7 @@ impl State {
         pending.payload.take()
     }
 
-    /// Something is written as well as it wants to be, in this segment: the index names it.
+    /// Updates the index for a record that has reached its required durability in `segment`.
     pub(crate) fn settle(&mut self, segment: u32, pending: Pending, ended: &mut Ended) {
         let page = self.geometry.page(segment, pending.entry.page);
         let pages = pending.entry.payload_pages();
@@ -53,15 +53,15 @@ impl State {
         ended.push((pending.end, result));
     }
 
-    /// Whether the block of a slot lies at a page.
     pub(crate) fn is_at(&self, slot: holdfast_index::Slot, page: u64) -> bool {
         let record = self.index.record(slot);
         record.place.space() != 0 && record.place.page() == Some(page)
     }
 
-    /// Whether a tombstone whose write failed is written again. It would hide a block that was
-    /// appended again as well: a durable one stays, a cache block goes, because that may not be
-    /// written either and the deleted one must not come back.
+    /// Returns whether to retry a tombstone whose write failed. The retry would also hide a newer
+    /// block with the same id. A newer durable block therefore prevents the retry. A newer cache
+    /// block is dropped instead, because its own write may fail, and the deleted block must not
+    /// reappear.
     fn may_repeat(&mut self, pending: &Pending, kind: SegmentKind) -> bool {
         if self.health != Health::Serving || self.stopping {
             return false;
@@ -80,8 +80,8 @@ impl State {
         true
     }
 
-    /// Something was not written, or not as well as it wants to be. A tombstone is written again
-    /// while the store writes at all: the block must not come back.
+    /// Handles a record whose write or sync failed. A tombstone is retried while the store still
+    /// writes, because the deleted block must not reappear.
     pub(crate) fn fail(
         &mut self,
         mut pending: Pending,
@@ -108,8 +108,9 @@ impl State {
         self.index.doom(slot);
     }
 
-    /// Orders one batch of durable blocks, and ends those that were deleted in the backlog. Less
-    /// would shorten the writes, and more would delay the blocks of other flows that come next.
+    /// Admits one batch of durable blocks from the backlog, and fails those that were deleted while
+    /// waiting. Admitting less would shorten the writes, and admitting more would delay other
+    /// flows.
     pub(crate) fn admit_writes(&mut self, let_go: &mut Vec<Payload>, ended: &mut Ended) {
         let (kind, index) = (SegmentKind::Durable, &self.index);
         let is_deleted = |pending: &Pending| match pending.target {
@@ -121,7 +122,7 @@ impl State {
         }
     }
 
-    /// Ends everything that waits to be written; what `let_go` gets is as of [`State::release`].
+    /// Fails every queued record of a kind. The payloads go to `let_go`; see [`State::release`].
     pub(crate) fn fail_queued(
         &mut self,
         kind: SegmentKind,
@@ -134,7 +135,7 @@ impl State {
         }
     }
 
-    /// Ends something that was taken out of its queue and never written.
+    /// Fails a record that was taken from its queue but never written.
     pub(crate) fn fail_unwritten(
         &mut self,
         mut pending: Pending,
@@ -150,7 +151,6 @@ impl State {
         ended.push((pending.end, Err(failure)));
     }
 
-    /// Gives up a block that was queued.
     fn abort(&mut self, slot: holdfast_index::Slot, entry: &Entry, kind: SegmentKind) {
         self.remove_queued(entry, kind);
         self.index.abort(slot);

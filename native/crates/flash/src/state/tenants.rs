@@ -5,58 +5,52 @@ use super::{State, of_kind};
 use crate::failures::AppendRefused;
 use crate::layout::{Entry, PAGE_BYTES, SegmentKind};
 
-/// Records that are looked through for blocks of a tenant that is at its limit, for one of its
-/// appends.
+/// The most records that one append examines to find evictable blocks of a tenant at its quota.
 const LOOK_SLOTS: u32 = 8192;
 
-/// What one tenant holds and may hold.
 #[derive(Debug, Default, Clone, Copy)]
 struct Account {
-    /// Pages of its blocks of each kind, live or on their way.
+    /// The pages of the tenant's live and queued blocks, for each kind.
     pages: [u64; 2],
     pages_max: Option<u64>,
 }
 
-/// All tenants that hold something or have a limit.
 #[derive(Debug, Default)]
 pub(crate) struct Tenants {
     by_number: NumberMap<u32, Account>,
-    /// Where the search for blocks that have to go goes on.
+    /// The slot at which the next search for evictable blocks starts.
     hand: Slot,
 }
 
 impl Tenants {
-    /// Memory held, bytes.
     pub(crate) fn heap_bytes(&self) -> u64 {
         (self.by_number.capacity() * (size_of::<Account>() + 8)) as u64
     }
 }
 
 impl State {
-    /// Bounds what a tenant may hold.
     pub(crate) fn set_tenant_limit(&mut self, tenant: u32, bytes: Option<u64>) {
         let account = self.tenants.by_number.entry(tenant).or_default();
         account.pages_max = bytes.map(|bytes| bytes / PAGE_BYTES as u64);
     }
 
-    /// The count of a tenant's pages of one kind.
     fn pages_of_tenant(&mut self, tenant: u32, kind: SegmentKind) -> &mut u64 {
         &mut self.tenants.by_number.entry(tenant).or_default().pages[of_kind(kind)]
     }
 
-    /// A block of so many pages at `page` can be read from now on.
+    /// Counts a newly readable block for its segment and its tenant.
     pub(crate) fn add_live(&mut self, tenant: u32, page: u64, pages: u32) {
         let kind = self.segments.add_live(page, pages);
         *self.pages_of_tenant(tenant, kind) += u64::from(pages);
     }
 
-    /// It no longer can.
+    /// Reverses [`State::add_live`].
     pub(crate) fn remove_live(&mut self, tenant: u32, page: u64, pages: u32) {
         let kind = self.segments.remove_live(page, pages);
         *self.pages_of_tenant(tenant, kind) -= u64::from(pages);
     }
 
-    /// Counts a block against its tenant's limit and the durable capacity while it is on its way.
+    /// Counts a queued block against its tenant's quota and the durable capacity.
     pub(super) fn add_queued(&mut self, entry: &Entry, kind: SegmentKind) {
         let pages = entry.payload_pages();
         *self.pages_of_tenant(entry.tenant, kind) += u64::from(pages);
@@ -66,7 +60,7 @@ impl State {
         }
     }
 
-    /// The block has become live, or has failed.
+    /// Reverses [`State::add_queued`] when the block becomes live or fails.
     pub(super) fn remove_queued(&mut self, entry: &Entry, kind: SegmentKind) {
         let pages = entry.payload_pages();
         *self.pages_of_tenant(entry.tenant, kind) -= u64::from(pages);
@@ -102,8 +96,8 @@ impl State {
         Ok(())
     }
 
-    /// Makes room below a tenant's limit for one more block of a space, by evicting cache blocks of
-    /// the tenant, older ones first as far as records are used in turn.
+    /// Evicts the tenant's cache blocks until one more block of this space fits its quota. The
+    /// search goes round the slots, which approximates oldest first.
     pub(crate) fn obey_limit(&mut self, spec: &SpaceSpec) -> Result<(), AppendRefused> {
         let tenant = spec.tenant;
         let needed = u64::from(self.config.stored_pages(spec.block_bytes));

@@ -6,12 +6,12 @@ use holdfast_wire::group_of;
 
 use super::{Health, State};
 
-/// Records that one call of a walk looks at, at most, so that the lock is held for a bounded time.
+/// The most slots that one call examines, which bounds the time for which the lock is held.
 const LOOK_SLOTS_MAX: u32 = 65_536;
 
 impl State {
-    /// Deletes blocks whose space and group `keep` denies, written or being written, among `slots`
-    /// records from `from` on. Returns where to go on; 0 after the last.
+    /// Deletes the blocks whose space and group `keep` rejects, including unfinished writes, among
+    /// `slots` records starting at `from`. Returns the next slot, or 0 at the end.
     pub(crate) fn retain_groups(
         &mut self,
         from: Slot,
@@ -41,8 +41,8 @@ impl State {
         if end >= used { 0 } else { end }
     }
 
-    /// Appends up to `limit` blocks of wanted groups, from record `from` on. Returns where to go
-    /// on; 0 after the last.
+    /// Appends up to `limit` blocks of wanted groups, starting at `from`. Returns the next slot, or
+    /// 0 at the end.
     pub(crate) fn list(
         &mut self,
         from: Slot,
@@ -54,7 +54,7 @@ impl State {
     ) -> Slot {
         self.note(now);
         if self.health == Health::Lost {
-            // Nobody will ever read them: whoever counts copies must not count these.
+            // These blocks can never be read again, so they must not be counted as replicas.
             return 0;
         }
         let full = out.len().saturating_add(limit);

@@ -38,7 +38,7 @@ impl Drop for Folder {
 fn run(disk: &mut dyn Disk, actions: Vec<Action>) -> Vec<Completion> {
     let count = actions.len();
     let numbered = actions.into_iter().zip(0..);
-    // SAFETY: callers keep the memory until this function has returned all completions.
+    // SAFETY: Callers keep the memory until this function has returned all completions.
     let mut operations: VecDeque<Operation> = numbered
         .map(|(action, token)| unsafe { Operation::new(token, action) })
         .collect();

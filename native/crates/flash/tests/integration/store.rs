@@ -238,7 +238,7 @@ fn durable_blocks_wait_beyond_the_queue_of_cache_blocks_and_leave_it_free() {
 
 struct Unaligned(PageMemory);
 
-// SAFETY: heap memory that the value owns.
+// SAFETY: The value is the only owner of its heap memory, which does not move with it.
 unsafe impl ReadBuffer for Unaligned {
     fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.0[1..]

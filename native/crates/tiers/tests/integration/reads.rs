@@ -68,7 +68,7 @@ fn nothing_comes_into_memory_from_behind_a_block() {
     let store = &bed.store;
     store.read(SPACE, &ids(&[1]), bed.now, WAIT_MAX, &mut out);
     let block = out[0].as_ref().expect("a stored block");
-    // SAFETY: the slot is whole pages, and its tenant may map all of them.
+    // SAFETY: The pinned slot is padded to whole pages, so it includes this page.
     let page = unsafe { std::slice::from_raw_parts(block.as_ptr().add(64 << 10), 4096) };
     assert!(page[32..].iter().all(|byte| *byte == 0));
 }
