@@ -1,10 +1,9 @@
-"""Which nodes own which placement groups.
+"""Computes the placement table, which assigns an ordered replica set to each placement group.
 
-Weighted rendezvous over failure domains gives every group an order of preference; a deterministic
-correction then moves as few groups as bring each node's load to its share. Owners of one group
-lie in distinct racks while there are as many, then on distinct hosts, then on distinct nodes.
-Given the present table, a change moves little more than it must. Pure, and the same inputs give
-the same table; docs/decisions/0006-placement.md has the reasons and the figures.
+Each group ranks the nodes by weighted rendezvous hashing. A deterministic correction then moves as
+few groups as it can to bring each node's load to its share. A group's owners are in distinct racks
+if there are enough racks, otherwise on distinct hosts, and otherwise on distinct nodes. The same
+inputs give the same table. docs/decisions/0006-placement.md explains the design.
 """
 
 from __future__ import annotations
@@ -35,11 +34,11 @@ __all__ = ["imbalance", "loads", "movement", "place", "shares", "split"]
 def place(
     nodes: Sequence[Node], group_count: int, width: int, current: Int32Array | None = None
 ) -> Int32Array:
-    """int32[group_count, width]: owners of each group as indices into `nodes`, -1 for none.
+    """Returns the owners as int32[group_count, width] indices into `nodes`, with -1 for none.
 
-    Nodes that are OUT or DRAINING or weigh nothing own nothing; DOWN nodes keep their groups.
-    `current` is the present table in the same indices, -1 for nodes that are gone; None places
-    anew. Raises InvalidArgument for a size outside of the limits or an index outside of `nodes`.
+    Nodes that are OUT, DRAINING or of weight 0 own nothing, and DOWN nodes keep their groups.
+    `current` is the table in force, with -1 for nodes that are gone, or None to start from scratch.
+    Raises InvalidArgument for a size beyond the limits or an index outside `nodes`.
     """
     _check(nodes, group_count, width, current)
     owners = np.full((group_count, width), HOLE, dtype=np.int32)
@@ -60,7 +59,7 @@ def place(
 def _place_copies(
     domains: Domains, group_count: int, table_before: Int32Array | None, behind: Behind | None
 ) -> Int32Array:
-    """The first places, whose order and every prefix mean something: whole copies lie there."""
+    """Places the first owners, which hold whole replicas, and balances every prefix of them."""
     before = None if table_before is None else table_before[:, : domains.width]
     rows = draw(domains, group_count) if before is None else before.copy()
     drop_invalid(domains, rows)
@@ -75,7 +74,7 @@ def _place_copies(
 
 
 def _balance(table: Table) -> None:
-    """From what moves least to what moves most; each step leaves what it cannot do to the next."""
+    """Runs the balancing passes, from the one that moves the least data to the most."""
     if table.before is not None:
         narrow = table.slack
         narrow[-1] = 0
@@ -104,7 +103,7 @@ def _check(nodes: Sequence[Node], group_count: int, width: int, current: Int32Ar
 
 
 def _kept(domains: Domains, nodes: Sequence[Node], current: Int32Array) -> Int32Array:
-    """The present table in the domains' indices, with holes for nodes that own nothing now."""
+    """Translates the current table to the domains' indices, with holes for departed nodes."""
     index_of = np.full(len(nodes) + 1, HOLE, dtype=np.int32)
     index_of[domains.slots] = np.arange(domains.node_count, dtype=np.int32)
     rows = np.full((len(current), domains.width), HOLE, dtype=np.int32)
@@ -114,7 +113,7 @@ def _kept(domains: Domains, nodes: Sequence[Node], current: Int32Array) -> Int32
 
 
 def split(owners: Int32Array, factor: int) -> Int32Array:
-    """The table for `factor` times as many groups: every block keeps its owners.
+    """Returns the table for `factor` times as many groups, in which no block changes owners.
 
     Raises InvalidArgument for a factor below 1 or too many groups.
     """
@@ -129,9 +128,9 @@ def split(owners: Int32Array, factor: int) -> Int32Array:
 
 
 def movement(before: Int32Array, after: Int32Array) -> Int64Array:
-    """int64[width]: entry w counts nodes newly among the first w + 1 owners of a group.
+    """Returns int64[width], where entry w counts the new nodes among the first w + 1 owners.
 
-    Both tables have the same shape and their indices mean the same nodes.
+    Both tables must have the same shape and the same node indices.
     """
     new = np.zeros(after.shape[1], dtype=np.int64)
     for width in range(1, after.shape[1] + 1):
@@ -142,13 +141,13 @@ def movement(before: Int32Array, after: Int32Array) -> Int64Array:
 
 
 def loads(owners: Int32Array, node_count: int) -> Int64Array:
-    """int64[width, nodes]: entry [w, n] counts groups with node n among the first w + 1."""
+    """Returns int64[width, nodes]: the groups that have each node among the first w + 1 owners."""
     columns = [np.bincount(column[column != HOLE], minlength=node_count) for column in owners.T]
     return np.cumsum(np.array(columns, dtype=np.int64), axis=0)
 
 
 def shares(nodes: Sequence[Node], group_count: int, width: int) -> FloatArray:
-    """float64[width, nodes]: the loads that weights ask for, as far as failure domains permit."""
+    """Returns float64[width, nodes]: the ideal loads by weight, within the failure domains."""
     found = np.zeros((width, len(nodes)))
     domains = Domains.of(nodes, width)
     if domains.node_count:
@@ -158,9 +157,9 @@ def shares(nodes: Sequence[Node], group_count: int, width: int) -> FloatArray:
 
 
 def imbalance(nodes: Sequence[Node], owners: Int32Array) -> FloatArray:
-    """float64[width]: the largest deviation of a node's load from its share, beyond one group.
+    """Returns float64[width]: the largest relative deviation of a node's load from its share.
 
-    As a fraction of the share: 0.05 means that some node is 5 % and one group off.
+    One group is tolerated, so 0.05 means that some node is off by 5 % plus one group.
     """
     ideal = shares(nodes, *owners.shape)
     off = np.maximum(np.abs(loads(owners, len(nodes)) - ideal) - 1, 0)

@@ -1,8 +1,8 @@
-"""Failure domains of the nodes that may own groups, as arrays, and which rows they allow.
+"""The failure domains of the nodes that may own groups, and the rows that they allow.
 
-A row is valid if its first `rack_places` nodes lie in distinct racks, its first `host_places` on
-distinct hosts, and all are distinct. These are as many as the cluster has racks and hosts for, so
-that a small cluster falls back to hosts and then to nodes.
+A row is valid if its first `rack_places` nodes are in distinct racks, its first `host_places` are
+on distinct hosts, and all its nodes differ. Those counts are capped by the number of racks and
+hosts, so a small cluster falls back to hosts and then to nodes.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ BoolArray = npt.NDArray[np.bool_]
 
 @dataclass(frozen=True, slots=True)
 class Domains:
-    """The nodes that own groups, in the order of their ids; index n is the same node throughout."""
+    """The nodes that own groups, sorted by id. Every array uses that order as its node index."""
 
     ids: npt.NDArray[np.uint64]
     weights: npt.NDArray[np.float64]
@@ -32,13 +32,13 @@ class Domains:
     slots: Int64Array
     """int64[nodes]: index of the node in the list that the caller gave."""
     width: int
-    """Owners of each group: as many as asked for, or as there are nodes."""
+    """The owners per group: the requested width, or the number of nodes if that is less."""
     rack_places: int
     host_places: int
 
     @classmethod
     def of(cls, nodes: Sequence[Node], width: int) -> Domains:
-        """Domains of those of `nodes` that own groups, for rows of `width` owners."""
+        """Builds the domains of the nodes that own groups, for rows of `width` owners."""
         order = sorted((node.id, slot) for slot, node in enumerate(nodes) if node.owns)
         slots = [slot for _, slot in order]
         racks: dict[str, int] = {}
@@ -61,18 +61,17 @@ class Domains:
 
     @property
     def node_count(self) -> int:
-        """Nodes that own groups."""
         return len(self.ids)
 
     @property
     def order_matters(self) -> bool:
-        """Whether a valid row can become invalid by another order of its nodes."""
+        """Whether reordering the nodes of a valid row can make it invalid."""
         return 1 < self.rack_places < self.width or 1 < self.host_places < self.width
 
     def conflicts(self, rows: Int32Array, place: int, nodes: Int64Array) -> BoolArray:
-        """bool[n]: whether nodes[i] at `place` would make rows[i] invalid.
+        """Returns bool[n]: whether putting nodes[i] at `place` would make rows[i] invalid.
 
-        The node that is at `place` now does not count. `nodes` is int64[n] or one node.
+        The current owner of `place` is ignored. `nodes` is int64[n] or a single node.
         """
         found = np.zeros(len(rows), dtype=np.bool_)
         racks, hosts = self.racks[nodes], self.hosts[nodes]
@@ -89,7 +88,7 @@ class Domains:
         return found
 
     def free_of(self, row: Int32Array, place: int) -> BoolArray:
-        """bool[nodes]: which nodes may stand at `place` of one row."""
+        """Returns bool[nodes]: the nodes that may take `place` in this row."""
         free = np.ones(self.node_count, dtype=np.bool_)
         for other, node in enumerate(row.tolist()):
             if other == place or node == HOLE:
@@ -102,7 +101,7 @@ class Domains:
         return free
 
     def is_valid(self, row: list[int]) -> bool:
-        """Whether one row is valid, whatever its holes."""
+        """Returns whether one row is valid, ignoring its holes."""
         for kind, places in (
             (self.racks, self.rack_places),
             (self.hosts, self.host_places),

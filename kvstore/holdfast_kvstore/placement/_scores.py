@@ -1,9 +1,9 @@
-"""Weighted rendezvous: which nodes a group prefers, from a hash of group and node alone.
+"""Weighted rendezvous hashing, which ranks the nodes for a group by a hash of both.
 
-A node's score for a group is an exponential variate of rate `weight`; the lowest score wins, so
-that a node of twice the weight wins twice as often, and a node that comes or goes changes the
-order of no others. The logarithm is numpy's: the same inputs give the same scores on one build.
-The leader computes a table and Raft carries it, so no two nodes need to agree on the last bit.
+A node's score for a group is an exponential variate of rate `weight`, and the lowest score wins. A
+node of twice the weight thus wins twice as often, and adding or removing a node does not reorder
+the others. Scores are reproducible only on one build of NumPy. That is enough, because only the
+leader computes a table, and Raft replicates the result.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def _mix(values: npt.NDArray[np.uint64]) -> npt.NDArray[np.uint64]:
 
 
 def scores(domains: Domains, groups: Int64Array, nodes: Int64Array) -> FloatArray:
-    """float64, of the shape to which `groups` and `nodes` broadcast: the lower is preferred."""
+    """Returns the scores for `groups` and `nodes`, broadcast together. Lower is preferred."""
     of_groups = _mix(np.atleast_1d(groups).astype(np.uint64) * _GROUP_SALT + _NODE_SALT)
     of_nodes = _mix(np.atleast_1d(domains.ids[nodes]) * _NODE_SALT + _GROUP_SALT)
     mixed = _mix(of_groups ^ of_nodes)
@@ -41,7 +41,7 @@ def scores(domains: Domains, groups: Int64Array, nodes: Int64Array) -> FloatArra
 
 
 def draw(domains: Domains, group_count: int) -> Int32Array:
-    """int32[groups, width]: each group's preferred nodes that make a valid row."""
+    """Returns int32[groups, width]: each group's most preferred nodes that form a valid row."""
     rows = np.full((group_count, domains.width), HOLE, dtype=np.int32)
     nodes = np.arange(domains.node_count)
     at_once = max(1, _CELLS_AT_ONCE // domains.node_count)
@@ -49,7 +49,7 @@ def draw(domains: Domains, group_count: int) -> Int32Array:
         groups = np.arange(start, min(group_count, start + at_once))
         preference = scores(domains, groups[:, None], nodes[None, :])
         for place in range(domains.width):
-            # What this place must differ from the ones before it in, see Domains.
+            # `kind` is the domain in which this place must differ from the earlier ones.
             if place < domains.rack_places:
                 kind = domains.racks
             elif place < domains.host_places:

@@ -1,8 +1,8 @@
-"""How many groups each node should have: in proportion to the weights, as far as domains permit.
+"""Computes each node's share of the groups: by weight, as far as failure domains allow.
 
-A rack that weighs more than a third of the cluster cannot own more than one copy of each group of
-three, so its share is capped and the others take the rest: water is filled into vessels with a
-floor and a cap each, racks first, then hosts, then nodes.
+A rack with more than a third of the weight still cannot own more than one of a group's three
+replicas, so its share is capped and the other racks take the rest. The shares come from
+water-filling with a floor and a cap per domain: first racks, then hosts, then nodes.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _TIGHT = 1e-9
 
 
 def fill(total: float, weights: FloatArray, floors: FloatArray, caps: FloatArray) -> FloatArray:
-    """float64[n]: clip(level * weights, floors, caps) at the level where the sum is `total`."""
+    """Returns clip(level * weights, floors, caps) at the level that makes the sum `total`."""
     if total >= caps.sum():
         return caps.copy()
     low, high = 0.0, float((caps / weights).max())
@@ -34,7 +34,7 @@ def fill(total: float, weights: FloatArray, floors: FloatArray, caps: FloatArray
 
 
 def group_shares(domains: Domains, group_count: int) -> FloatArray:
-    """float64[width, nodes]: groups that each node should have among the first w + 1 owners."""
+    """Returns float64[width, nodes]: each node's share of groups among the first w + 1 owners."""
     node_hosts = domains.hosts
     host_count = int(node_hosts.max()) + 1
     host_racks = np.zeros(host_count, dtype=np.int64)
@@ -72,7 +72,6 @@ def _host_bounds(width: int, nodes_of_host: FloatArray) -> tuple[FloatArray, Flo
 
 
 def _children(parents: Int64Array, count: int) -> list[Int64Array]:
-    """Indices of each parent's children."""
     order = np.argsort(parents, kind="stable")
     return np.split(order, np.cumsum(np.bincount(parents, minlength=count))[:-1])
 
@@ -95,10 +94,10 @@ def _divide(
 
 
 def whole_goals(domains: Domains, shares: FloatArray, loads: Int64Array) -> Int64Array:
-    """int64[width, nodes]: `shares` as whole groups, rounded so that the least must move.
+    """Rounds `shares` to int64[width, nodes] in the direction that moves the fewest groups.
 
-    `loads` [width, nodes] is what the nodes have now. None exceeds the row below it, and a rack or
-    host that must be in every group is.
+    `loads` holds the nodes' current loads. A node's goal for a prefix never exceeds its goal for a
+    longer one, and a rack or host that must be in every group gets exactly that many.
     """
     group_count = round(float(shares[0].sum()))
     goals = np.zeros(shares.shape, dtype=np.int64)
@@ -109,15 +108,15 @@ def whole_goals(domains: Domains, shares: FloatArray, loads: Int64Array) -> Int6
         for mine in _tight_parts(domains, share, group_count):
             goals[width, mine] = _round(share[mine], load[mine], limit[mine], lean[mine])
         limit = goals[width]
-        # Who loses a group of the wider prefix loses it here too, so that one move serves both.
+        # A node that loses a group in the longer prefix loses it here too, in the same move.
         lean = limit - load
     return goals
 
 
 def _tight_parts(domains: Domains, share: FloatArray, group_count: int) -> list[Int64Array]:
-    """The nodes in parts, each of which has a whole number of owners in every group together.
+    """Partitions the nodes into sets whose shares add up to a whole number of owners per group.
 
-    A host or rack at its cap or floor is a part of its own; the others round as one.
+    A host or rack at its cap or floor forms its own set, and all other nodes are rounded together.
     """
     parts = []
     left = np.ones(domains.node_count, dtype=np.bool_)
@@ -131,7 +130,7 @@ def _tight_parts(domains: Domains, share: FloatArray, group_count: int) -> list[
 
 
 def _round(share: FloatArray, load: Int64Array, limit: Int64Array, lean: Int64Array) -> Int64Array:
-    """int64[nodes]: whole numbers next to the shares, of the same sum, nearest to the loads."""
+    """Rounds the shares up or down, keeping their sum and staying close to the current loads."""
     total = round(float(share.sum()))
     base = np.minimum(np.floor(share + 1e-6).astype(np.int64), limit)
     while (missing := total - int(base.sum())) != 0:

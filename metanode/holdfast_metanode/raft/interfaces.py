@@ -22,13 +22,13 @@ class Log(Protocol):
     """One member's durable Raft log: `RaftLog`, or `RaftMemoryLog` in simulation."""
 
     def recovered(self) -> RaftRecovered:
-        """What it holds."""
+        """Returns the state and entries that were found when the log was opened."""
 
     def bootstrap(self, voters: Sequence[int]) -> None:
         """Writes a new cluster's first state, synced."""
 
     def persist(self, effects: RaftEffects) -> None:
-        """Snapshot, hard state and entries, with one sync if they must be synced."""
+        """Writes the snapshot, hard state and entries, with one sync if Raft requires it."""
 
     def install_snapshot(self, index: int, term: int, configuration: RaftConfiguration) -> None:
         """Replaces the log by a snapshot's position, synced."""
@@ -45,24 +45,24 @@ class Log(Protocol):
 
 
 class Network(Protocol):
-    """How members reach one another. Nothing is promised: messages may be lost."""
+    """The transport between members. It may lose messages."""
 
     def send(self, messages: Sequence[RaftMessage]) -> None:
-        """Never waits; what does not fit its bounds is dropped."""
+        """Queues messages without blocking the event loop, and drops those that do not fit."""
 
     def fetch(self, descriptor: records.CheckpointDescriptor, offset: int = 0) -> Iterable[bytes]:
-        """Pieces of a member's checkpoint from `offset` on, in a job. Raises HoldfastError."""
+        """Yields a member's checkpoint from `offset`. It blocks, so only a job may call it."""
 
 
 class Jobs(Protocol):
-    """Runs what takes long beside the host's thread."""
+    """Runs blocking work on another thread, so that it does not stall the event loop."""
 
     def run(self, work: Callable[[], None]) -> None:
-        """`work` catches its errors and tells its outcome by itself."""
+        """Starts `work`, which must catch its own errors and report its own result."""
 
 
 class RoleStatus(NamedTuple):
-    """Where a member stands, published after every turn."""
+    """A member's Raft status, which the host publishes after every turn."""
 
     role: str = "follower"
     leader: int | None = None
@@ -70,7 +70,7 @@ class RoleStatus(NamedTuple):
     commit: int = 0
     applied: int = 0
     at_ms: int = 0
-    """When, on the host's monotonic clock."""
+    """The time of that turn, on the host's monotonic clock."""
 
     @property
     def leads(self) -> bool:
@@ -80,7 +80,7 @@ class RoleStatus(NamedTuple):
 
 @dataclass(slots=True)
 class TurnReport:
-    """What one turn of the host has to tell its callers."""
+    """The results of one turn of the host, for the callers that wait for them."""
 
     outcomes: list[tuple[Done, bytes | HoldfastError]]
     cluster_changed: bool
@@ -89,6 +89,6 @@ class TurnReport:
     """The partitions and change logs that have grown. None after a checkpoint was installed."""
 
     def tell(self) -> None:
-        """Tells each caller."""
+        """Delivers each outcome to its caller."""
         for done, outcome in self.outcomes:
             done(outcome)

@@ -15,14 +15,14 @@ from holdfast_native import RaftEffects, RaftMessage, RaftStatus
 
 DELAY_MS = 20
 LARGE_COMMIT_BYTES = 32 << 10
-"""Followers apply this much at once, beside the leader, so that it delays no later append."""
+"""A commit this large is announced at once, so followers apply it while the leader does."""
 _EMPTY_APPEND_BYTES_MAX = 64
-"""The core does not expose a message's entries, so its size has to tell."""
+"""The core does not expose a message's entries, so an empty append is recognized by its size."""
 _SMALL_APPEND_BYTES_MAX = 4096
 
 
 class Outbox:
-    """Belongs to the host's thread, which calls `flush` once `due_ms` has come."""
+    """Is used only on the event loop. The host calls `flush` once `due_ms` has passed."""
 
     def __init__(self, network: Network) -> None:
         self._network = network

@@ -1,4 +1,4 @@
-"""Checkpoints as the log sees them: when to take one, what to compact, what to offer and fetch."""
+"""Decides when to checkpoint and compact the log, and transfers checkpoints as Raft snapshots."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from holdfast_proto import command_pb2 as records
 
 _LOG = structlog.get_logger("raft")
 _RETRY_MS = 5_000
-"""From a checkpoint that failed to the next try: a full disk stays full for a while."""
+"""The wait before a failed checkpoint is retried, because a full disk stays full for a while."""
 _COPIED_PER_ENTRY_BYTES = 8192
 _COPIED_PER_LOG_BYTE = 4
 """Checkpoints copy at most this many bytes for each entry, or for each byte, of the log."""
@@ -29,22 +29,22 @@ _HELD_INTERVALS_MAX = 8
 
 @dataclass(frozen=True, slots=True)
 class SnapshotLimits:
-    """When the log is shortened, and how long a transfer may stall."""
+    """The thresholds for compacting the log, and the timeout of a snapshot transfer."""
 
     compact_entries: int
-    """Entries after which the state is checkpointed and the log behind it dropped."""
+    """The state is checkpointed, and the log compacted, after this many entries."""
     compact_bytes: int
-    """Bytes of entries after which that happens as well, and the most that are kept."""
+    """The same threshold in bytes. It also limits the entries that compaction keeps."""
     keep_entries: int
-    """Entries left in the log for members that lag a little."""
+    """Compaction keeps this many entries for members that lag only a little."""
     transfer_ms: int
-    """Time without progress after which a member is told of the snapshot again."""
+    """Raft resends a snapshot message after this long without progress of its transfer."""
     verify_ms: int = 6 * 3_600_000
-    """Longest time between two checkpoints, each of which verifies the state."""
+    """The longest time between two checkpoints. Each checkpoint also verifies the state."""
 
 
 class Snapshots:
-    """Manages the host's checkpoints. Runs on the host's thread, its jobs beside it."""
+    """Manages the host's checkpoints on the event loop. Copies and fetches run as jobs."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class Snapshots:
     # ------------------------------------------------------------------------ the own state
 
     def note_applied(self, entries: Sequence[RaftEntry]) -> None:
-        """Counts the bytes by which the log has grown behind the last checkpoint."""
+        """Counts the bytes that the log has gained since the last checkpoint."""
         sizes = [len(entry.data) for entry in entries]
         self._behind_bytes += sum(sizes)
         self._recent_sizes.extend(sizes)
@@ -103,7 +103,7 @@ class Snapshots:
             self._verify_at_ms = now_ms + self._limits.verify_ms
         is_damaged = newest is None and self._newest_index > 0
         is_due = intervals >= 1 or (now_ms >= self._verify_at_ms and applied > 1)
-        # While a member fetches one, it stays: after a newer one the transfer could not resume.
+        # Keep the checkpoint that a member is fetching, because a newer one would restart it.
         is_held = bool(self._sent) or now_ms < self._held_until_ms
         if is_damaged or intervals >= _HELD_INTERVALS_MAX or (is_due and not is_held):
             self.take(now_ms)
@@ -131,7 +131,7 @@ class Snapshots:
         self._jobs.run(work)
 
     def taken(self, checkpoint: Checkpoint | None, now_ms: int) -> RaftCompaction | None:
-        """A checkpoint is durable, or has failed. Returns what the log may drop now."""
+        """Handles a finished checkpoint (None if it failed), and returns what the log may drop."""
         self._taking = False
         if checkpoint is None:
             self._retry_at_ms = now_ms + _RETRY_MS
@@ -147,7 +147,7 @@ class Snapshots:
     # ------------------------------------------------------------------------ to others
 
     def wanted(self, index: int, now_ms: int) -> None:
-        """A member needs entries that the log no longer holds: it gets a snapshot >= `index`."""
+        """Offers or takes a checkpoint at or after `index`, for a member that needs a snapshot."""
         newest = self._store.newest_checkpoint()
         if newest is not None and newest.index >= index:
             if self._offered != newest.index:
@@ -161,22 +161,22 @@ class Snapshots:
         self._offered = checkpoint.index
 
     def sent(self, member_id: int, now_ms: int) -> None:
-        """A snapshot message goes out; the member answers when it has installed."""
+        """Starts a snapshot message's timeout. The member responds once it has installed it."""
         self._sent[member_id] = now_ms + self._limits.transfer_ms
 
     def progressed(self, now_ms: int) -> None:
-        """A member has fetched more of the checkpoint."""
+        """Extends the timeouts, because a member has fetched more of the checkpoint."""
         deadline_ms = now_ms + self._limits.transfer_ms
         self._sent = dict.fromkeys(self._sent, deadline_ms)
         self._held_until_ms = deadline_ms
 
     def unreachable(self, member_id: int) -> None:
-        """A message to a member was lost; it may have been the snapshot."""
+        """Reports a member's pending snapshot as failed, because a message to it was lost."""
         if self._sent.pop(member_id, None) is not None:
             self._core.report_snapshot(member_id, False)
 
     def tick(self, now_ms: int) -> None:
-        """Ends transfers that are over: installed, or stalled."""
+        """Forgets the transfers that have finished, and reports stalled ones as failed."""
         if not self._sent:
             return
         progress = {found.member_id: found.state for found in self._core.status().progress}
@@ -185,7 +185,7 @@ class Snapshots:
                 del self._sent[member_id]
                 self._held_until_ms = 0
             elif now_ms >= deadline_ms:
-                # It may be verifying what it has fetched, and ignores the message meanwhile.
+                # Keep the checkpoint: the member may be verifying it, and then ignores a resend.
                 self._held_until_ms = now_ms + self._limits.transfer_ms
                 del self._sent[member_id]
                 self._core.report_snapshot(member_id, False)
@@ -193,7 +193,7 @@ class Snapshots:
     # ------------------------------------------------------------------------ from others
 
     def fetch(self, message: RaftMessage) -> None:
-        """Fetches what a snapshot message describes, before the core sees the message."""
+        """Starts to fetch a snapshot's checkpoint. The core gets the message only afterwards."""
         if self._fetching or message.snapshot_data is None:
             return
         descriptor = records.CheckpointDescriptor.FromString(message.snapshot_data)
@@ -216,21 +216,21 @@ class Snapshots:
         self._jobs.run(work)
 
     def staged(self) -> None:
-        """The job of `fetch` has ended; `settle` follows in the same turn."""
+        """Records that the fetch has ended. The host calls `settle` later in the same turn."""
         self._fetched = True
 
     def settle(self) -> None:
-        """The core has seen everything, and what it wanted installed is installed.
+        """Discards a fetched checkpoint that the core did not install, and allows the next fetch.
 
-        Only now may the next fetch begin: its copy must not be taken for one that is left over.
+        A fetch that began earlier could have its new copy discarded as a leftover.
         """
         if self._fetched:
             self._fetching = self._fetched = False
-            # The core has no use for a snapshot that it does not lag behind any more.
+            # The core ignores a snapshot if the log has caught up in the meantime.
             self._store.discard_staged()
             self._jobs.run(self._store.empty_trash)
 
     def installed(self, checkpoint: Checkpoint) -> None:
-        """The state machine is at a fetched checkpoint."""
+        """Resets the counters after a fetched checkpoint has replaced the state."""
         self._newest_index = checkpoint.index
         self._behind_bytes = self._taken_bytes = self._offered = 0

@@ -12,18 +12,18 @@ from holdfast_kvstore.placement._domains import BoolArray, Domains, Int64Array
 
 @dataclass(frozen=True, slots=True)
 class Behind:
-    """The table in force, as wide as it is."""
+    """The current table at its full width."""
 
     domains: Domains
     rows: Int32Array
     """int32[groups, width]."""
     settled: int
-    """First places, which are being made anew."""
+    """The number of leading places that are being recomputed."""
 
     def drives_out(self, group: int) -> BoolArray:
-        """bool[nodes]: who shares rack or host with an owner behind and is none itself.
+        """Returns bool[nodes]: the nodes outside the row that share a domain with a later owner.
 
-        In one of the first places it would cost that owner its own, and another one more move.
+        Putting such a node in a leading place would displace that owner, which costs another move.
         """
         row = self.rows[group]
         out = np.zeros(self.domains.node_count, dtype=np.bool_)
@@ -34,7 +34,7 @@ class Behind:
         return out
 
     def driven_out_by(self, node: int, groups: Int64Array) -> BoolArray:
-        """bool[groups]: in which rows `node` drives somebody out."""
+        """Returns bool[groups]: the rows in which `node` would displace a later owner."""
         rows = self.rows[groups]
         out = np.zeros(len(groups), dtype=np.bool_)
         for kind, places in self._distinct():
@@ -44,6 +44,6 @@ class Behind:
         return out
 
     def _distinct(self) -> list[tuple[Int64Array, int]]:
-        """Racks and hosts of the nodes, and up to which place they must be distinct."""
+        """Returns the nodes' racks and hosts, each with the number of places that must differ."""
         domains = self.domains
         return [(domains.racks, domains.rack_places), (domains.hosts, domains.host_places)]

@@ -17,9 +17,9 @@ from holdfast_kvstore.placement._replicas.table import Table
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """One exchange of a chain: `taker` may replace `giver` at `place` of any of `groups`.
+    """One exchange of a chain: `taker` may replace `giver` at `place` in any of `groups`.
 
-    The first of the groups is not the first of any other link between `taker` and the needy node.
+    Every link of a chain has a different first group, so the chain can always be applied once.
     """
 
     groups: Int64Array
@@ -29,12 +29,12 @@ class Link:
 
 
 class Moves(Enum):
-    """What an exchange may cost."""
+    """The owners that an exchange may replace."""
 
     OF_NEW_OWNERS = auto()
-    """Only owners that are new in their row are replaced: nothing more moves than has moved."""
+    """Only owners that are new in their row, so that no additional data moves."""
     OF_LAST_PLACE = auto()
-    """Last owners are replaced, so that narrower prefixes stay; only the first exchange moves."""
+    """Only last owners, which keeps shorter prefixes intact. Only the first exchange moves data."""
     ANY = auto()
     """Every owner may be replaced."""
 
@@ -47,9 +47,9 @@ class ChainSearch:
     moves: Moves
 
     def find(self, giving: BoolArray, needy: int, budget: int) -> tuple[list[Link], list[int]]:
-        """Exchanges that bring `needy` groups from a node that gives; the nodes looked at.
+        """Returns a chain that gives `needy` a group from a `giving` node, and the nodes visited.
 
-        Searches breadth first from `needy`, over at most `budget` nodes.
+        The search is breadth first from `needy`, and visits at most `budget` nodes.
         """
         fresh = self.table.fresh()
         link_of: dict[int, Link] = {}
@@ -70,7 +70,7 @@ class ChainSearch:
         return [], looked_at
 
     def _links(self, fresh: BoolArray, taker: int, used: list[np.int64]) -> list[Link]:
-        """Every exchange by which a node could make room for `taker`, but not in `used` rows."""
+        """Returns every exchange in which `taker` replaces another node, outside `used` rows."""
         table = self.table
         last = table.domains.width - 1
         found = []
@@ -93,9 +93,9 @@ class ChainSearch:
         return found
 
     def apply(self, chain: list[Link], groups_max: int) -> None:
-        """Makes the exchanges for one group, or for more if there are rows for them.
+        """Applies the chain up to `groups_max` times, as far as there are rows for it.
 
-        No row serves two exchanges, so that each is still valid when it is made.
+        No row takes part in two exchanges, so each exchange is still valid when it is applied.
         """
         used = np.array([link.groups[0] for link in chain])
         chosen = []
@@ -109,7 +109,7 @@ class ChainSearch:
 
 
 def _chain_to(link_of: dict[int, Link], giver: int) -> list[Link]:
-    """The exchanges from the last giver back to the node in need."""
+    """Returns the exchanges from the last giver back to the underloaded node."""
     chain: list[Link] = []
     while giver in link_of:
         chain.append(link_of[giver])

@@ -15,10 +15,10 @@ from holdfast_kvstore.placement._replicas.table import Table
 
 
 def exchange_rows(table: Table, prefix: int) -> None:
-    """Gives owners with too many groups in a prefix the later places of those with too few.
+    """Swaps nodes that are overloaded in a prefix with underloaded nodes behind that prefix.
 
-    A node within the prefix of one row and a node behind it in another one take each other's
-    places; how many rows each of them is in stays the same.
+    The two nodes take each other's places in two different rows, so each of them stays in the same
+    number of rows.
     """
     width = table.domains.width
     slack = table.slack[prefix]
@@ -40,6 +40,6 @@ def exchange_rows(table: Table, prefix: int) -> None:
 
 
 def _rows_free_for(table: Table, owner: int, place: int, other: int) -> Int64Array:
-    """int64[n]: rows with `owner` at `place` in which `other` could stand there."""
+    """Returns the rows in which `other` could replace `owner` at `place`."""
     mine = np.flatnonzero(table.rows[:, place] == owner)
     return mine[~table.domains.conflicts(table.rows[mine], place, np.array(other))]

@@ -17,13 +17,13 @@ from holdfast_kvstore.placement._replicas.table import Table
 from holdfast_kvstore.placement._scores import scores
 
 REORDERED_MAX = 5_000
-"""Holes for which other places are tried; where more owners left, each hole is filled in place."""
+"""Rows are reordered only up to this many holes. With more, each hole is filled in place."""
 _SET_WEIGHT = 100
 _DRIVEN_OUT_WEIGHT = 3
 
 
 def drop_invalid(domains: Domains, rows: Int32Array) -> None:
-    """Makes holes of the later of two owners that share a domain and may not."""
+    """Removes the later of any two owners that share a failure domain where they must not."""
     for place in range(1, rows.shape[1]):
         head = rows[:, : place + 1]
         clash = domains.conflicts(head, place, head[:, place].astype(np.int64))
@@ -43,9 +43,9 @@ def fill_holes(table: Table) -> None:
 
 
 def _best_row(table: Table, group: int, hole: int, reorder: bool) -> Int32Array | None:
-    """The row with the hole filled at the least cost, ties by rendezvous; None: by nobody.
+    """Returns the row with its hole filled at the least cost, or None if no node fits.
 
-    The hole's own place is good enough if it costs nothing.
+    The rendezvous score breaks ties, and the search stops at the first order that costs nothing.
     """
     row = table.rows[group]
     spare = table.spare
@@ -76,7 +76,7 @@ def _best_row(table: Table, group: int, hole: int, reorder: bool) -> Int32Array 
 
 
 def _orders(width: int, reorder: bool) -> list[tuple[int, ...]]:
-    """Orders of a row's places to try, its own order first."""
+    """Returns the orders of a row's places to try, starting with the current order."""
     if not reorder:
         return [tuple(range(width))]
     return list(permutations(range(width)))
@@ -85,11 +85,10 @@ def _orders(width: int, reorder: bool) -> list[tuple[int, ...]]:
 def _cost(
     spare: Int64Array, row: Int32Array, moved: Int32Array, place: int, free: Int64Array
 ) -> Int64Array:
-    """int64[free]: what speaks against each free node at `place` of the row `moved`.
+    """Returns the cost of putting each of the `free` nodes at `place` of the row `moved`.
 
-    Counts, for every prefix, who enters without lacking a group there and who leaves without
-    having one to spare. In the widest prefix only the new owner enters; that it lacks a group
-    there counts most.
+    In each prefix, a node costs something if it enters without a deficit or leaves without a
+    surplus. Only the new owner enters the whole row, and its deficit there weighs the most.
     """
     cost = np.zeros(len(free), dtype=np.int64)
     for prefix in range(len(row)):
@@ -101,6 +100,6 @@ def _cost(
             weight = _SET_WEIGHT if prefix == len(row) - 1 else 2
             cost += weight * (spare[prefix, free] >= 0)
         else:
-            # Better kept for a row where it enters this prefix too.
+            # A node with a deficit in this prefix is better kept for a row where it enters it.
             cost += spare[prefix, free] < 0
     return cost

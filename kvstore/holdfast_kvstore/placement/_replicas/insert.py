@@ -19,18 +19,18 @@ from holdfast_kvstore.placement._replicas.table import Table
 from holdfast_kvstore.placement._scores import scores
 
 PASSES_MAX = 8
-"""Rounds over one node; each takes what the bounds of those before left over."""
+"""The most rounds for one node. Each round takes the rows that earlier ones had to skip."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Variant:
-    """One way to enter at `place`: whether the bumped owner settles at each place behind it."""
+    """One way to insert at `place`. `settles` says which later places take the displaced owner."""
 
     place: int
     settles: tuple[bool, ...]
 
     def losers(self, rows: Int32Array) -> Int32Array:
-        """int32[groups, width - place]: who makes room in each prefix from `place` on."""
+        """Returns int32[groups, width - place]: the node that leaves each affected prefix."""
         bumped = rows[:, self.place]
         found = [bumped]
         for behind, settles in enumerate(self.settles, start=self.place + 1):
@@ -39,7 +39,7 @@ class _Variant:
         return np.stack(found, axis=1)
 
     def applied(self, rows: Int32Array, node: int) -> Int32Array:
-        """The rows after `node` has entered."""
+        """Returns the rows after `node` has been inserted."""
         after = rows.copy()
         after[:, self.place] = node
         bumped = rows[:, self.place]
@@ -51,9 +51,9 @@ class _Variant:
 
 
 def insert_needy(table: Table, slacks: Int64Array) -> None:
-    """Inserts nodes that have too few groups wherever nothing has to move twice.
+    """Inserts underloaded nodes wherever no data has to move twice.
 
-    `slacks` [width, nodes]: by how many groups somebody who makes room may come to have too few.
+    `slacks` [width, nodes] is how far below its goal a displaced node may fall.
     """
     width = table.domains.width
     variants = [
@@ -64,7 +64,7 @@ def insert_needy(table: Table, slacks: Int64Array) -> None:
     needy = np.flatnonzero(table.set_spare < -table.slack[-1]).tolist()
     if not needy:
         return
-    # What can be spared only becomes less: a row that is no candidate now never becomes one.
+    # Surpluses only shrink, so a row that is not a candidate now never becomes one.
     every = np.arange(len(table.rows))
     candidates = [_candidates(table, variant, slacks, every) for variant in variants]
     for sparing in (True, False) if table.behind is not None else (False,):
@@ -82,7 +82,7 @@ def insert_needy(table: Table, slacks: Int64Array) -> None:
 def _candidates(
     table: Table, variant: _Variant, slacks: Int64Array, groups: Int64Array
 ) -> Int64Array:
-    """Those of `groups` in which everybody who makes room can spare a group."""
+    """Returns the groups in which every displaced node can spare a group."""
     able = np.ones(len(groups), dtype=np.bool_)
     spare = table.spare + slacks
     losers = variant.losers(table.rows[groups])
@@ -94,7 +94,7 @@ def _candidates(
 def _insert(
     table: Table, variant: _Variant, slacks: Int64Array, node: int, groups: Int64Array
 ) -> int:
-    """One round for one node: returns into how many of `groups` it was inserted."""
+    """Inserts `node` into as many of `groups` as it can in one round, and returns the count."""
     wanted = -int(table.spare[variant.place :, node].max())
     if wanted <= 0 or not len(groups):
         return 0
@@ -118,7 +118,7 @@ def _insert(
 
 
 def rank_within(values: Int32Array) -> Int64Array:
-    """int64[n]: how many equal values stand before each."""
+    """Returns int64[n]: for each value, the number of equal values that precede it."""
     order = np.argsort(values, kind="stable")
     ordered = values[order]
     starts = np.searchsorted(ordered, ordered, side="left")

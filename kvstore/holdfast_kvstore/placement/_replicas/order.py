@@ -21,14 +21,14 @@ from holdfast_kvstore.placement._replicas.reorder import reorder_rows
 from holdfast_kvstore.placement._replicas.table import Table, was_among
 
 PHASES_MAX = 10_000
-"""Rounds of search for one prefix; each applies at least one path."""
+"""The most rounds of search for one prefix. Each round applies at least one path."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Edges:
-    """Exchanges by index: giver at `place` leaves the prefix, taker behind it enters it.
+    """The possible swaps, as parallel arrays. The giver leaves the prefix and the taker enters.
 
-    Preferred last.
+    Later entries are preferred.
     """
 
     groups: Int64Array
@@ -47,18 +47,18 @@ def balance_order(table: Table) -> None:
     width = table.domains.width
     if table.before is not None and (np.abs(table.spare) > table.slack)[:-1].any():
         reorder_rows(table)
-        # What is left is done from the narrowest prefix on, each without touching those before.
+        # Balance the rest from the shortest prefix up, without changing shorter prefixes.
         for prefix in range(width - 1):
             _balance_prefix(table, prefix, [(prefix, b) for b in range(width - 1, prefix, -1)])
-    # Domains may not permit that. From the widest prefix on, every exchange may be made; one with
-    # an earlier place also disturbs narrower prefixes: the nearest comes last.
+    # Failure domains may prevent that, so allow every swap now, from the longest prefix down. A
+    # swap with an earlier place disturbs more prefixes, so the nearest place is preferred.
     for prefix in range(width - 2, -1, -1):
         if not _balance_prefix(table, prefix, [(p, prefix + 1) for p in range(prefix + 1)]):
             exchange_rows(table, prefix)
 
 
 def _balance_prefix(table: Table, prefix: int, pairs: list[tuple[int, int]]) -> bool:
-    """Exchanges places of `pairs` until the prefix is balanced; returns whether it is."""
+    """Swaps the places in `pairs` until the prefix is balanced, and returns whether it is."""
     slack = table.slack[prefix]
     for _ in range(PHASES_MAX):
         spare = table.spare[prefix]
@@ -97,7 +97,7 @@ def _edges(table: Table, prefix: int, pairs: list[tuple[int, int]]) -> _Edges:
 
 
 def _is_free(table: Table, groups: Int64Array, place: int, behind: int, prefix: int) -> BoolArray:
-    """bool[groups]: whether the exchange moves nothing more than has moved already."""
+    """Returns bool[groups]: whether the swap moves no additional data."""
     if table.before is None:
         return np.ones(len(groups), dtype=np.bool_)
     before = table.before[groups, : prefix + 1]
@@ -107,7 +107,7 @@ def _is_free(table: Table, groups: Int64Array, place: int, behind: int, prefix: 
 
 
 def _stays_valid(table: Table, first: int, second: int) -> BoolArray:
-    """bool[groups]: whether a row is valid after its places `first` and `second` are exchanged."""
+    """Returns bool[groups]: whether each row stays valid if these two places are swapped."""
     swapped = table.rows.copy()
     swapped[:, [first, second]] = swapped[:, [second, first]]
     valid = np.ones(len(swapped), dtype=np.bool_)
@@ -123,18 +123,18 @@ def _apply_paths(
     sources: BoolArray,
     sinks: BoolArray,
 ) -> int:
-    """One round: exchanges along cheapest paths that share no end. Returns how many paths."""
+    """Applies the cheapest paths of swaps that share no endpoint, and returns their number."""
     edges = _edges(table, prefix, pairs)
     parents = np.full(len(sources), -1, dtype=np.int64)
     seen = sources.copy()
-    # Free edges are followed as far as they lead before one that moves something.
+    # Follow free edges as far as they lead before taking an edge that moves data.
     for free_only in chain.from_iterable(repeat((True, False))):
         frontier = seen
         grown = False
         while frontier.any():
             able = frontier[edges.givers] & ~seen[edges.takers]
             reached = np.flatnonzero(able & edges.free if free_only else able)
-            # Of several edges to one node the last is kept.
+            # If several edges reach a node, the last one wins.
             parents[edges.takers[reached]] = reached
             frontier = np.zeros_like(seen)
             frontier[edges.takers[reached]] = True
@@ -151,7 +151,7 @@ def _apply_paths(
 
 
 def _apply(table: Table, edges: _Edges, parents: Int64Array, ends: Int64Array) -> int:
-    """Applies the path to each end whose source no path before has used."""
+    """Applies the path to each end, unless an earlier path has used its source."""
     used: set[int] = set()
     for end in ends.tolist():
         path = []

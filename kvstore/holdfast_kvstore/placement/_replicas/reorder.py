@@ -18,7 +18,7 @@ from holdfast_kvstore.placement._replicas.insert import rank_within
 from holdfast_kvstore.placement._replicas.table import Table, was_among
 
 PASSES_MAX = 32
-"""Rounds of one order over all rows; each takes what the bounds of those before left over."""
+"""The most rounds for one order. Each round takes the rows that earlier ones had to skip."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,22 +32,22 @@ class _Exchange:
 
 @dataclass(frozen=True, slots=True)
 class _Bounds:
-    """How far exchanges go: nobody gives or takes more than what exceeds its slack."""
+    """The limits of a pass. A node gives or takes only the imbalance beyond its slack."""
 
     giver_slack: Int64Array
     taker_slack: Int64Array
     free_only: bool
-    """Whether nothing may move that has not moved already."""
+    """Whether only reorderings that move no additional data are allowed."""
 
 
 def reorder_rows(table: Table) -> None:
-    """Reorders rows where each prefix that changes loses a group to spare to who lacks one.
+    """Reorders rows so that each changed prefix passes a group from a surplus to a deficit.
 
-    At first where nothing moves that has not moved already, then where a node is off by more than
-    its slack.
+    Reorderings that move no additional data come first, and then those for nodes beyond their
+    slack.
     """
     orders = {order: _exchanges(order) for order in permutations(range(table.domains.width))}
-    # What serves most prefixes at once comes first; the order that a row has serves none.
+    # Try orders that affect the most prefixes first. The last is the identity, which is skipped.
     ranked = sorted(orders.items(), key=lambda item: -len(item[1]))[:-1]
     slack = table.slack
     none = np.zeros_like(slack)
@@ -63,7 +63,7 @@ def reorder_rows(table: Table) -> None:
 
 
 def _exchanges(order: tuple[int, ...]) -> list[_Exchange]:
-    """Who enters and leaves which prefix when the places of a row are put into `order`."""
+    """Returns the places that enter and leave each prefix when a row is put into `order`."""
     found = []
     for prefix in range(len(order) - 1):
         was, now = set(range(prefix + 1)), set(order[: prefix + 1])
@@ -75,7 +75,7 @@ def _exchanges(order: tuple[int, ...]) -> list[_Exchange]:
 def _reorder(
     table: Table, order: tuple[int, ...], exchanges: list[_Exchange], bounds: _Bounds
 ) -> int:
-    """One round of one order: returns how many rows were put into it."""
+    """Puts as many rows as it can into `order` in one round, and returns their number."""
     gives = table.spare - bounds.giver_slack
     takes = -table.spare - bounds.taker_slack
     able = (table.rows != HOLE).all(axis=1)
@@ -102,7 +102,7 @@ def _reorder(
 
 
 def _are_free(table: Table, groups: Int64Array, exchanges: list[_Exchange]) -> BoolArray:
-    """bool[groups]: whether nothing moves that has not moved already."""
+    """Returns bool[groups]: whether the exchanges move no additional data."""
     free = np.ones(len(groups), dtype=np.bool_)
     for each in exchanges:
         if table.before is not None:

@@ -20,13 +20,13 @@ from holdfast_kvstore.placement._replicas.table import Table
 from holdfast_kvstore.placement._scores import scores
 
 CHAIN_CELLS_MAX = 30_000_000
-"""Entries of the table looked at for all chains of one call, so that an impossible balance ends."""
+"""The most table entries that one search for chains examines, so that it always ends."""
 
 
 def balance_sets(table: Table, moves: Moves) -> None:
-    """Replaces owners until every node is in about goals[-1] rows, or nothing more can be done.
+    """Replaces owners until every node is in about goals[-1] rows, or no exchange is left.
 
-    To the group where it costs nothing, else to within the slack.
+    Free exchanges aim at the exact goal. Exchanges that move data stop within the slack.
     """
     slack = table.slack[-1]
     if moves is Moves.OF_NEW_OWNERS:
@@ -53,23 +53,23 @@ class _Step:
     giver_slack: Int64Array
 
     def takers(self) -> list[int]:
-        """Nodes with too few groups."""
+        """Returns the nodes whose deficit exceeds their slack."""
         return np.flatnonzero(self.table.set_spare < -self.taker_slack).tolist()
 
     def giving(self) -> Int64Array:
-        """int64[nodes]: how many groups each node should give."""
+        """Returns int64[nodes]: the number of groups that each node should give up."""
         spare = self.table.set_spare
         return np.where(spare > self.giver_slack, spare, 0)
 
     def take_directly(self) -> None:
-        """From owner to owner, at first where that suits the places too."""
+        """Makes direct exchanges, starting with those that also balance the single places."""
         for by_place in (True, False):
             for node in self.takers():
                 for place in range(self.table.domains.width):
                     self._take(by_place, place, node)
 
     def _take(self, by_place: bool, place: int, node: int) -> None:
-        """Puts `node` in the place of nodes with too many groups (`by_place`: there too)."""
+        """Lets `node` replace overloaded nodes. With `by_place`, they must be so at `place`."""
         table = self.table
         wanted = -int(table.set_spare[node])
         spare = self.giving()
@@ -93,7 +93,7 @@ class _Step:
         table.put(groups[:wanted], place, node)
 
     def take_by_chains(self) -> None:
-        """Where no direct exchange is possible, one over further nodes."""
+        """Uses chains through other nodes where no direct exchange is possible."""
         search = ChainSearch(self.table, self.moves)
         budget = max(1, CHAIN_CELLS_MAX // self.table.rows.size)
         hopeless: set[int] = set()
@@ -103,13 +103,13 @@ class _Step:
                 chain, looked_at = search.find(giving > 0, node, budget)
                 budget -= len(looked_at)
                 if not chain:
-                    # What reaches one of these reaches `node`, and nothing that gives did.
+                    # No giver is reachable from `node`, so none is from the nodes it reaches.
                     hopeless.update(looked_at)
                 else:
                     search.apply(chain, min(self._lacking(node), int(giving[chain[0].giver])))
 
     def _lacking(self, node: int) -> int:
-        """Groups that the node should take."""
+        """Returns the number of groups that the node should take."""
         lacking = -int(self.table.set_spare[node])
         if lacking <= self.taker_slack[node]:
             return 0

@@ -9,7 +9,7 @@ from holdfast_kvstore.placement._domains import BoolArray, Domains, Int64Array
 from holdfast_kvstore.placement._replicas.behind import Behind
 
 SLACK = 0.02
-"""Part of its groups by which a node of a table in use may be off before groups move for it."""
+"""The fraction by which a node's load may miss its goal in a live table before groups move."""
 
 
 class Table:
@@ -26,11 +26,11 @@ class Table:
         self.domains = domains
         self.rows = rows
         self.before = before
-        """The rows as they were, to see what costs no further movement; None: all is new."""
+        """The previous rows, which show what has moved already. None for a new table."""
         self.goals = goals
         """int64[width, nodes]: groups that each node should have among the first w + 1 owners."""
         self.behind = behind
-        """What stands behind these places in wider rows; None: nothing."""
+        """The owners beyond these places, or None if there are none."""
         self.place_loads = place_loads(domains, rows)
 
     @property
@@ -40,12 +40,12 @@ class Table:
 
     @property
     def spare(self) -> Int64Array:
-        """int64[width, nodes]: groups above the goal; negative: missing."""
+        """int64[width, nodes]: each node's surplus in each prefix. A deficit is negative."""
         return self.prefix_loads - self.goals
 
     @property
     def set_spare(self) -> Int64Array:
-        """int64[nodes]: groups above the goal at any place; negative: missing."""
+        """int64[nodes]: each node's surplus over whole rows. A deficit is negative."""
         spare: Int64Array = self.place_loads.sum(axis=0) - self.goals[-1]
         return spare
 
@@ -57,14 +57,14 @@ class Table:
         return slack
 
     def put(self, groups: Int64Array, place: int, node: int) -> None:
-        """Makes `node` the owner at `place` of `groups`, each named once."""
+        """Makes `node` the owner at `place` of `groups`, which must not contain duplicates."""
         before = self.rows[groups, place]
         np.subtract.at(self.place_loads[place], before[before != HOLE], 1)
         self.rows[groups, place] = node
         self.place_loads[place, node] += len(groups)
 
     def put_rows(self, groups: Int64Array, rows: Int32Array) -> None:
-        """Replaces whole rows, each named once."""
+        """Replaces the rows of `groups`, which must not contain duplicates."""
         for place in range(self.domains.width):
             old, new = self.rows[groups, place], rows[:, place]
             np.subtract.at(self.place_loads[place], old[old != HOLE], 1)
@@ -72,7 +72,6 @@ class Table:
         self.rows[groups] = rows
 
     def swap(self, group: int, first: int, second: int) -> None:
-        """Exchanges two places of one row."""
         a, b = int(self.rows[group, first]), int(self.rows[group, second])
         self.rows[group, first], self.rows[group, second] = b, a
         self.place_loads[first, a] -= 1
@@ -81,19 +80,19 @@ class Table:
         self.place_loads[second, a] += 1
 
     def fresh(self) -> BoolArray:
-        """bool[groups, width]: owners that moved already; replacing them moves nothing more."""
+        """Returns bool[groups, width]: the new owners, which can be replaced at no extra cost."""
         if self.before is None:
             return np.ones(self.rows.shape, dtype=np.bool_)
         return ~was_among(self.before, self.rows)
 
 
 def was_among(before: Int32Array, nodes: Int32Array) -> BoolArray:
-    """bool, of the shape of `nodes` [groups, n]: which of them stand in their row of `before`."""
+    """Returns, for each entry of `nodes` [groups, n], whether it is in its row of `before`."""
     found: BoolArray = (before[:, None, :] == nodes[:, :, None]).any(axis=2)
     return found
 
 
 def place_loads(domains: Domains, rows: Int32Array) -> Int64Array:
-    """int64[width, nodes]: groups with the node at each place."""
+    """Returns int64[width, nodes]: the number of groups that have each node at each place."""
     found = [np.bincount(column[column != HOLE], minlength=domains.node_count) for column in rows.T]
     return np.array(found, dtype=np.int64)

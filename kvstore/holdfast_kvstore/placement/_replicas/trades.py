@@ -19,29 +19,29 @@ from holdfast_kvstore.placement._domains import BoolArray, Domains, Int64Array
 from holdfast_kvstore.placement._replicas.table import Table, place_loads, was_among
 
 WORTH = 1.02
-"""Movement over the least that the goals allow, in any prefix, from which trades are looked for."""
+"""Trades are tried only if some prefix moves more than this multiple of the minimum."""
 OFFERS_MAX = 4_000_000
-"""Rows by the ways to change one. Larger clusters go without: their domains leave more choice."""
+"""The most alternative rows to consider. Larger clusters have more choice and skip trades."""
 ROUNDS_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
 class _Offers:
-    """Rows that groups could have instead, in the order of their effects and then of their costs.
+    """The alternative rows for all groups, sorted by their effect on the loads and then by cost.
 
-    The effect on all loads is one number, so that two that cancel out add up to 0: each node and
-    place has a random number of 64 bits, and a row's is the sum of its nodes' (modulo 2**64).
+    The effect is hashed to one number, so that two offers that cancel out add up to 0. Each pair of
+    node and place has a random 64-bit number, and a row's hash is their sum modulo 2**64.
     """
 
     effects: Int64Array
     costs: Int64Array
-    """Owners more that are new, in all prefixes together."""
+    """The change in the number of new owners, summed over all prefixes."""
     groups: Int64Array
     rows: Int32Array
 
 
 def trade(table: Table) -> None:
-    """Changes rows in pairs for as long as that makes fewer owners new; loads stay as they are."""
+    """Changes pairs of rows while that reduces the number of new owners. Loads do not change."""
     if table.before is None or not _is_worth_it(table, table.before):
         return
     width = table.domains.width
@@ -53,7 +53,7 @@ def trade(table: Table) -> None:
 
 
 def _is_worth_it(table: Table, before: Int32Array) -> bool:
-    """Whether a prefix moves more than its nodes' growth."""
+    """Returns whether some prefix moves noticeably more groups than its goals require."""
     had = np.cumsum(place_loads(table.domains, before), axis=0)
     least = np.maximum(table.goals - had, 0).sum(axis=1)
     moved = [int(_new(before, table.rows, prefix).sum()) for prefix in range(table.domains.width)]
@@ -61,14 +61,14 @@ def _is_worth_it(table: Table, before: Int32Array) -> bool:
 
 
 def _new(before: Int32Array, rows: Int32Array, prefix: int) -> Int64Array:
-    """int64[groups]: owners of the first prefix + 1 that were none of them."""
+    """Returns int64[groups]: the number of owners that are new among the first prefix + 1."""
     head = rows[:, : prefix + 1]
     new: Int64Array = (~was_among(before[:, : prefix + 1], head) & (head != HOLE)).sum(axis=1)
     return new
 
 
 def _moved(before: Int32Array, rows: Int32Array) -> Int64Array:
-    """int64[groups]: new owners, in all prefixes together."""
+    """Returns int64[groups]: the number of new owners, summed over all prefixes."""
     moved: Int64Array = np.sum([_new(before, rows, each) for each in range(rows.shape[1])], axis=0)
     return moved
 
@@ -96,7 +96,7 @@ def _offers(table: Table, before: Int32Array) -> _Offers:
 
 
 def _effect(numbers: Int64Array, rows: Int32Array) -> Int64Array:
-    """int64[groups]: sums that wrap around."""
+    """Returns int64[groups]: the hash of each row, as a sum that wraps around."""
     effect: Int64Array = np.sum(
         [numbers[place, rows[:, place]] for place in range(rows.shape[1])], axis=0, dtype=np.int64
     )
@@ -104,7 +104,7 @@ def _effect(numbers: Int64Array, rows: Int32Array) -> Int64Array:
 
 
 def _others(domains: Domains, rows: Int32Array) -> Iterator[tuple[Int32Array, BoolArray]]:
-    """All rows with one owner replaced or none, in every order, and where they are valid."""
+    """Yields every reordering of the rows, with at most one owner replaced, and its validity."""
     identity = tuple(range(domains.width))
     for order in permutations(identity):
         ordered = rows[:, list(order)]
@@ -123,7 +123,7 @@ def _others(domains: Domains, rows: Int32Array) -> Iterator[tuple[Int32Array, Bo
 
 
 def _are_valid(domains: Domains, rows: Int32Array) -> BoolArray:
-    """bool[groups]: which rows without holes are valid."""
+    """Returns bool[groups]: whether each row is valid. The rows must have no holes."""
     valid = np.ones(len(rows), dtype=np.bool_)
     for place in range(1, rows.shape[1]):
         head = rows[:, : place + 1]
@@ -132,7 +132,7 @@ def _are_valid(domains: Domains, rows: Int32Array) -> BoolArray:
 
 
 def _settle(table: Table, offers: _Offers) -> int:
-    """Takes offers that together cost less than nothing, each group once; returns how many."""
+    """Accepts offers that cancel out and save moves, one per group, and returns their number."""
     effects, first = np.unique(offers.effects, return_index=True)
     behind = np.append(first[1:], len(offers.effects))
     partner = np.minimum(np.searchsorted(effects, -effects), len(effects) - 1)
@@ -151,7 +151,7 @@ def _settle(table: Table, offers: _Offers) -> int:
 
 
 def _cheapest_pair(offers: _Offers, ways: list[Iterator[int]], used: BoolArray) -> list[int]:
-    """The next offer of each way, of groups not used; empty when that saves nothing."""
+    """Returns the next offer of each iterator for an unused group, or none if they save nothing."""
     chosen: list[int] = []
     for way in ways:
         mine = [int(offers.groups[each]) for each in chosen]

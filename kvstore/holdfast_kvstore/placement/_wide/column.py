@@ -21,14 +21,14 @@ _CELLS_AT_ONCE = 1 << 21
 
 @dataclass(slots=True)
 class Column:
-    """The place being made. Its owners change only through `put`."""
+    """The column that is being computed. Its owners change only through `put`."""
 
     domains: Domains
     place: int
     rows: Int32Array
-    """int32[groups, width]: settled before `place`, holes behind it."""
+    """int32[groups, width]: final before `place`, and holes after it."""
     before: Int32Array | None
-    """The rows as they were; None: all is new."""
+    """The previous rows, or None for a new table."""
     goal: Int64Array
     """int64[nodes]: groups that each node should have among the first place + 1 owners."""
     loads: Int64Array
@@ -36,11 +36,11 @@ class Column:
     slack: Int64Array
     """int64[nodes]: groups by which a node may be off before anything moves for it."""
     limits: list[tuple[Int64Array, Int64Array]]
-    """(rack or host of each node, owners that it may have in one row up to here)."""
+    """Pairs of each node's rack or host, and the most owners that each may have in a row so far."""
     needed: BoolArray
-    """bool[nodes]: those whose rack, host or self must be in every row in the end."""
+    """bool[nodes]: the nodes whose failure domain must be in every finished row."""
     urgent: BoolArray
-    """bool[groups]: rows with no more places left than they lack of those, where one fits here."""
+    """bool[groups]: the rows that must take a needed node here, or run out of places for one."""
 
     @classmethod
     def of(
@@ -54,9 +54,9 @@ class Column:
         slack: float,
         end: int,
     ) -> Column:
-        """The column at `place`, all holes yet. `shares` [width, nodes]: groups of each node.
+        """Creates the empty column at `place`, for rows that are finished at `end` places.
 
-        Rows are made to be whole at `end` places.
+        `shares` [width, nodes] holds each node's share of the groups.
         """
         settled = rows[:, :place]
         loads = np.bincount(settled[settled != HOLE], minlength=domains.node_count)
@@ -87,32 +87,32 @@ class Column:
         return column
 
     def pieces(self, groups: Int64Array) -> Iterator[Int64Array]:
-        """`groups` in parts for which a number for each of their nodes takes little memory."""
+        """Splits `groups` into parts small enough for an array of groups by nodes."""
         at_once = max(1, _CELLS_AT_ONCE // self.domains.node_count)
         for start in range(0, len(groups), at_once):
             yield groups[start : start + at_once]
 
     @property
     def owners(self) -> Int32Array:
-        """int32[groups]: who stands at this place."""
+        """int32[groups]: the owner at this place."""
         return self.rows[:, self.place]
 
     @property
     def spare(self) -> Int64Array:
-        """int64[nodes]: groups above the goal; negative: missing."""
+        """int64[nodes]: each node's surplus. A deficit is negative."""
         return self.loads - self.goal
 
     def put(self, groups: Int64Array, nodes: Int32Array) -> None:
-        """Makes nodes[i] the owner of groups[i], each named once."""
+        """Makes nodes[i] the owner of groups[i]. `groups` must not contain duplicates."""
         old = self.rows[groups, self.place]
         np.subtract.at(self.loads, old[old != HOLE], 1)
         np.add.at(self.loads, nodes[nodes != HOLE], 1)
         self.rows[groups, self.place] = nodes
 
     def free_nodes(self, groups: Int64Array, *, spread: bool) -> BoolArray:
-        """bool[groups, nodes]: who may stand here in each of `groups`.
+        """Returns bool[groups, nodes]: the nodes that may take this place in each group.
 
-        spread: also that a rack and host have no more owners in a row than their part of it.
+        With `spread`, no rack or host may exceed its share of a row.
         """
         settled = self.rows[groups, : self.place]
         free: BoolArray = (_present(self._kind, settled) == 0)[:, self._kind]
@@ -123,7 +123,7 @@ class Column:
         return free
 
     def is_free(self, groups: Int64Array, nodes: Int64Array, *, spread: bool) -> BoolArray:
-        """bool[n]: whether nodes[i] may stand here in groups[i]; `spread` as for `free_nodes`."""
+        """Returns bool[n]: whether nodes[i] may take this place in groups[i]; see `free_nodes`."""
         settled = self.rows[groups, : self.place]
         present = settled != HOLE
         kind = self._kind
@@ -137,7 +137,7 @@ class Column:
 
     @property
     def _kind(self) -> Int64Array:
-        """int64[nodes]: what must differ from everything before this place."""
+        """int64[nodes]: the failure domain in which this place must differ from earlier ones."""
         if self.place < self.domains.rack_places:
             return self.domains.racks
         if self.place < self.domains.host_places:
@@ -145,10 +145,10 @@ class Column:
         return np.arange(self.domains.node_count)
 
     def costs_of_all(self, groups: Int64Array) -> Int64Array:
-        """int64[groups, nodes]: what moves if a node stands here.
+        """Returns int64[groups, nodes]: the cost of giving this place to each node.
 
-        0: it stood in the row up to here. 1: further behind, so that only rows cut short here
-        change. 4: it is new. 8: it is new and drives out an owner of its rack or host behind it.
+        The cost is 0 if the node already had this or an earlier place, and 1 if it had a later one.
+        It is 4 if the node is new, and 8 if it also displaces a later owner from its rack or host.
         """
         shape = (len(groups), self.domains.node_count)
         if self.before is None:
@@ -164,7 +164,7 @@ class Column:
         return found
 
     def costs(self, groups: Int64Array, nodes: Int64Array) -> Int64Array:
-        """int64[n]: what moves if nodes[i] stands here in groups[i], as `costs_of_all` has it."""
+        """Returns int64[n]: the cost of nodes[i] in groups[i], as `costs_of_all` defines it."""
         if self.before is None:
             return np.zeros(len(groups), dtype=np.int64)
         old = self.before[groups]
@@ -179,12 +179,12 @@ class Column:
         return found
 
     def _distinct_behind(self) -> list[tuple[Int64Array, int]]:
-        """Racks and hosts of the nodes, and up to which place they must be distinct."""
+        """Returns the nodes' racks and hosts, each with the number of places that must differ."""
         domains = self.domains
         return [(domains.racks, domains.rack_places), (domains.hosts, domains.host_places)]
 
     def by_preference(self, groups: Int64Array, node: int) -> Int64Array:
-        """`groups` in the order in which `node` should take them over from their present owners."""
+        """Sorts `groups` by how cheaply `node` can take them over from their owners."""
         costs = self.costs(groups, np.full(len(groups), node, dtype=np.int64))
         costs -= self.costs(groups, self.owners[groups].astype(np.int64))
         order = np.lexsort((scores(self.domains, groups, np.array(node)), costs))
@@ -192,14 +192,14 @@ class Column:
 
 
 def _most(kind: Int64Array, share: FloatArray, group_count: int) -> Int64Array:
-    """int64[kinds]: the most owners of one rack or host in a row, if rows are as even as can be."""
+    """Returns the most owners that each rack or host has in a row if all rows are even."""
     totals = np.bincount(kind, share, int(kind.max()) + 1) / group_count
     most: Int64Array = np.ceil(totals - _TIGHT).astype(np.int64)
     return most
 
 
 def _present(kind: Int64Array, rows: Int32Array) -> Int64Array:
-    """int64[groups, kinds]: owners of each rack, host or node in the rows."""
+    """Returns int64[groups, kinds]: the number of owners from each domain in each row."""
     count = int(kind.max()) + 1
     group, place = np.nonzero(rows != HOLE)
     cells = group * count + kind[rows[group, place]]
@@ -209,7 +209,7 @@ def _present(kind: Int64Array, rows: Int32Array) -> Int64Array:
 def _needed(
     domains: Domains, settled: Int32Array, share: FloatArray, end: int
 ) -> tuple[BoolArray, Int64Array]:
-    """Which nodes are of a kind that every whole row needs, and how many of those rows lack."""
+    """Returns the nodes whose domain every row needs, and how many such domains each row lacks."""
     kind = np.arange(domains.node_count)
     if domains.rack_places >= end:
         kind = domains.racks

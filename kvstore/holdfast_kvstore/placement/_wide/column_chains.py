@@ -16,7 +16,7 @@ from holdfast_kvstore.placement._domains import BoolArray, Int64Array
 from holdfast_kvstore.placement._wide.column import Column
 
 CHAINS_MAX = 512
-"""Chains of one column and direction, so that an impossible balance ends."""
+"""The most chains per column and direction, so that an impossible balance ends."""
 
 
 def exchange_by_chains(
@@ -39,12 +39,12 @@ def exchange_by_chains(
 
 @dataclass(slots=True)
 class _Ways:
-    """Who could take how many groups from whom."""
+    """The number of groups that each node could take from each other node."""
 
     column: Column
     spread: bool
     counts: Int64Array
-    """int64[takers, givers]; what a node could take from itself is of no use and does no harm."""
+    """int64[takers, givers]. The diagonal is never used."""
 
     @classmethod
     def of(cls, column: Column, *, spread: bool) -> _Ways:
@@ -59,7 +59,7 @@ class _Ways:
         np.add.at(self.counts.T, self.column.owners[groups], times * free)
 
     def shortest(self, taker: int, givers: BoolArray) -> list[int]:
-        """Nodes from `taker` to the nearest that gives, each able to take of the next; or none."""
+        """Returns the shortest chain of nodes from `taker` to a giver, or an empty list."""
         parents = {taker: taker}
         frontier = [taker]
         while frontier:
@@ -76,7 +76,7 @@ class _Ways:
         return []
 
     def apply(self, chain: list[int], wanted: int) -> None:
-        """Moves up to `wanted` groups along `chain`, as many as each link has."""
+        """Moves up to `wanted` groups along `chain`, limited by its weakest link."""
         links = list(pairwise(chain))
         count = min(wanted, *(int(self.counts[link]) for link in links))
         for taker, giver in links:
@@ -87,7 +87,7 @@ class _Ways:
             self._count(chosen, 1)
 
     def _free(self, groups: Int64Array, node: int) -> Int64Array:
-        """Those of `groups` in which `node` may stand."""
+        """Returns the groups in which `node` may take this place."""
         nodes = np.full(len(groups), node, dtype=np.int64)
         return groups[self.column.is_free(groups, nodes, spread=self.spread)]
 

@@ -21,16 +21,15 @@ from holdfast_kvstore.placement._wide.column import Column
 from holdfast_kvstore.placement._wide.column_chains import exchange_by_chains
 
 _NOT_LACKING_COST = 3
-"""What speaks against a node that lacks no groups, on the scale of `Column.costs_of_all`: less than
-that a new node would have to enter the row."""
+"""The cost of a node without a deficit. It is below the cost of a new node in `costs_of_all`."""
 _CROWDED_COST = 20
-"""What speaks against a rack or host that has its part of a row: more than anything that moves."""
+"""The cost of a rack or host that already has its share of a row. It exceeds that of any move."""
 
 
 def widen(domains: Domains, narrow: Int32Array, before: Int32Array | None) -> Int32Array:
-    """int32[groups, domains.width]: `narrow` with more owners behind it.
+    """Extends the rows of `narrow` to `domains.width` owners.
 
-    `before` [groups, domains.width] is the table in force, None for none.
+    `before` is the current table at that width, or None if there is none.
     """
     group_count, settled = narrow.shape
     rows = np.full((group_count, domains.width), HOLE, dtype=np.int32)
@@ -54,7 +53,7 @@ def widen(domains: Domains, narrow: Int32Array, before: Int32Array | None) -> In
 
 
 def _keep(column: Column) -> None:
-    """Who stood here stays; where that cannot be, somebody who stood before this place."""
+    """Keeps each place's previous owner, or else uses an owner displaced from an earlier place."""
     if column.before is None:
         return
     for place in (column.place, *range(column.place)):
@@ -66,13 +65,13 @@ def _keep(column: Column) -> None:
 
 
 def _fill(column: Column) -> None:
-    """Gives holes to nodes that lack groups here, the more the likelier."""
+    """Fills the holes, preferring the nodes with the largest deficits."""
     for groups in column.pieces(np.flatnonzero(column.owners == HOLE)):
         column.put(groups, _drawn(column, groups))
 
 
 def _drawn(column: Column, groups: Int64Array) -> Int32Array:
-    """int32[groups]: a node for each hole: one that lacks groups, that costs little, by lot."""
+    """Draws a node for each hole, by cost first and then by a score weighted with its deficit."""
     lacking = np.maximum(-column.spare, 0).astype(np.float64)
     weight = np.maximum(lacking, 1e-3) / column.domains.weights
     nodes = np.arange(column.domains.node_count)
@@ -101,7 +100,7 @@ def _balance(column: Column) -> None:
 def _exchange(
     column: Column, taker_slack: Int64Array, giver_slack: Int64Array, *, spread: bool
 ) -> None:
-    """Nodes with too few groups take the place of nodes with too many."""
+    """Lets underloaded nodes replace overloaded ones directly."""
     for taker in np.flatnonzero(column.spare < -taker_slack).tolist():
         spare = column.spare
         gives = np.where(spare > giver_slack, spare, 0)
