@@ -26,6 +26,7 @@ from holdfast_kvstore.cluster.map_delta import patch_map
 from holdfast_kvstore.metadata.calls import Watch
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_native import Client, NativeError
 from holdfast_proto import meta_pb2 as pb
 
@@ -40,8 +41,7 @@ REFRESH_S_MIN = 0.1
 """Shortest time from one look at the map that calls asked for to the next."""
 RENEW_EARLY_S_MIN = 1.0
 """The same for tickets: a full tenant's puts are refused, too, and must not flood the leader."""
-RETRY_S_MIN = 0.1
-RETRY_S_MAX = 2.0
+_BACKOFF = Backoff(0.1, 2.0)
 _running: set[MapWatch] = set()
 """Every watch whose thread has not ended, for the interpreter's exit."""
 
@@ -175,24 +175,23 @@ class MapWatch:
         self._completions.close()
 
     def _follow_until_stopped(self) -> None:
-        retry_s = RETRY_S_MIN
+        pauses = _BACKOFF.pauses()
         while self._is_running():
             try:
                 self._renew_due()
                 self._follow()
-                retry_s = RETRY_S_MIN
+                pauses = _BACKOFF.pauses()
             except HoldfastError as error:
                 if not self._is_running():
                     return
                 _LOG.info("failed to watch the cluster map, will retry: %s", error)
-                self._pause(retry_s)
-                retry_s = min(retry_s * 2, RETRY_S_MAX)
+                self._pause(next(pauses))
             except Exception:
                 if not self._is_running():
                     return  # what the session is made of goes away beneath this thread
                 # A fault here must not end the thread: without it tickets run out in silence.
                 _LOG.exception("unexpected error while watching the cluster map, will retry")
-                self._pause(RETRY_S_MAX)
+                self._pause(_BACKOFF.longest_s)
 
     def _is_running(self) -> bool:
         return not self._stopping
@@ -218,7 +217,7 @@ class MapWatch:
                     raise
                 # Tickets outlive this pause; the map is followed meanwhile.
                 _LOG.info("failed to renew a ticket, will retry: %s", error)
-                renewal.due_s = _now_s() + RETRY_S_MAX
+                renewal.due_s = _now_s() + _BACKOFF.longest_s
             else:
                 with self._changed:
                     if renewal.due_s == asked_s:  # else it was asked for again meanwhile
@@ -232,7 +231,7 @@ class MapWatch:
             ]
         if gone.binding is None:
             _LOG.info("failed to renew the tenant ticket, will retry: %s", error)
-            gone.due_s = _now_s() + RETRY_S_MAX
+            gone.due_s = _now_s() + _BACKOFF.longest_s
 
     def _renew(self, binding: SpaceBinding | None) -> float:
         session = self._live()

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from holdfast_datanode.config import load_config
 from holdfast_datanode.daemon import DataNode
-from holdfast_datanode.log import configure_logging
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, NotFound
+from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.text import printable
 from holdfast_native import NativeError
 

@@ -19,13 +19,14 @@ import uvloop
 
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Unavailable
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.runtime.metrics_server import MetricsServer
 from holdfast_kvstore.runtime.request_metrics import RequestMetrics
 from holdfast_kvstore.security.reloading import Reloading
 from holdfast_kvstore.security.secret import load_secret
 from holdfast_kvstore.security.tls_files import only_certificates, read_certificates
 from holdfast_kvstore.text import printable
-from holdfast_metanode import identity, logs
+from holdfast_metanode import identity
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.clock import SystemClock
@@ -421,7 +422,7 @@ async def _serve_once(
 
 def run(config: MetanodeConfig) -> int:
     """Runs the daemon; its exit status. 0: asked to stop, 1: failed, 2: wrong configuration."""
-    logs.configure(config.log_level, config.member.id)
+    configure_logging(config.log_level, member=config.member.id)
     identity.make_files_private()
     raise_descriptor_limit()
     # Calls leave few cycles, and a full collection over the modules would delay all of them.

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import structlog
 
-from holdfast_kvstore.runtime.refusal_lines import BURST_LINES, RefusalLineLimit
+from holdfast_kvstore.runtime.logs import BURST_LINES, RefusalLineLimit
 
 
 def test_refusals_beyond_the_rate_are_only_counted():

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from threading import Lock
 from typing import Any, TypeVar, cast
 
 import lance
 
 from holdfast.errors import ConfigInvalid
+from holdfast_kvstore.runtime.lru import LruCache
 
 _VARIABLE = "HOLDFAST_VECTOR_CACHE_MIB"
 _ENTRY_BYTES = 512
@@ -24,34 +23,16 @@ def _capacity_bytes() -> int:
     return int(text) << 20
 
 
-class Cache:
-    """The most recently used bytes and arrays. Thread-safe."""
+class Cache(LruCache[Hashable, Any]):
+    """The most recently used bytes and arrays."""
 
-    def __init__(self, capacity_bytes: int) -> None:
-        self._free_bytes = capacity_bytes
-        self._entries: OrderedDict[Hashable, tuple[Any, int]] = OrderedDict()
-        self._lock = Lock()
-
-    def find(self, key: Hashable) -> Any:
-        """Returns the value of `key`, or None."""
-        with self._lock:
-            if key not in self._entries:
-                return None
-            self._entries.move_to_end(key)
-            return self._entries[key][0]
-
-    def get(self, key: Hashable, load: Callable[[], Value]) -> Value:
+    def load(self, key: Hashable, load: Callable[[], Value]) -> Value:
         """Returns the value of `key`, and calls `load` if it is not cached."""
-        if (found := self.find(key)) is not None:
+        if (found := self.get(key)) is not None:
             return cast(Value, found)
         value = load()
         size = len(value) if isinstance(value, bytes) else getattr(value, "nbytes", 0)
-        with self._lock:
-            if key not in self._entries:
-                self._entries[key] = (value, size + _ENTRY_BYTES)
-                self._free_bytes -= size + _ENTRY_BYTES
-            while self._free_bytes < 0:
-                self._free_bytes += self._entries.popitem(last=False)[1][1]
+        self.put(key, value, size + _ENTRY_BYTES)
         return value
 
 

@@ -19,6 +19,7 @@ from holdfast._vectors.values import SETTINGS_FILE, VectorIndexInfo
 from holdfast._volumes.volume import Volume
 from holdfast.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_text
+from holdfast_kvstore.runtime.lru import LruCache
 
 if TYPE_CHECKING:
     from holdfast._vectors.store import Store
@@ -31,7 +32,7 @@ class VectorIndexes(ABC):
 
     def __init__(self) -> None:
         self._index_stores: WeakValueDictionary[tuple[str, str], Store] = WeakValueDictionary()
-        self._recent_indexes: dict[Store, None] = {}
+        self._recent_indexes: LruCache[Store, None] = LruCache(_RECENT_MAX)
         """These stay open, and keep their caches, without a `VectorIndex`."""
         self._indexes_lock = Lock()
 
@@ -102,9 +103,7 @@ class VectorIndexes(ABC):
         with self._indexes_lock:
             fresh = Store(partial(self.volume, volume), directory)
             store = self._index_stores.setdefault((volume, name), fresh)
-            self._recent_indexes[store] = self._recent_indexes.pop(store, None)
-            if len(self._recent_indexes) > _RECENT_MAX:
-                del self._recent_indexes[next(iter(self._recent_indexes))]
+            self._recent_indexes.put(store, None)
         return store
 
     def _create_index(self, volume_name: str, name: str, wanted: dict[str, Any]) -> None:
@@ -149,7 +148,8 @@ class VectorIndexes(ABC):
 
     def _close_vector_indexes(self, wait_s: float) -> None:
         with self._indexes_lock:
-            stores, self._recent_indexes = list(self._index_stores.values()), {}
+            stores = list(self._index_stores.values())
+            self._recent_indexes.clear()
         deadline_s = time.monotonic() + wait_s
         for store in stores:
             store.close(deadline_s)

@@ -96,7 +96,7 @@ class Mount:
     def stat(self, path: str) -> Entry:
         """Returns the entry of a file. Raises NotFound."""
         load = partial(self.volume.stat, self.directory + path)
-        return self.note(load() if version_of(path) else CACHE.get((self.id, path), load))
+        return self.note(load() if version_of(path) else CACHE.load((self.id, path), load))
 
     def read(self, path: str, entry: Entry, start: int, end: int) -> bytes:
         """Returns a range of a file."""
@@ -104,14 +104,14 @@ class Mount:
         if (entry.size if is_manifest else end - start) > _READ_BYTES_MAX:
             raise Corrupt(f"{entry.path} is too large for a file of a vector index")
         if is_manifest:
-            content = CACHE.get((self.id, path, entry.etag), partial(self._read_manifest, entry))
+            content = CACHE.load((self.id, path, entry.etag), partial(self._read_manifest, entry))
             return content[start:end]
         if end - start > (UNCACHED_BYTES if path.startswith("data/") else 2 * _BLOCK_BYTES):
             return self.volume.get(entry.path, start, end - start)
         pieces = []
         for offset in range(start - start % _BLOCK_BYTES, end, _BLOCK_BYTES):
             load = partial(self.volume.get, entry.path, offset, _BLOCK_BYTES)
-            block = memoryview(CACHE.get((self.id, path, offset), load))
+            block = memoryview(CACHE.load((self.id, path, offset), load))
             pieces.append(block[max(start - offset, 0) : end - offset])
         return b"".join(pieces)
 

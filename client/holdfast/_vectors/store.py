@@ -32,11 +32,12 @@ from holdfast.errors import (
     PermissionDenied,
     Unauthenticated,
 )
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.runtime.randomness import RANDOM
 
 _WAIT_S = 30.0
 _OPTIMIZE_WAIT_S = 3600.0
-_PAUSE_S = 1.0
+_BACKOFF = Backoff(1.0, 600.0)
 """Between two passes of maintenance, so that each finds many writes."""
 _FAILURES_MAX = 8
 _BACKLOG = 128
@@ -285,7 +286,7 @@ class Store:
                 if has_garbage:
                     wait_s = maintenance.RETENTION_S / 4
                     self._changed.wait_for(lambda: self._is_due or self._is_closed, wait_s)
-                self._changed.wait_for(lambda: self._is_closed, _PAUSE_S * 2**failures)
+                self._changed.wait_for(lambda: self._is_closed, _BACKOFF.pause_s(failures))
                 if self._is_closed or failures > _FAILURES_MAX or not (self._is_due or has_garbage):
                     self._worker = None
                     return

@@ -115,7 +115,7 @@ class Fragment:
         return self._cached(("hashes",), load)
 
     def _cached(self, name: tuple[object, ...], load: Callable[[], Value]) -> Value:
-        return CACHE.get((self._key, name), load)
+        return CACHE.load((self._key, name), load)
 
     def _read(self, name: str) -> pa.Array:
         table = self.source.to_table([name], with_row_id=True, include_deleted_rows=True)
@@ -173,7 +173,7 @@ class Version:
             assert self.dataset is not None
             return _matrix_of(self.dataset.centroids(index_name=INDEX_NAME))
 
-        return CACHE.get((self.mount.id, "centroids", self.segments[0].uuid), load)
+        return CACHE.load((self.mount.id, "centroids", self.segments[0].uuid), load)
 
     def find(self, keys: Sequence[str]) -> dict[str, int]:
         """Returns the addresses of those keys that exist."""
@@ -210,7 +210,7 @@ class Version:
         for position, address in enumerate(addresses.tolist()):
             number, offset = address >> 32, address & 0xFFFF_FFFF
             start = offset - offset % rows
-            if (block := CACHE.find(self.fragments[number].block_key(start, rows))) is None:
+            if (block := CACHE.get(self.fragments[number].block_key(start, rows))) is None:
                 missing.setdefault((number, start), []).append(position)
             else:
                 matrix[position] = block[offset - start]
@@ -236,7 +236,7 @@ class Version:
         for (number, start), mask in zip(starts, masks, strict=True):
             block = np.zeros((len(mask), rest.shape[1]), np.float32)
             block[mask], rest = np.split(rest, [np.count_nonzero(mask)])
-            yield CACHE.get(self.fragments[number].block_key(start, rows), block.view)
+            yield CACHE.load(self.fragments[number].block_key(start, rows), block.view)
 
     def vectors(
         self,

@@ -8,10 +8,11 @@ from threading import Event
 from typing import TypeVar
 
 from holdfast.errors import DeadlineExceeded
+from holdfast_kvstore.runtime.backoff import Backoff
 
 T = TypeVar("T")
-PAUSE_S_MIN = 0.02
-PAUSE_S_MAX = 0.1
+_BACKOFF = Backoff(0.02, 0.1, growth=1.1)
+"""Most conditions call a daemon, so a long wait polls less often."""
 
 
 def wait_for(what: str, condition: Callable[[], T | None], deadline_s: float) -> T:
@@ -19,7 +20,7 @@ def wait_for(what: str, condition: Callable[[], T | None], deadline_s: float) ->
 
     Raises DeadlineExceeded that names `what` after `deadline_s`.
     """
-    pause, pause_s = Event(), PAUSE_S_MIN
+    pause, pauses = Event(), _BACKOFF.pauses()
     end = time.monotonic() + deadline_s
     while True:
         found = condition()
@@ -27,6 +28,4 @@ def wait_for(what: str, condition: Callable[[], T | None], deadline_s: float) ->
             return found
         if time.monotonic() >= end:
             raise DeadlineExceeded(f"{what} did not happen within {deadline_s:g} s")
-        pause.wait(pause_s)
-        # Most conditions call a daemon, so a long wait polls less often.
-        pause_s = min(pause_s * 1.1, PAUSE_S_MAX)
+        pause.wait(next(pauses))

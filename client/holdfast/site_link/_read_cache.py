@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Collection
 from threading import Lock
 from typing import NamedTuple
@@ -12,6 +11,7 @@ from holdfast.site_link._peer import Peer
 from holdfast_kvstore.cluster.sites import not_now
 from holdfast_kvstore.errors import to_wire
 from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
@@ -40,8 +40,7 @@ class ReadCache:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._entries: OrderedDict[_Key, _Entry] = OrderedDict()
-        self._nbytes = 0
+        self._entries: LruCache[_Key, _Entry] = LruCache(_BYTES_MAX)
         self._grace_ms = 0
         self._volumes: Collection[int] = ()
 
@@ -49,10 +48,9 @@ class ReadCache:
         """Drops the results of all other volumes, and takes no new ones for them."""
         with self._lock:
             has_shrunk, self._volumes = any(each not in volumes for each in self._volumes), volumes
-            for key in (
-                [key for key in self._entries if key[0] not in volumes] if has_shrunk else ()
-            ):
-                self._drop(key)
+            for key in self._entries.keys() if has_shrunk else ():
+                if key[0] not in volumes:
+                    self._entries.pop(key)
 
     def read(self, peer: Peer, call: pb.SiteCall) -> pb.SiteReply:
         """Answers a batch of reads, and asks the home for what is not known."""
@@ -100,8 +98,7 @@ class ReadCache:
                 reply = self._ask(peer, call)
             except HoldfastError as error:
                 if not error.retryable:
-                    with self._lock:
-                        self._drop(key)
+                    self._entries.pop(key)
                 if (data := self._of_snapshot(key)) is None:
                     raise
             else:
@@ -116,42 +113,23 @@ class ReadCache:
         return peer.call(call)
 
     def _valid(self, peer: Peer, key: _Key) -> bytes | None:
-        with self._lock:
-            entry = self._entries.get(key)
-            if (
-                entry is None
-                or entry.holder != peer.holder
-                or entry.lease not in peer.held_leases()
-            ):
-                return None
-            self._entries.move_to_end(key)
-            return entry.data
+        entry = self._entries.get(key)
+        if entry is None or entry.holder != peer.holder or entry.lease not in peer.held_leases():
+            return None
+        return entry.data
 
     def _of_snapshot(self, key: _Key) -> bytes | None:
-        with self._lock:
-            entry = self._entries.get(key)
+        entry = self._entries.peek(key)
         return entry.data if entry is not None and entry.is_of_snapshot else None
 
     def _keep(self, key: _Key, entry: _Entry, reply: pb.SiteReply) -> None:
+        may_cache = reply.may_cache and (entry.lease or entry.is_of_snapshot)
         with self._lock:
-            self._drop(key)
-            if (
-                reply.may_cache
-                and (entry.lease or entry.is_of_snapshot)
-                and key[0] in self._volumes
-            ):
-                self._entries[key] = entry
-                self._nbytes += _size(key, entry)
-            while self._nbytes > _BYTES_MAX:
-                self._drop(next(iter(self._entries)))
-
-    def _drop(self, key: _Key) -> None:
-        if (entry := self._entries.pop(key, None)) is not None:
-            self._nbytes -= _size(key, entry)
-
-
-def _size(key: _Key, entry: _Entry) -> int:
-    return _ENTRY_BYTES + len(key[1]) + len(key[2]) + len(entry.data)
+            if may_cache and key[0] in self._volumes:
+                size = _ENTRY_BYTES + len(key[1]) + len(key[2]) + len(entry.data)
+                self._entries.put(key, entry, size)
+            else:
+                self._entries.pop(key)
 
 
 def _scope(call: pb.SiteCall) -> bytes:

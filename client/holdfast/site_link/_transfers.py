@@ -12,6 +12,7 @@ from holdfast.errors import Busy
 from holdfast.site_link._local import LocalSite
 from holdfast.site_link._peer import Peer
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, chunk_key, slice_id_of
+from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_proto import sites_pb2 as pb
 
 _MESSAGE_BYTES = 4 << 20
@@ -52,15 +53,15 @@ class Jobs:
     def __init__(self) -> None:
         self._lock = Lock()
         self._jobs: dict[tuple[bytes, str, bytes], tuple[Work, float]] = {}
-        self._finished: dict[tuple[bytes, str, bytes], int] = {}
+        self._finished: LruCache[tuple[bytes, str, bytes], int] = LruCache(_JOBS_MAX)
         """The bytes that the latest jobs have moved, for a client that has missed the reply."""
 
     def run(self, call: pb.SiteCall, peer: Peer, start: Callable[[], Work]) -> pb.SiteReply:
         """Starts the call's job unless it runs. With `wait`, waits a second for its outcome."""
         name = (call.certificate, call.tenant, call.job[:16])
         with self._lock:
-            if name in self._finished:
-                return pb.SiteReply(moved_bytes=self._finished[name])
+            if (moved_bytes := self._finished.peek(name)) is not None:
+                return pb.SiteReply(moved_bytes=moved_bytes)
             now_s = monotonic()
             while self._jobs and next(iter(self._jobs.values()))[1] < now_s - _JOB_LIFE_S:
                 del self._jobs[next(iter(self._jobs))]
@@ -77,9 +78,8 @@ class Jobs:
             self._jobs.pop(name, None)
             for future in work.joined:
                 future.result()
-            moved_bytes = self._finished[name] = sum(future.result() for future in work.own)
-            if len(self._finished) > _JOBS_MAX:
-                del self._finished[next(iter(self._finished))]
+            moved_bytes = sum(future.result() for future in work.own)
+            self._finished.put(name, moved_bytes)
         return pb.SiteReply(moved_bytes=moved_bytes)
 
 

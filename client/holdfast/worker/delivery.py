@@ -22,6 +22,7 @@ from holdfast._functions.registry import (
     resource_name,
 )
 from holdfast.worker.process import LOAD_S_MAX, FunctionProcess
+from holdfast_kvstore.runtime.backoff import Backoff
 
 _LOG = structlog.get_logger("worker")
 _POLL_S = 0.5
@@ -137,7 +138,7 @@ class Delivery:
             # be why the call failed.
             if pending.attempts > spec.retries:
                 return 0
-            return min(spec.backoff_s * (1 << min(pending.attempts - 1, 30)), _BACKOFF_S_MAX)
+            return Backoff(spec.backoff_s, _BACKOFF_S_MAX).pause_s(pending.attempts - 1)
         record = pending.record
         notes = [(ERROR_HEADER, pending.error.encode()), (ID_HEADER, record.id.encode())]
         letter = Record(record.value, record.key, [*record.headers, *notes])

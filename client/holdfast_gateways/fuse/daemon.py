@@ -26,7 +26,7 @@ from holdfast_gateways.fuse import mount_points, protocol
 from holdfast_gateways.fuse.file_system import FileSystem
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.runtime.metrics import GatewayMetrics, MetricsEndpoint
-from holdfast_gateways.runtime.process import configure_logging
+from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_native import FuseSession
 
 _LOG = structlog.get_logger("mount")

@@ -18,13 +18,14 @@ from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.open_file import OpenFile
 from holdfast_gateways.fuse.protocol import DEFERRED, failure
 from holdfast_gateways.fuse.tree import Node
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_native import FuseRequest
 
 _LOG = structlog.get_logger("mount")
 _END = 1 << 63
 """Behind the last byte that the kernel can lock."""
 _WAITERS_MAX = 1024
-_PAUSE_S_MIN, _PAUSE_S_MAX = 0.005, 0.25
+_BACKOFF = Backoff(0.005, 0.25)
 Answer = Callable[[FuseRequest, str, Callable[[], object]], None]
 """Answers a request for the named operation with the outcome of a function."""
 
@@ -158,7 +159,7 @@ class Locks:
         return DEFERRED
 
     def _acquire(self, waiter: _Waiter, wanted: FileLock, wait: bool) -> None:
-        node, pause_s = waiter.node, _PAUSE_S_MIN
+        node, pauses = waiter.node, _BACKOFF.pauses()
         file = self._file(node)
         file.commit()
         while True:
@@ -172,8 +173,7 @@ class Locks:
                 raise failure(errno.EAGAIN)
             if wanted.is_flock:  # as on Linux, so that two upgrades do not wait for each other
                 self._unlock(node, wanted)
-            waiter.wake.wait(pause_s)
-            pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+            waiter.wake.wait(next(pauses))
         with self._lock:
             is_first = node not in self._held
             holdings = self._held.setdefault(node, _Holdings(session))

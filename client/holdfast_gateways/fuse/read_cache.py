@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from threading import Lock
 
 from holdfast import FileStat, PinnedFile
+from holdfast_kvstore.runtime.lru import LruCache
 
 BLOCK_BYTES = 1 << 20
 """The largest chunk, which is the least that a data node reads of a large file."""
@@ -36,9 +36,8 @@ class ReadCache:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._blocks: OrderedDict[tuple[Content, int], _Block] = OrderedDict()
+        self._blocks: LruCache[tuple[Content, int], _Block] = LruCache(_CACHE_BYTES_MAX)
         self._indices: dict[Content, set[int]] = {}
-        self._nbytes = 0
         self._fetchers = ThreadPoolExecutor(_FETCHERS, "holdfast-read-ahead")
 
     def read(self, content: Content, start: int, end: int) -> memoryview | bytes:
@@ -65,10 +64,10 @@ class ReadCache:
             is_missing = block is None or (block.fetch.done() and bool(block.fetch.exception()))
             if block is None or is_missing:
                 self._add(content, index, 1)
-                block = self._blocks[content, index]
-            self._blocks.move_to_end((content, index))
+                block = self._blocks.peek((content, index))
+                assert block is not None, "the newest block is not evicted"
             if not block.streak:
-                before = self._blocks.get((content, index - 1))
+                before = self._blocks.peek((content, index - 1))
                 block.streak = 1 + (before.streak if before else 0)
                 self._read_ahead(content, index, block.streak)
         if is_missing:
@@ -94,20 +93,18 @@ class ReadCache:
     def _add(self, content: Content, first: int, count: int) -> Future[memoryview]:
         fetch: Future[memoryview] = Future()
         for index in range(first, first + count):
-            self._remove(content, index)
             nbytes = min(BLOCK_BYTES, content.info.size - index * BLOCK_BYTES)
-            self._blocks[content, index] = _Block(fetch, (index - first) * BLOCK_BYTES, nbytes)
+            block = _Block(fetch, (index - first) * BLOCK_BYTES, nbytes)
             self._indices.setdefault(content, set()).add(index)
-            self._nbytes += nbytes
-        while self._nbytes > _CACHE_BYTES_MAX:
-            self._remove(*next(iter(self._blocks)))
+            for evicted, _ in self._blocks.put((content, index), block, nbytes):
+                self._remove(*evicted)
         return fetch
 
     def _remove(self, content: Content, index: int) -> None:
-        if (block := self._blocks.pop((content, index), None)) is not None:
-            self._nbytes -= block.nbytes
-            self._indices[content].remove(index)
-            if not self._indices[content]:
+        self._blocks.pop((content, index))
+        if indices := self._indices.get(content):
+            indices.discard(index)
+            if not indices:
                 del self._indices[content]
 
 

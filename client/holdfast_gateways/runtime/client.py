@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
-from threading import Lock
 from typing import Generic, TypeVar
 
 from holdfast import Cluster, Space, VectorIndex, Volume
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.lru import LruCache
 
 REOPEN_AFTER_S = 30.0
 """Opening a handle checks the key. Calls on blocks do not, so this bounds how long they outlive
@@ -35,8 +34,7 @@ class Handles(Generic[Handle]):
         self._open_by_name: Callable[[str], Handle] = open_by_name
         self._is_stale = is_stale
         self._monotonic_s = monotonic_s
-        self._lock = Lock()
-        self._handles: OrderedDict[str, tuple[Handle, float]] = OrderedDict()
+        self._handles: LruCache[str, tuple[Handle, float]] = LruCache(_HANDLES_MAX)
         """Each handle, and the time at which it is opened again."""
 
     def run(self, name: str, action: Callable[[Handle], Result]) -> Result:
@@ -47,7 +45,7 @@ class Handles(Generic[Handle]):
             except HoldfastError as error:
                 if not self._is_stale(error):
                     raise
-                self._drop(name)
+                self._handles.pop(name)
         return action(self.open(name))
 
     def open(self, name: str) -> Handle:
@@ -56,19 +54,13 @@ class Handles(Generic[Handle]):
 
     def keep(self, name: str, handle: Handle) -> Handle:
         """Caches a handle that was just opened, and returns it."""
-        with self._lock:
-            self._handles[name] = (handle, self._monotonic_s() + REOPEN_AFTER_S)
-            self._handles.move_to_end(name)
-            if len(self._handles) > _HANDLES_MAX:
-                self._handles.popitem(last=False)
+        self._handles.put(name, (handle, self._monotonic_s() + REOPEN_AFTER_S))
         return handle
 
     def _cached(self, name: str) -> Handle | None:
-        with self._lock:
-            if name not in self._handles:
-                return None
-            handle, due_s = self._handles[name]
-            self._handles.move_to_end(name)
+        if (found := self._handles.get(name)) is None:
+            return None
+        handle, due_s = found
         if self._monotonic_s() < due_s:
             return handle
         self.keep(name, handle)  # Other calls use it while this one opens it again.
@@ -77,12 +69,8 @@ class Handles(Generic[Handle]):
         except HoldfastError as error:
             if error.retryable:  # Blocks are served while the metadata cluster is unavailable.
                 return handle
-            self._drop(name)
+            self._handles.pop(name)
             raise
-
-    def _drop(self, name: str) -> None:
-        with self._lock:
-            self._handles.pop(name, None)
 
 
 class Client:

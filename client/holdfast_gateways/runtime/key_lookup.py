@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import islice
@@ -22,8 +21,9 @@ from holdfast.errors import (
     Unavailable,
 )
 from holdfast_kvstore.objects.access import KEY_ID, KEY_IDS_PER_CALL_MAX, token_of
+from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
-from holdfast_kvstore.security.secret import load_secret
+from holdfast_kvstore.security.secret import Secret, load_secret
 
 _KEYS_MAX = 16_384
 _KEEP_S = 600.0
@@ -53,9 +53,12 @@ def token_from(reference: str) -> Callable[[], str]:
 
 def token_from_secret(reference: str) -> Callable[[], str]:
     """Returns a source that derives gateway tokens from the cluster secret at `reference`."""
-    return lambda: GATEWAY_TOKEN.issue(
-        load_secret(reference, what="cluster secret"), int(time.time()), _DERIVED_TOKEN_LIFE_S
-    )
+    return lambda: derive_token(load_secret(reference, what="cluster secret"))
+
+
+def derive_token(secret: Secret) -> str:
+    """Returns a gateway token that is valid for a day."""
+    return GATEWAY_TOKEN.issue(secret, int(time.time()), _DERIVED_TOKEN_LIFE_S)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +81,7 @@ class KeyLookup:
 
     def __init__(self, client: GatewayClient) -> None:
         self._client = client
-        self._known: OrderedDict[str, KnownKey] = OrderedDict()
+        self._known: LruCache[str, KnownKey] = LruCache(_KEYS_MAX)
         self._waiting: dict[str, asyncio.Future[KnownKey | HoldfastError]] = {}
         self._task: asyncio.Task[None] | None = None
 
@@ -93,7 +96,7 @@ class KeyLookup:
 
     async def find(self, key_id: str) -> KnownKey:
         """Returns a key. Raises Unauthenticated if there is none, or the errors of the lookup."""
-        key = self._known.get(key_id)
+        key = self._known.peek(key_id)
         if key is not None and time.monotonic() - key.found_at_s < _KEEP_S:
             return key
         if not KEY_ID.fullmatch(key_id):
@@ -111,7 +114,7 @@ class KeyLookup:
 
     def forget(self, key_id: str) -> None:
         """Drops a key that the cluster has refused."""
-        self._known.pop(key_id, None)
+        self._known.pop(key_id)
 
     async def _look_up_waiting(self) -> None:
         while key_ids := list(islice(self._waiting, KEY_IDS_PER_CALL_MAX)):
@@ -119,10 +122,8 @@ class KeyLookup:
             for key_id, outcome in zip(key_ids, outcomes, strict=True):
                 self.forget(key_id)
                 if isinstance(outcome, KnownKey):
-                    self._known[key_id] = outcome
+                    self._known.put(key_id, outcome)
                 self._waiting.pop(key_id).set_result(outcome)
-            while len(self._known) > _KEYS_MAX:
-                self._known.popitem(last=False)
             if not all(isinstance(outcome, KnownKey) for outcome in outcomes):
                 await asyncio.sleep(_PAUSE_S)
 

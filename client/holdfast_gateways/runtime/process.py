@@ -9,7 +9,7 @@ import resource
 import signal
 import sys
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from multiprocessing import forkserver
 from multiprocessing.connection import wait
 from pathlib import Path
@@ -18,7 +18,9 @@ from typing import Protocol
 
 import structlog
 
-from holdfast_kvstore.runtime.refusal_lines import RefusalLineLimit
+from holdfast_gateways.runtime.announcer import Announcer
+from holdfast_gateways.runtime.config import Upstream
+from holdfast_kvstore.runtime.logs import configure_logging
 
 PROCESSES = multiprocessing.get_context("forkserver")
 """It makes a worker in milliseconds, which shares the libraries with the others."""
@@ -37,13 +39,21 @@ class Gateway(Protocol):
         """Refuses new calls, and returns when those in progress have ended or were cancelled."""
 
 
-def run(name: str, create: Callable[[], Gateway], ready_path: Path | None = None) -> None:
+def run(
+    name: str,
+    create: Callable[[], Gateway],
+    ready_path: Path | None = None,
+    upstream: Upstream | None = None,
+    has_tls: bool = False,
+) -> None:
     """Serves until SIGTERM or SIGINT, and logs JSON lines to standard error.
 
     Args:
         name: The gateway's name in the log.
         create: Returns the gateway.
         ready_path: A file to which the process id is written once the gateway serves.
+        upstream: The cluster in which to list the gateway, unless the gateway lists itself.
+        has_tls: Whether the gateway serves TLS.
     """
     configure_logging()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # The soft limit is often 1,024.
@@ -56,14 +66,17 @@ def run(name: str, create: Callable[[], Gateway], ready_path: Path | None = None
         signal.signal(number, lambda *_: None)
     gateway = create()
     address = gateway.start()
-    try:
+    with ExitStack() as running:
+        running.callback(gateway.stop)
+        if upstream is not None and upstream.token is not None:
+            announcer = Announcer(name, upstream, address, has_tls)
+            announcer.start()
+            running.callback(announcer.stop)
         _LOG.info("serving", gateway=name, listen=address)
         if ready_path is not None:
             ready_path.write_text(f"{os.getpid()}\n")
         os.read(readable, 1)
         _LOG.info("stopping", gateway=name)
-    finally:
-        gateway.stop()
 
 
 def start_fork_server() -> None:
@@ -98,17 +111,3 @@ def private_memory_bytes(pid: int | None) -> int:
     except (OSError, ValueError):
         return 0
     return (int(resident) - int(shared)) * mmap.PAGESIZE
-
-
-def configure_logging() -> None:
-    """Makes the process log JSON lines to standard error."""
-    structlog.configure(
-        processors=[
-            RefusalLineLimit(),
-            structlog.processors.add_log_level,
-            structlog.processors.TimeStamper(fmt="iso", utc=True),
-            structlog.processors.format_exc_info,
-            structlog.processors.JSONRenderer(),
-        ],
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
-    )

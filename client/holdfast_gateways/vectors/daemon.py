@@ -7,7 +7,6 @@ import hashlib
 import json
 import os
 import time
-from collections import OrderedDict
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,6 +25,7 @@ from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.runtime.refusals import Refusal, RefusalReporter
 from holdfast_gateways.runtime.tenant_workers import Caller, TenantWorkers, has_lost_worker
 from holdfast_gateways.vectors.operations import OPERATIONS, handle
+from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.runtime.request_metrics import OK
 from holdfast_kvstore.text import shortened
 
@@ -91,7 +91,7 @@ class VectorGateway:
         self._slots = QueuedCallSlots(config.calls_max, _ADMISSION_S)
         self._body_slots = QueuedCallSlots(config.calls_max, _ADMISSION_S)
         self._bodies = Budget(min(_BODIES_BYTES, max(memory_bytes // 16, 3 * _BODY_BYTES_MAX)))
-        self._proven: OrderedDict[tuple[str, str], None] = OrderedDict()
+        self._proven: LruCache[tuple[str, str], None] = LruCache(_PROVEN_MAX)
         """The key ids and addresses that have lately sent a valid signature."""
         self.metrics = GatewayMetrics("vectors", config.metrics)
         self._refusals = RefusalReporter(upstream)
@@ -163,9 +163,7 @@ class VectorGateway:
         finally:
             self._body_slots.give_back(owner)
         request.tenant = key.tenant
-        self._proven[sender] = self._proven.pop(sender, None)
-        if len(self._proven) > _PROVEN_MAX:
-            self._proven.popitem(last=False)
+        self._proven.put(sender, None)
         if exchange.method != "POST" or request.operation not in OPERATIONS:
             raise errors.InvalidArgument(f"Holdfast supports only {', '.join(OPERATIONS)}")
         await self._slots.take(key.tenant)
@@ -224,4 +222,10 @@ def serve(config: GatewayConfig, ready_path: Path | None = None, memory_bytes: i
     memory_bytes = memory_bytes or max(WORKER_MEMORY_BYTES, 4 * cache_bytes)
     for name, value in (_LANCE_SETTINGS | {_CACHE_VARIABLE: memory_bytes // 4 >> 20}).items():
         os.environ.setdefault(name, str(value))
-    process.run("vectors", lambda: VectorGateway(config, memory_bytes), ready_path)
+    process.run(
+        "vectors",
+        lambda: VectorGateway(config, memory_bytes),
+        ready_path,
+        config.upstream,
+        config.listener.has_tls,
+    )

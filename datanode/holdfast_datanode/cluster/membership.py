@@ -22,8 +22,9 @@ from holdfast_datanode.identity import DataDirectory, Identity
 from holdfast_kvstore.errors import HoldfastError, Internal, NotFound, Unavailable, WrongCluster
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.runtime.randomness import RANDOM
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.security.tickets import TICKET_VERSION_MAX
+from holdfast_kvstore.version import VERSION
 from holdfast_proto import meta_pb2
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 
@@ -36,7 +37,7 @@ _BEHIND_S_MAX = 1.0
 """How long the watch may lag behind the epoch that heartbeats name before it is opened anew."""
 _SILENT_INTERVALS = 2
 """Heartbeats that fail to come until others may have done without this node."""
-_RETRY_S_MIN, _RETRY_S_MAX = 0.05, 1.0
+_BACKOFF = Backoff(0.05, 1.0, jitter=0.5)
 _REPORT_AGAIN_S = 0.25
 _FATAL = (WrongCluster, NotFound)
 """Another cluster answers, or an operator removed this node."""
@@ -325,6 +326,7 @@ class Membership:
         load: dict[str, Any] = {name: int(stats.get(name, 0)) for name in _LOAD_FIELDS}
         load["epoch"] = self._epoch_told
         load["ticket_version"] = TICKET_VERSION_MAX
+        load["version"] = VERSION
         omits_usage = self._usage_skips > 0
         if omits_usage:
             self._usage_skips -= 1
@@ -392,7 +394,7 @@ class Membership:
     # ------------------------------------------------------------------- watch
 
     def _follow(self, view: View) -> None:
-        retry_s = _RETRY_S_MIN
+        pauses = _BACKOFF.pauses()
         while not self._stopping.is_set():
             try:
                 with closing(self._watch(view)) as stream:
@@ -401,15 +403,14 @@ class Membership:
                         self._accepts_deltas = False
                         view.apply(news)
                         self._accepts_deltas = True
-                        retry_s = _RETRY_S_MIN
+                        pauses = _BACKOFF.pauses()
             except HoldfastError as error:
                 _log.warning(
                     "the cluster map watch failed; reconnecting",
                     member=self._watched_member,
                     error=error.message,
                 )
-                self._stopping.wait(retry_s * RANDOM.uniform(0.5, 1.0))
-                retry_s = min(2 * retry_s, _RETRY_S_MAX)
+                self._stopping.wait(next(pauses))
 
     def _watch(self, view: View) -> Generator[meta_pb2.NodeView, None, None]:
         assert self._identity is not None

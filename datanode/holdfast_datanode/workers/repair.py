@@ -19,6 +19,7 @@ from holdfast_datanode.config import WorkersConfig
 from holdfast_datanode.workers.budget import Budget
 from holdfast_datanode.workers.worker import Worker
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_native import DurableSurvey, Node
 
 _log = structlog.get_logger(__name__)
@@ -34,7 +35,7 @@ _RETURN_S = 3.0
 """From a lapse of the lease to its survey: clients use this node again by then."""
 _TOMBSTONES_S = 10.0
 """Between surveys while tombstones take more than half of their room."""
-_RETRY_S_MIN, _RETRY_S_MAX = 1.0, 30.0
+_BACKOFF = Backoff(1.0, 30.0)
 """Pause after a survey that left groups incomplete; it doubles."""
 _REST_SHARE = 9
 """Rest after a survey, in times of its length: maps may change all the time while groups move."""
@@ -101,7 +102,7 @@ class RepairWorker(Worker):
         self._round: _Round | None = None
         self._due_s = self._full_due_s = math.inf
         self._rested_s = 0.0
-        self._retry_s = _RETRY_S_MIN
+        self._pauses = _BACKOFF.pauses()
         self._lapses = 0
         self._progress = dict.fromkeys(
             (
@@ -147,7 +148,7 @@ class RepairWorker(Worker):
                 self._complete = np.zeros(map_.group_count, dtype=np.int64)
                 self._suspect, self._incomplete = self._owned.copy(), self._owned.copy()
                 self._round = None
-            self._retry_s = _RETRY_S_MIN
+            self._pauses = _BACKOFF.pauses()
             self._full_due_s = min(self._full_due_s, now_s + _SETTLE_S)
         if self._trust.lapses != self._lapses:
             self._lapses = self._trust.lapses
@@ -230,8 +231,7 @@ class RepairWorker(Worker):
         if round_.rebuilt:
             _log.info("durable chunks rebuilt", chunks=round_.rebuilt)
         if self._incomplete.any():
-            self._due_s = min(self._due_s, now_s + self._retry_s)
-            self._retry_s = min(2 * self._retry_s, _RETRY_S_MAX)
+            self._due_s = min(self._due_s, now_s + next(self._pauses))
         else:
-            self._retry_s = _RETRY_S_MIN
+            self._pauses = _BACKOFF.pauses()
             self._progress["chunks_missing"] = 0

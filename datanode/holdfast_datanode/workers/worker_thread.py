@@ -9,9 +9,10 @@ from enum import StrEnum
 import structlog
 
 from holdfast_datanode.workers.worker import Worker
+from holdfast_kvstore.runtime.backoff import Backoff
 
 _log = structlog.get_logger(__name__)
-_RETRY_S_MIN, _RETRY_S_MAX = 0.2, 30.0
+_BACKOFF = Backoff(0.2, 30.0)
 
 
 class WorkerState(StrEnum):
@@ -111,8 +112,7 @@ class WorkerThread:
             self._last_error = f"{type(error).__name__}: {error}"
             self._state = WorkerState.FAILING
             _log.warning("worker failed", worker=self._worker.name, error=self._last_error)
-            doubled = _RETRY_S_MIN * 2.0 ** min(self._failed_in_a_row - 1, 16)
-            return min(doubled, _RETRY_S_MAX)
+            return _BACKOFF.pause_s(self._failed_in_a_row - 1)
         self._steps += 1
         self._failed_in_a_row = 0
         return rest_s

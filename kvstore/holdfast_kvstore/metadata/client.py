@@ -35,7 +35,7 @@ from holdfast_kvstore.metadata.connection import NEEDS_TLS, OnlyGrpcError
 from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.metadata.pool import Pool
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.runtime.randomness import RANDOM
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.runtime.waiting import Signal, current_loop, in_thread, monotonic
 from holdfast_kvstore.security.tls_files import is_unknown_issuer
 
@@ -43,7 +43,7 @@ ATTEMPT_S = 2.0
 """The time limit of a call's first attempts at a member."""
 RETRIED = (Unavailable, DeadlineExceeded, OutcomeUnknown)
 """The errors after which a call is sent again."""
-_PAUSE_S_MIN, _PAUSE_S_MAX = 0.02, 0.5
+_BACKOFF = Backoff(0.02, 0.5, jitter=0.5)
 _CLIENT_ID_BYTES = 16
 _GRPC_S = 30.0
 """For how long a member that lacks the framed protocol is not asked for it again."""
@@ -125,7 +125,7 @@ class MetadataClient:
         """
         wait_s = request.wait_ms / 1000 if method.is_read else 0.0
         wait_end_s = monotonic() + wait_s
-        end_s, pause_s, redirected = wait_end_s + deadline_s, _PAUSE_S_MIN, False
+        end_s, retries, redirected = wait_end_s + deadline_s, 0, False
         last: HoldfastError | None = None
         timeouts: dict[str, int] = {}
         untrusted: set[str] = set()
@@ -156,10 +156,10 @@ class MetadataClient:
             # Never twice in a row without a pause, because two members may name each other.
             redirected = self.turn_from(address, failure) and not redirected
             if not redirected:
-                resume_s = min(monotonic() + pause_s * RANDOM.uniform(0.5, 1.0), end_s)
+                resume_s = min(monotonic() + _BACKOFF.pause_s(retries), end_s)
                 self.reconnect(address, failure, resume_s - monotonic())
                 self._pause(resume_s - monotonic())
-                pause_s = min(pause_s * 2, _PAUSE_S_MAX)
+                retries += 1
         raise self._gave_up(method, deadline_s, last) from last
 
     def stream(self, method: Method[Reply], request: Message, life_s: float) -> Watch[Reply]:

@@ -16,7 +16,7 @@ _GROUPS = {
     "holdfast_kvstore.settings": "addresses config_aliases config_faults config_file "
     "config_section config_size port_choice units",
     "holdfast_kvstore.runtime": "memory_room metrics metrics_server randomness reconnect "
-    "refusal_lines request_metrics",
+    "request_metrics",
     "holdfast_kvstore.sql": "flight sql_values",
     "holdfast_cli.commands.running": "up local env init daemons completion",
     "holdfast_cli.commands.cluster": "status top doctor scan validate node drain member backup "
@@ -37,9 +37,13 @@ _GROUPS = {
 MOVED = {
     "holdfast.cli": "holdfast_cli",
     "holdfast.gateways": "holdfast_gateways",
+    "holdfast_kvstore.refusal_lines": "holdfast_kvstore.runtime.logs",
+    "holdfast_datanode.log": "holdfast_kvstore.runtime.logs",
+    "holdfast_metanode.logs": "holdfast_kvstore.runtime.logs",
     "holdfast_gateways._server": "holdfast_gateways.runtime",
     "holdfast_gateways.runtime.tables": "holdfast_gateways.tables",
     "holdfast_gateways.runtime.maintainer": "holdfast_gateways.tables.maintainer",
+    "holdfast_gateways.sql.announcer": "holdfast_gateways.runtime.announcer",
 } | {
     f"{group.rpartition('.')[0]}.{name}": f"{group}.{name}"
     for group, names in _GROUPS.items()

@@ -12,6 +12,8 @@ import structlog
 
 from holdfast_kvstore.errors import Unavailable
 from holdfast_kvstore.metadata import frames
+from holdfast_kvstore.runtime.backoff import Backoff
+from holdfast_kvstore.version import VERSION
 from holdfast_metanode.raft.channels import Channels
 from holdfast_metanode.raft.peer_addresses import PeerAddresses
 from holdfast_metanode.raft.requests import Item, Unreachable
@@ -28,7 +30,7 @@ _BATCH_MESSAGES_MAX = 512
 _BATCH_BYTES_MAX = 8 << 20
 _UNSENT_BYTES_MAX = 1 << 20
 _ADDRESS_CHECK_S = 0.25
-_BACKOFF_S = (0.05, 0.1, 0.2, 0.5)
+_BACKOFF = Backoff(0.05, 0.5)
 _STEADY_S = 2.0
 """A stream that lasted this long begins again with the shortest pause."""
 _SECOND_PLACE_S = 10.0
@@ -93,7 +95,10 @@ class PeerNetwork:
         """Messages with their envelope."""
         self._known_id = self._known_id or self._cluster_id()  # it never changes once it is set
         return meta.RaftBatch(
-            **{"from": self._member_id}, cluster_id=self._known_id, messages=messages
+            **{"from": self._member_id},
+            cluster_id=self._known_id,
+            messages=messages,
+            version=VERSION,
         )
 
     def addresses_of(self, member_id: int) -> tuple[str, ...]:
@@ -154,7 +159,7 @@ class _Peer:
             self._network.unreachable(self._member_id)
             if loop.time() - began >= _STEADY_S:
                 failures = 0
-            await asyncio.sleep(_BACKOFF_S[min(failures, len(_BACKOFF_S) - 1)])
+            await asyncio.sleep(_BACKOFF.pause_s(failures))
             failures += 1
 
     async def _connect(self, failures: int) -> None:

@@ -18,6 +18,7 @@ from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.sites.home import Home
 from holdfast.errors import Busy, Corrupt, HoldfastError, QuotaExceeded, StorageFull, Unavailable
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.runtime.waiting import interruptible, monotonic, sleep
 from holdfast_proto import sites_pb2
 
@@ -27,7 +28,7 @@ _CALLS_IN_FLIGHT = 4
 _LARGE_BYTES = 1 << 20
 _CALL_S_MIN = 10.0
 """The calls in flight share the bandwidth, so each needs more time than a single small one."""
-_PAUSE_S_MIN, _PAUSE_S_MAX = 0.01, 0.5
+_BACKOFF = Backoff(0.01, 0.5)
 _DEFINITE_S = 1.5
 """How long a miss or refusal is retried: a new map or ticket may be on its way."""
 _DONE = bytes([Status.HIT, Status.STORED, Status.PRESENT])
@@ -127,7 +128,7 @@ class Transfer:
 
     def _finish_oldest(self) -> None:
         call = self._calls[0]
-        progressed_at_s, pause_s = monotonic(), _PAUSE_S_MIN
+        progressed_at_s, pauses = monotonic(), _BACKOFF.pauses()
         while True:
             raw, home = call.statuses(), self._lease.home
             if home is not None and not home.location.is_local:
@@ -138,12 +139,11 @@ class Transfer:
             failed = [index for index, status in enumerate(raw) if status not in _DONE]
             statuses = {Status(raw[index]) for index in failed}
             if len(failed) < len(raw):
-                progressed_at_s, pause_s = monotonic(), _PAUSE_S_MIN
+                progressed_at_s, pauses = monotonic(), _BACKOFF.pauses()
             limit_s = self.definite_s if statuses <= _DEFINITE else self._stall_s
             if monotonic() - progressed_at_s > limit_s:
                 raise self._error(statuses, len(failed))
-            sleep(pause_s)
-            pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+            sleep(next(pauses))
             call.keys = [call.keys[index] for index in failed]
             call.indices = [call.indices[index] for index in failed]
             self._start(call)

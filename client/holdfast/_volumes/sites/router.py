@@ -18,6 +18,7 @@ from holdfast.errors import Expired, HoldfastError, Unavailable, Unsupported, Ve
 from holdfast_kvstore.cluster.sites import LEASE_MS
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.runtime.waiting import current_loop, sleep
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -40,20 +41,19 @@ _LOCATION_S = 1.0
 """A home that is lost cannot say that it has moved, so the local site is asked this often."""
 _CHANGE_WAIT_S = 3 * LEASE_MS / 1000
 """Longer than a change waits for a lease to end, or for the final round of a move."""
-_PAUSE_S_MIN, _PAUSE_S_MAX = 0.02, 0.25
+_BACKOFF = Backoff(0.02, 0.25, growth=1.5)
 
 
 class _Patience:
     def __init__(self, limit_s: float) -> None:
         self._end_s = monotonic() + limit_s
-        self._pause_s = _PAUSE_S_MIN
+        self._pauses = _BACKOFF.pauses()
 
     def pause(self, error: HoldfastError) -> None:
         """Raises Unavailable with the message of `error` when the time is up."""
         if monotonic() > self._end_s:
             raise Unavailable(error.message, reason=Reason.NOT_APPLIED) from None
-        sleep(self._pause_s)
-        self._pause_s = min(1.5 * self._pause_s, _PAUSE_S_MAX)
+        sleep(next(self._pauses))
 
 
 class Router:

@@ -7,9 +7,11 @@ from collections.abc import Callable
 from threading import Lock
 
 from holdfast.engines._core.counters import Counters
+from holdfast_kvstore.runtime.backoff import Backoff
 
 PAUSE_S_MIN = 0.5
 PAUSE_S_MAX = 15.0
+BACKOFF = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
 FAILURES_TO_OPEN = 3
 """Consecutive unanswered calls that open the breaker. One may only mean that one node is down."""
 
@@ -33,7 +35,7 @@ class CircuitBreaker:
         self._metadata_down = False
         self._trying = False
         self._failures = 0
-        self._pause_s = PAUSE_S_MIN
+        self._trials = 0
         self._retry_at = 0.0
         self._corruption_logged = False
 
@@ -49,7 +51,7 @@ class CircuitBreaker:
                 return True
             if self._clock() < self._retry_at:
                 return False
-            self._retry_at = self._clock() + self._pause_s
+            self._retry_at = self._clock() + BACKOFF.pause_s(self._trials)
             self._trying = True
             return True
 
@@ -59,7 +61,6 @@ class CircuitBreaker:
             ended, self._failing = self._failing, False
             self._trying = False
             self._failures = 0
-            self._pause_s = PAUSE_S_MIN
         if ended:
             self._log.warning("the cluster is reachable again: loading and saving resume")
 
@@ -98,8 +99,8 @@ class CircuitBreaker:
                 return  # it was under way when the outage began, and is no news of it
             began, self._failing = not self._failing, True
             self._trying = False
-            self._pause_s = PAUSE_S_MIN if began else min(self._pause_s * 2, PAUSE_S_MAX)
-            self._retry_at = self._clock() + self._pause_s
+            self._trials = 0 if began else self._trials + 1
+            self._retry_at = self._clock() + BACKOFF.pause_s(self._trials)
         if began:
             self._counters.add("outages")
             self._log.warning(

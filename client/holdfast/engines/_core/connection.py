@@ -11,7 +11,7 @@ from threading import Event, Lock, Thread
 
 import holdfast
 from holdfast import Cluster, Region, Space, Tls
-from holdfast.engines._core.circuit_breaker import PAUSE_S_MAX, PAUSE_S_MIN, CircuitBreaker
+from holdfast.engines._core.circuit_breaker import BACKOFF, CircuitBreaker
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.pending_call import reason_of
 from holdfast.engines._core.settings import EngineSettings
@@ -125,7 +125,7 @@ class Connection:
             self._thread.join()
 
     def _open_handles(self) -> None:
-        pause_s = PAUSE_S_MIN
+        pauses = BACKOFF.pauses()
         while not self._closing.is_set():
             self._wake.clear()
             if self._closing.is_set():
@@ -134,10 +134,9 @@ class Connection:
                 unopened = [handle for handle in self._handles if not handle.ready]
             failed = [handle for handle in unopened if not self._opened(handle)]
             if failed:
-                self._wake.wait(pause_s)  # a handle that is new is not kept waiting
-                pause_s = min(pause_s * 2, PAUSE_S_MAX)
+                self._wake.wait(next(pauses))  # a handle that is new is not kept waiting
             else:
-                pause_s = PAUSE_S_MIN
+                pauses = BACKOFF.pauses()
                 self._wake.wait()
 
     def _opened(self, handle: SpaceHandle) -> bool:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import hashlib
-from collections import OrderedDict
 from threading import Lock
 
 from holdfast.engines.lmcache.object_name import ObjectName, UnfitNameError
 from holdfast.engines.lmcache.spaces import FAMILIES_MAX
+from holdfast_kvstore.runtime.lru import LruCache
 
 _WORLD_SIZE_SHIFT = 24
 """LMCache packs the number of shards into the top byte of a name's rank."""
@@ -24,7 +24,7 @@ class ShardShapes:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._tags: OrderedDict[str, bytes] = OrderedDict()
+        self._tags: LruCache[str, bytes] = LruCache(FAMILIES_MAX)
         """By family."""
 
     def learn(self, model: str, rank: int, group: int, shapes: str, *, overwrite: bool) -> None:
@@ -34,11 +34,8 @@ class ShardShapes:
         family = f"{model}@{rank:08x}@{group:x}"
         tag = b"/" + hashlib.sha256(shapes.encode()).digest()[:_TAG_BYTES]
         with self._lock:
-            if overwrite or family not in self._tags:
-                self._tags[family] = tag
-            self._tags.move_to_end(family)
-            if len(self._tags) > FAMILIES_MAX:
-                self._tags.popitem(last=False)
+            if overwrite or self._tags.get(family) is None:
+                self._tags.put(family, tag)
 
     def tagged(self, name: ObjectName) -> ObjectName:
         """Returns the name with its family's digest.
@@ -47,8 +44,6 @@ class ShardShapes:
         """
         if name.rank >> _WORLD_SIZE_SHIFT <= 1:
             return name
-        with self._lock:
-            tag = self._tags.get(name.family)
-        if tag is None:
+        if (tag := self._tags.peek(name.family)) is None:
             raise UnfitNameError("unknown_shapes")
         return name.with_suffix(tag)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from threading import Lock, Thread
@@ -14,6 +13,7 @@ from holdfast.engines._identity.fingerprint import FieldValue, Fingerprint
 from holdfast.engines.lmcache.object_name import ObjectName
 from holdfast.engines.lmcache.object_size import ObjectSize
 from holdfast.errors import HoldfastError
+from holdfast_kvstore.runtime.lru import LruCache
 
 LISTING_AGE_S_MAX = 5.0
 """How old the list of spaces may be when a lookup has no other way to know sizes."""
@@ -53,7 +53,7 @@ class Spaces:
         self._changed = changed
         self._lock = Lock()
         self._shelves: dict[tuple[str, int], Shelf] = {}
-        self._families: OrderedDict[str, tuple[int, ...]] = OrderedDict()
+        self._families: LruCache[str, tuple[int, ...]] = LruCache(FAMILIES_MAX)
         self._listed: frozenset[str] = frozenset()
         self._listed_sizes: dict[str, frozenset[int]] = {}
         """Of models asked for since the list was read."""
@@ -69,19 +69,16 @@ class Spaces:
     def learn(self, name: ObjectName, object_bytes: int) -> None:
         """An object of this family has this size."""
         with self._lock:
-            known = self._families.get(name.family, ())
+            known = self._families.peek(name.family) or ()
             if not known or known[0] != object_bytes:
                 others = tuple(size for size in known if size != object_bytes)
                 known = (object_bytes, *others)[:_SIZES_OF_A_FAMILY_MAX]
-            self._families[name.family] = known
-            self._families.move_to_end(name.family)
-            if len(self._families) > FAMILIES_MAX:
-                self._families.popitem(last=False)
+            self._families.put(name.family, known)
 
     def may_hold(self, name: ObjectName) -> list[Shelf] | None:
         """Where an object of this name can lie. None: not known before `changed` is called."""
         with self._lock:
-            sizes = self._families.get(name.family)
+            sizes = self._families.peek(name.family)
             if sizes is None:
                 if self._must_list():
                     return None

@@ -15,7 +15,7 @@ from holdfast.errors import ConfigInvalid, NotFound
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson, Yes, duration, home_expanded
 from holdfast_cli.output.console import counted, print_json, say, table
-from holdfast_gateways.runtime.process import configure_logging
+from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.security.secret import load_api_key
 from holdfast_kvstore.text import printable
 
@@ -69,7 +69,7 @@ def run(
             signal.signal(number, stop)
         say(f"ready: running {', '.join(names)}")
 
-    configure_logging()
+    configure_logging(is_final=False)
     worker.run(on_ready)
 
 

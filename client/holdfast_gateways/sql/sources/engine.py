@@ -11,8 +11,8 @@ from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
 import holdfast_native
 from holdfast_gateways.sql import worker_directories
 from holdfast_gateways.sql.protocol import ATTEMPTS, QueryLimits
-from holdfast_gateways.sql.sources.cache import LruCache
 from holdfast_gateways.sql.sources.input_files import BUCKET, InputFiles
+from holdfast_kvstore.runtime.lru import LruCache
 
 _SETTINGS = {
     "execution.parquet.coerce_int96": "us",
@@ -37,7 +37,7 @@ class Engine:
 
     def __init__(self, limits: QueryLimits) -> None:
         self.limits, self.can_spill = limits, limits.spill_bytes > 0
-        self.chunks: LruCache[bytes] = LruCache(0)
+        self.chunks: LruCache[object, bytes] = LruCache(0)
         try:
             root = worker_directories.root_on_disk(limits.spill_directory)
             directory = worker_directories.claim(root)
@@ -55,7 +55,7 @@ class Engine:
 
     def begin(self, attempt: int) -> None:
         """Prepares for a call. One that has run out of memory before gets only a small cache."""
-        self.chunks.bytes_max = int(self.limits.memory_bytes * ATTEMPTS[attempt].cache_part)
+        self.chunks.capacity = int(self.limits.memory_bytes * ATTEMPTS[attempt].cache_part)
 
     def session(self, config: SessionConfig | None = None, attempt: int = 0) -> SessionContext:
         """Returns a session that is fast, or for a later attempt one that spills."""

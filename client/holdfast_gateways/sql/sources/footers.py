@@ -10,8 +10,8 @@ import pyarrow.parquet as pq
 
 import holdfast_native
 from holdfast.errors import InvalidArgument
-from holdfast_gateways.sql.sources.cache import LruCache
 from holdfast_gateways.sql.sources.open_file import OpenFile
+from holdfast_kvstore.runtime.lru import LruCache
 
 _MAGIC = b"PAR1"
 _END_BYTES = 8
@@ -37,8 +37,8 @@ def _with_end(content: bytes) -> bytes:
     return content + len(content).to_bytes(4, "little") + _MAGIC
 
 
-_footers: LruCache[Footer] = LruCache(_CACHE_BYTES_MAX)
-_sound_ends: LruCache[bytes] = LruCache(_CACHE_BYTES_MAX)
+_footers: LruCache[object, Footer] = LruCache(_CACHE_BYTES_MAX)
+_sound_ends: LruCache[object, bytes] = LruCache(_CACHE_BYTES_MAX)
 
 
 def footer_of(file: OpenFile) -> Footer:

@@ -6,13 +6,12 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from holdfast_gateways.sql.sources.cache import LruCache
 from holdfast_gateways.sql.sources.open_file import OpenFile
+from holdfast_kvstore.runtime.lru import LruCache
 
 T = TypeVar("T")
 _REMEMBERED_MAX = 4096
-_inferred: LruCache[tuple[Any]] = LruCache(_REMEMBERED_MAX)
-"""Each entry counts as one."""
+_inferred: LruCache[bytes, tuple[Any]] = LruCache(_REMEMBERED_MAX)
 
 
 def once_for(files: Sequence[OpenFile], how: object, infer: Callable[[], T]) -> T:
@@ -20,7 +19,7 @@ def once_for(files: Sequence[OpenFile], how: object, infer: Callable[[], T]) -> 
     versions = [file.version for file in files]
     key = hashlib.sha256(repr((how, versions)).encode()).digest()
     if (found := _inferred.get(key)) is None:
-        _inferred.put(key, found := (infer(),), 1)
+        _inferred.put(key, found := (infer(),))
     result: T = found[0]
     return result
 

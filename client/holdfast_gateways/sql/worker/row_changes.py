@@ -25,9 +25,10 @@ from holdfast_gateways.sql.syntax.statements import FILE, ROW, Statement
 from holdfast_gateways.sql.worker.commits import commit
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.writing import FileWriter
-from holdfast_kvstore.runtime.randomness import RANDOM
+from holdfast_kvstore.runtime.backoff import Backoff
 
 _ATTEMPTS_MAX = 10
+_BACKOFF = Backoff(0.05, 1.6, jitter=1.0)
 
 
 def change_rows(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]) -> int:
@@ -49,7 +50,7 @@ def change_rows(scope: Scope, name: Name, statement: Statement, values: Sequence
         if not count or commit(transaction, files, target.marked_files()):
             return count
         writer.discard()
-        time.sleep(RANDOM.uniform(0, 0.05 * 2 ** min(attempt, 5)))
+        time.sleep(_BACKOFF.pause_s(attempt))
     raise ConditionFailed("other writers kept changing the table, and nothing was stored")
 
 

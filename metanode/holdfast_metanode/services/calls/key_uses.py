@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from itertools import islice
 from typing import Any
 
@@ -11,6 +10,7 @@ import grpc.aio
 import structlog
 
 from holdfast_kvstore.errors import HoldfastError, NotLeader
+from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_metanode.audit.call import AuditCall
 from holdfast_metanode.audit.rules import not_audited
 from holdfast_metanode.clock import Clock
@@ -37,24 +37,23 @@ class KeyUses:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._noted_ms: OrderedDict[str, int] = OrderedDict()
-        """Monotonic times, the oldest first."""
+        self._noted_ms: LruCache[str, int] = LruCache(_KEYS_MAX)
+        """Monotonic times."""
         self._waiting: dict[str, int] = {}
 
     def note(self, call: AuditCall, method: str, body: bytes) -> None:
         """Notes the access key of a call that has ended, if it had one."""
         if not call.actor.startswith("key:"):
             return
-        key_id, now_ms, noted = call.key, self._clock.monotonic_ms(), self._noted_ms
-        if key_id in noted and now_ms - noted[key_id] < _RESOLUTION_MS:
+        key_id, now_ms = call.key, self._clock.monotonic_ms()
+        noted_ms = self._noted_ms.peek(key_id)
+        if noted_ms is not None and now_ms - noted_ms < _RESOLUTION_MS:
             return
         if call.is_from_gateway and _renews(method, body):
             return
         if key_id in self._waiting or len(self._waiting) < _KEYS_MAX:
-            self._waiting[key_id], noted[key_id] = self._clock.unix_ms(), now_ms
-            noted.move_to_end(key_id)
-            if len(noted) > _KEYS_MAX:
-                noted.popitem(last=False)
+            self._waiting[key_id] = self._clock.unix_ms()
+            self._noted_ms.put(key_id, now_ms)
 
     async def run(self, member: MemberContext, channels: Channels) -> None:
         """Stores what was noted, until it is cancelled."""

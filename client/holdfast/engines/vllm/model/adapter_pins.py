@@ -8,9 +8,10 @@ after a load, and the files may have been overwritten by then.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Any
+
+from holdfast_kvstore.runtime.lru import LruCache
 
 _ADAPTERS_MAX = 16_384
 
@@ -21,7 +22,7 @@ class AdapterPins:
     def __init__(self, manager: Any) -> None:
         """manager: the worker's. Its reads must pass through `pinned` and `was_read`."""
         self._manager = manager
-        self._paths: OrderedDict[int, str | None] = OrderedDict()
+        self._paths: LruCache[int, str | None] = LruCache(_ADAPTERS_MAX)
         self._models: dict[int, Any] = {}
         self._requests: dict[str, int] = {}
 
@@ -49,10 +50,7 @@ class AdapterPins:
 
     def was_read(self, lora: Any, model: Any, *, from_files: bool) -> None:
         """vLLM has read `model` for `lora`."""
-        self._paths.pop(lora.lora_int_id, None)
-        self._paths[lora.lora_int_id] = lora.lora_path if from_files else None
-        if len(self._paths) > _ADAPTERS_MAX:
-            self._paths.popitem(last=False)
+        self._paths.put(lora.lora_int_id, lora.lora_path if from_files else None)
         if lora.lora_int_id in self._models:
             self._models[lora.lora_int_id] = model
 
@@ -66,4 +64,4 @@ class AdapterPins:
 
     def is_from_path(self, lora: Any) -> bool:
         """Whether the adapter with the number of `lora` was read from the path of `lora`."""
-        return bool(self._paths.get(lora.lora_int_id) == lora.lora_path)
+        return bool(self._paths.peek(lora.lora_int_id) == lora.lora_path)

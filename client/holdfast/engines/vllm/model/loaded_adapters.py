@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,6 +10,7 @@ from holdfast.engines._identity.checkpoint import checkpoint_digest
 from holdfast.engines._identity.file_watch import Stamp, stamp_of
 from holdfast.engines.vllm.step import Adapter
 from holdfast.errors import HoldfastError
+from holdfast_kvstore.runtime.lru import LruCache
 
 _PATHS_MAX = 16_384
 
@@ -20,7 +20,7 @@ class LoadedAdapters:
     knows an adapter by name and path, and mixes the blocks of both."""
 
     def __init__(self) -> None:
-        self._known: OrderedDict[str, tuple[bytes | None, Stamp | None]] = OrderedDict()
+        self._known: LruCache[str, tuple[bytes | None, Stamp | None]] = LruCache(_PATHS_MAX)
 
     @contextmanager
     def loading(self, path: str) -> Iterator[None]:
@@ -28,7 +28,7 @@ class LoadedAdapters:
         place = Path(path)
         before = stamp_of(place)
         yield
-        digest, stamp = self._known.get(path, (None, None))
+        digest, stamp = self._known.peek(path) or (None, None)
         if stamp is None or stamp != before:
             try:
                 digest = bytes.fromhex(checkpoint_digest(place))
@@ -41,13 +41,10 @@ class LoadedAdapters:
         that was never read must have this digest once it is."""
         if adapter is None:
             return True
-        if adapter.path not in self._known:
+        if (known := self._known.get(adapter.path)) is None:
             self._note(adapter.path, adapter.digest, None)
-        self._known.move_to_end(adapter.path)
-        return self._known[adapter.path][0] == adapter.digest
+        return known is None or known[0] == adapter.digest
 
     def _note(self, path: str, digest: bytes | None, stamp: Stamp | None) -> None:
-        former, _ = self._known.pop(path, (digest, None))
-        self._known[path] = (digest if digest == former else None, stamp)
-        while len(self._known) > _PATHS_MAX:
-            self._known.popitem(last=False)
+        former, _ = self._known.peek(path) or (digest, None)
+        self._known.put(path, (digest if digest == former else None, stamp))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
@@ -11,6 +10,7 @@ from typing import NamedTuple
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._identity.checkpoint import checkpoint_digest
 from holdfast.errors import HoldfastError
+from holdfast_kvstore.runtime.lru import LruCache
 
 _REQUESTS_MAX = 4_096
 _PATHS_MAX = 4_096
@@ -35,19 +35,19 @@ class Adapters:
         self._counters = counters
         self._log = log
         self._pool: ThreadPoolExecutor | None = None
-        self._asked: OrderedDict[str, Future[bytes | None]] = OrderedDict()
-        self._seen: OrderedDict[str, _Seen] = OrderedDict()
+        self._asked: LruCache[str, Future[bytes | None]] = LruCache(_REQUESTS_MAX)
+        self._seen: LruCache[str, _Seen] = LruCache(_PATHS_MAX)
 
     def salt(self, path: str, request: str) -> Future[bytes | None]:
         """The digest of the adapter in `path` as it was when `request` first asked for it. None if
         the files cannot be read or have changed since they were first seen."""
-        asked = self._asked.get(request)
+        asked = self._asked.peek(request)
         if asked is None:
             if self._pool is None:
                 self._pool = ThreadPoolExecutor(1, thread_name_prefix="holdfast-adapters")
-            asked = self._asked[request] = self._pool.submit(self._digest, path)
-            while len(self._asked) > _REQUESTS_MAX:
-                self._asked.popitem(last=False)[1].cancel()
+            asked = self._pool.submit(self._digest, path)
+            for _, forgotten in self._asked.put(request, asked):
+                forgotten.cancel()
         return asked
 
     def distrust(self, path: str) -> None:
@@ -58,7 +58,7 @@ class Adapters:
     def _distrust(self, path: str) -> None:
         seen = self._seen.get(path)
         if seen is not None and seen.digest is not None:
-            self._seen[path] = _Seen(seen.stamp, None)
+            self._seen.put(path, _Seen(seen.stamp, None))
             self._warn_changed(path)
 
     def _warn_changed(self, path: str) -> None:
@@ -70,7 +70,7 @@ class Adapters:
 
     def forget(self, request: str) -> None:
         """`request` has ended."""
-        asked = self._asked.pop(request, None)
+        asked = self._asked.pop(request)
         if asked is not None:
             asked.cancel()
 
@@ -84,7 +84,6 @@ class Adapters:
         seen = self._seen.get(path)
         try:
             if seen is not None and (seen.digest is None or seen.stamp == _stamp(place)):
-                self._seen.move_to_end(path)
                 return seen.digest
             stamp = _stamp(place)
             digest = bytes.fromhex(checkpoint_digest(place))
@@ -95,11 +94,8 @@ class Adapters:
             return None
         if changed:
             self._warn_changed(path)
-        self._seen[path] = _Seen(stamp, None if changed else digest)
-        self._seen.move_to_end(path)
-        while len(self._seen) > _PATHS_MAX:
-            self._seen.popitem(last=False)
-        return self._seen[path].digest
+        self._seen.put(path, seen := _Seen(stamp, None if changed else digest))
+        return seen.digest
 
 
 def _stamp(path: Path) -> Stamp:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
+
+from holdfast_kvstore.runtime.lru import LruCache
 
 Key = tuple[int, bytes]
 """A block: its KV group and its key."""
@@ -13,33 +14,29 @@ class KnownKeys:
     """A bounded set whose members are forgotten after a time; the oldest make room."""
 
     def __init__(self, keys_max: int, seconds: float, clock: Callable[[], float]) -> None:
-        self._keys_max = keys_max
         self._seconds = seconds
         self._clock = clock
-        self._until: OrderedDict[Key, float] = OrderedDict()
+        self._until: LruCache[Key, float] = LruCache(keys_max)
 
     def add(self, key: Key) -> None:
         """Remembers `key` from now on."""
-        self._until[key] = self._clock() + self._seconds
-        self._until.move_to_end(key)
-        while len(self._until) > self._keys_max:
-            self._until.popitem(last=False)
+        self._until.put(key, self._clock() + self._seconds)
 
     def discard(self, key: Key) -> None:
         """Forgets `key`."""
-        self._until.pop(key, None)
+        self._until.pop(key)
 
     def clear(self) -> None:
         """Forgets all."""
         self._until.clear()
 
     def __contains__(self, key: Key) -> bool:
-        until = self._until.get(key)
+        until = self._until.peek(key)
         if until is None:
             return False
         if until > self._clock():
             return True
-        del self._until[key]
+        self._until.pop(key)
         return False
 
     def __len__(self) -> int:

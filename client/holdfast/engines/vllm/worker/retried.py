@@ -10,8 +10,9 @@ import numpy as np
 from holdfast.engines._core.pending_call import Outcome
 from holdfast.engines.vllm.step import Blocks
 from holdfast.engines.vllm.worker.kv_memory import Moving
+from holdfast_kvstore.runtime.backoff import Backoff
 
-_FIRST_PAUSE_S = 0.002
+_BACKOFF = Backoff(0.002, 1.0)
 _TRIES_MAX = 10
 """The pause doubles, so the pauses before the last try add up to about a second."""
 
@@ -43,7 +44,7 @@ class Retried:
         if not is_busy or self._tries == _TRIES_MAX or now >= self._until:
             return True
         if self._next_try_at is None:
-            self._next_try_at = now + _FIRST_PAUSE_S * 2 ** (self._tries - 1)
+            self._next_try_at = now + _BACKOFF.pause_s(self._tries - 1)
         if now >= self._next_try_at:
             self._stored += outcome.prefix
             self._tries, self._next_try_at = self._tries + 1, None

@@ -1,7 +1,8 @@
-"""Bounds the log lines about refused calls, which anyone who reaches a port can cause."""
+"""The log of a daemon: one JSON object a line, on standard error."""
 
 from __future__ import annotations
 
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -13,8 +14,35 @@ BURST_LINES = 1000
 _LINES_PER_S = 10
 
 
+def configure_logging(level: str = "info", *, is_final: bool = True, **fields: object) -> None:
+    """Sets up structlog for this process.
+
+    Args:
+        level: debug, info, warning or error.
+        is_final: Whether the process will not configure its log again. Loggers are then faster.
+        fields: Added to every line that does not have them.
+    """
+    structlog.configure(
+        processors=[
+            RefusalLineLimit(),
+            structlog.contextvars.merge_contextvars,
+            structlog.processors.add_log_level,
+            structlog.processors.TimeStamper(fmt="iso", utc=True),
+            structlog.processors.format_exc_info,
+            lambda logger, method, event: {**fields, **event},
+            structlog.processors.JSONRenderer(),
+        ],
+        wrapper_class=structlog.make_filtering_bound_logger(level),
+        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+        cache_logger_on_first_use=is_final,
+    )
+
+
 class RefusalLineLimit:
-    """A structlog processor. The first line after a gap has the gap's size in `omitted`."""
+    """Bounds the lines about refused calls, which anyone who reaches a port can cause.
+
+    It is a structlog processor. The first line after a gap has the gap's size in `omitted`.
+    """
 
     def __init__(self, monotonic_s: Callable[[], float] = time.monotonic) -> None:
         self._monotonic_s = monotonic_s
