@@ -253,7 +253,8 @@ build/proto.stamp: build/venv.stamp $(proto_sources) proto/generate.py
 	@$(PYTHON) proto/generate.py >/dev/null
 	@touch $@
 
-build/install.stamp: build/venv.stamp build/native.stamp build/proto.stamp pyproject.toml
+build/install.stamp: build/venv.stamp build/native.stamp build/proto.stamp pyproject.toml \
+		kvstore/holdfast_kvstore/version.py
 	@$(with_native) $(PIP) install --no-deps --no-build-isolation -e .
 	@touch $@
 

@@ -344,7 +344,7 @@ class Cluster(SqlClient, VectorIndexes):
         return session.metadata.call(TENANT_ACTIVITY, request, session.timeouts.metadata_s)
 
     def gateways(self, protocol: str) -> list[GatewayInfo]:
-        """Returns the running gateways of a protocol. Only "kafka" and "sql" are listed.
+        """Returns the running gateways of a protocol, such as "sql", that have a gateway token.
 
         For about a second after the metadata leader has changed, some may be missing.
         """

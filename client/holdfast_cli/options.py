@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import Annotated, TypeVar
 
@@ -12,6 +11,7 @@ import typer
 from holdfast_cli.global_options import CONNECTION_PANEL
 from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_kvstore.settings.units import parse_duration, parse_size, parse_whole_duration
+from holdfast_kvstore.version import VERSION
 
 _Number = TypeVar("_Number", int, float)
 
@@ -76,13 +76,9 @@ def home_expanded(path: Path | None) -> Path | None:
 
 
 def _show_version(wanted: bool) -> None:
-    if not wanted:
-        return
-    try:
-        typer.echo(f"holdfast {version('holdfast')}")
-    except PackageNotFoundError:
-        typer.echo("holdfast (not installed as a package)")
-    raise typer.Exit
+    if wanted:
+        typer.echo(f"holdfast {VERSION}")
+        raise typer.Exit
 
 
 def _option(help_text: str, names: list[str], variables: list[str]) -> object:

@@ -17,6 +17,7 @@ import yaml
 
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_datanode.config import load_config as load_datanode_config
+from holdfast_kvstore.version import VERSION
 from holdfast_metanode.config import load_config as load_metanode_config
 from ops.programs import find
 from tests.client.command_runner import run_with
@@ -122,9 +123,8 @@ def test_the_image_is_built_from_all_sources_and_has_one_version_everywhere():
     sources = project["tool"]["hatch"]["build"]["targets"]["sdist"]["only-include"]
     included = re.findall(r"^!(.*)", (ROOT / ".dockerignore").read_text(), re.MULTILINE)
     assert set(included) == {*sources, "pyproject.toml", "requirements.lock", "ops/systemd"}
-    version = project["project"]["version"]
-    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version
-    assert {service["image"] for service in compose_services().values()} == {f"holdfast:{version}"}
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == VERSION
+    assert {service["image"] for service in compose_services().values()} == {f"holdfast:{VERSION}"}
     cargo = tomllib.loads((ROOT / "native/Cargo.toml").read_text())
     assert f"FROM rust:{cargo['workspace']['package']['rust-version']}-" in CONTAINERFILE
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from holdfast_kvstore.version import VERSION
 from tests.repository.source_files import ROOT, repository_files
 
 PACKAGE_FOLDERS = ("proto", "kvstore", "datanode", "metanode", "client")
@@ -67,7 +68,7 @@ def test_the_wheel_holds_the_native_module_and_names_its_platform(
 
 def test_the_wheel_requires_no_package_of_ours(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
-        metadata = message_from_bytes(archive.read("holdfast-0.1.0.dist-info/METADATA"))
+        metadata = message_from_bytes(archive.read(f"holdfast-{VERSION}.dist-info/METADATA"))
     required = metadata.get_all("Requires-Dist", [])
     assert required and not [line for line in required if line.startswith("holdfast")]
 
@@ -89,7 +90,7 @@ def test_the_wheel_holds_the_generated_contracts_and_the_command(wheel_names: se
         "holdfast_proto/meta_pb2.pyi",
         "holdfast_proto/meta_pb2_grpc.py",
         "holdfast_proto/meta_pb2_grpc.pyi",
-        "holdfast-0.1.0.dist-info/entry_points.txt",
+        f"holdfast-{VERSION}.dist-info/entry_points.txt",
     }
 
 

@@ -13,6 +13,7 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_kvstore.version import VERSION
 from tests.patience import PATIENT
 from tests.upgrade import folder_contents as contents
 from tests.upgrade import kv_load
@@ -39,6 +40,15 @@ def check_refused(cluster, error, message):
             client.volume("early", create=True)
         with pytest.raises(error, match=message):
             client.keys.create()
+
+
+def wait_for_versions(cluster, of_data_nodes):
+    def are_shown():
+        found = cluster.admin.status()
+        versions = sorted((node.load.version for node in found.nodes), reverse=True)
+        return versions == of_data_nodes and {it.version for it in found.members} == {VERSION}
+
+    wait_for("the versions in the status", are_shown, DEADLINE_S)
 
 
 def test_rolling_upgrade_under_load(tmp_path):
@@ -105,7 +115,8 @@ def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path):
             for leader in (1, 3):  # Each release leads members of the other.
                 cluster.admin.transfer_leader(leader)
                 wait_for_progress()
-        for daemon in cluster.data_nodes:
+        for upgraded, daemon in enumerate(cluster.data_nodes):
+            wait_for_versions(cluster, [VERSION] * upgraded + [""] * (3 - upgraded))
             cluster.upgrade(daemon)
             wait_for_progress()
         wait_for("the report of level 9", lambda: cluster.admin.status().level_max >= 9, DEADLINE_S)

@@ -11,6 +11,7 @@ from holdfast._meta.credentials import BearerCredential
 from holdfast._meta.tls import Tls, pems_of
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.settings.addresses import split_addresses
+from holdfast_kvstore.version import VERSION
 from holdfast_proto import audit_pb2
 from holdfast_proto import gateway_pb2 as pb
 
@@ -69,7 +70,9 @@ class GatewayClient:
 
     def announce(self, announcement: pb.GatewayAnnouncement) -> pb.GatewayList:
         """Lists this gateway for one lease, and returns the running gateways of its protocol."""
-        return self._metadata.call(methods.ANNOUNCE_GATEWAY, announcement, self._deadline_s)
+        request = pb.GatewayAnnouncement(version=VERSION)
+        request.MergeFrom(announcement)
+        return self._metadata.call(methods.ANNOUNCE_GATEWAY, request, self._deadline_s)
 
     def close(self) -> None:
         """Closes every connection."""

@@ -1,4 +1,4 @@
-"""Table rows and JSON values for metadata nodes and data nodes."""
+"""Table rows and JSON values for metadata nodes, data nodes and gateways."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from holdfast_cli.output.console import human_bytes, percent, styled
 from holdfast_cli.output.durable_capacity import DURABLE_COLUMNS, durable_cells
 from holdfast_proto import meta_pb2 as pb
 
-MEMBER_COLUMNS = ("member", "address", "role", "log index", "reachable")
+MEMBER_COLUMNS = ("member", "address", "role", "log index", "reachable", "version")
+GATEWAY_COLUMNS = ("gateway", "address", "version")
 NODE_COLUMNS = (
     "node", "state", "address", "host", "groups", "to move", "to rebuild", "used", "of", "blocks",
     "hit rate", "heartbeat",
@@ -24,6 +25,7 @@ _STATES = {
     pb.NODE_STATE_DRAINING: ("draining", "yellow"),
 }
 _LOAD_FIELDS = [field.name for field in pb.NodeLoad.DESCRIPTOR.fields if field.message_type is None]
+_LOAD_FIELDS.remove("version")
 
 Table = tuple[Sequence[str], list[tuple[object, ...]]]
 """Column names and rows."""
@@ -38,6 +40,7 @@ def member_rows(members: Sequence[pb.MemberStatus]) -> list[tuple[object, ...]]:
             styled(_role(member), "" if member.reachable else "red"),
             member.match_index,
             "yes" if member.reachable else styled("no", "red"),
+            member.version or "-",
         )
         for member in members
     ]
@@ -53,7 +56,21 @@ def member_values(member: pb.MemberStatus) -> dict[str, Any]:
         "learner": member.learner,
         "match_index": member.match_index,
         "reachable": member.reachable,
+        "version": member.version or None,
     }
+
+
+def gateway_rows(found: pb.StatusReply) -> list[tuple[object, ...]]:
+    """Returns the cells of `GATEWAY_COLUMNS`."""
+    return [(it.protocol, it.gateway.address, it.version or "-") for it in found.gateways]
+
+
+def gateway_values(found: pb.StatusReply) -> list[dict[str, Any]]:
+    """Returns the gateways as JSON values."""
+    return [
+        {"protocol": it.protocol, "address": it.gateway.address, "version": it.version or None}
+        for it in found.gateways
+    ]
 
 
 def _role(member: pb.MemberStatus) -> str:
@@ -80,11 +97,11 @@ def node_rows(nodes: Sequence[pb.NodeInfo]) -> list[tuple[object, ...]]:
 
 def node_table(found: pb.StatusReply | pb.ListNodesReply) -> Table:
     """Returns the data nodes' table, with durable capacity if there are durable spaces."""
-    rows = node_rows(found.nodes)
-    if not found.durable_spaces:
-        return NODE_COLUMNS, rows
-    wider = [(*row, *durable_cells(node)) for row, node in zip(rows, found.nodes, strict=True)]
-    return (*NODE_COLUMNS, *DURABLE_COLUMNS), wider
+    durable = DURABLE_COLUMNS if found.durable_spaces else ()
+    return (*NODE_COLUMNS, *durable, "version"), [
+        (*row, *(durable_cells(node) if durable else ()), node.load.version or "-")
+        for row, node in zip(node_rows(found.nodes), found.nodes, strict=True)
+    ]
 
 
 def brief_node_table(found: pb.StatusReply) -> Table:
@@ -92,6 +109,21 @@ def brief_node_table(found: pb.StatusReply) -> Table:
     columns, rows = node_table(found)
     kept = [columns.index(name) for name in _BRIEF_COLUMNS if name in columns]
     return [columns[at] for at in kept], [tuple(row[at] for at in kept) for row in rows]
+
+
+def version_lines(found: pb.StatusReply) -> list[str]:
+    """Returns the nodes of each version, for a terminal that has no room for that column."""
+    ids: dict[tuple[str, str], list[str]] = {}
+    for member in found.members:
+        ids.setdefault((member.version, "metadata"), []).append(str(member.id))
+    for node in found.nodes:
+        ids.setdefault((node.load.version, "data"), []).append(str(node.id))
+    if len(versions := {version for version, _ in ids}) == 1:
+        return [f"version {versions.pop() or 'unknown'} on all nodes"]
+    return [
+        f"version {version or 'unknown'} on {kind} nodes {', '.join(some)}"
+        for (version, kind), some in ids.items()
+    ]
 
 
 def node_values(node: pb.NodeInfo) -> dict[str, Any]:
@@ -108,6 +140,7 @@ def node_values(node: pb.NodeInfo) -> dict[str, Any]:
         "groups_to_move": node.groups_to_move,
         "durable_full": node.durable_full,
         "heartbeat_age_ms": node.heartbeat_age_ms,
+        "version": node.load.version or None,
         "load": {name: getattr(node.load, name) for name in _LOAD_FIELDS},
     }
 

@@ -12,9 +12,9 @@ from holdfast_gateways.console.sessions import SessionLimits, Sessions
 from holdfast_gateways.runtime import process
 from holdfast_gateways.runtime.client_cache import ClientCache
 from holdfast_gateways.runtime.config import GatewayConfig
-from holdfast_gateways.runtime.http import HttpLimits, HttpServer
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.runtime.refusals import RefusalReporter
+from holdfast_kvstore.runtime.http import HttpLimits, HttpServer
 
 _SWEEP_S = 5.0
 
@@ -66,4 +66,10 @@ def serve(
     config: GatewayConfig, limits: SessionLimits | None = None, ready_path: Path | None = None
 ) -> None:
     """Runs the console until SIGTERM or SIGINT."""
-    process.run("console", lambda: Console(config, limits), ready_path)
+    process.run(
+        "console",
+        lambda: Console(config, limits),
+        ready_path,
+        config.upstream,
+        config.listener.has_tls,
+    )

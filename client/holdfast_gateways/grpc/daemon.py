@@ -38,4 +38,6 @@ class GrpcGateway(RpcServer):
 
 def serve(config: GatewayConfig, ready_path: Path | None = None) -> None:
     """Runs the gateway until SIGTERM or SIGINT."""
-    process.run("grpc", lambda: GrpcGateway(config), ready_path)
+    process.run(
+        "grpc", lambda: GrpcGateway(config), ready_path, config.upstream, config.listener.has_tls
+    )

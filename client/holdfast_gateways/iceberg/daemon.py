@@ -13,11 +13,11 @@ from holdfast_gateways.iceberg.worker import handle
 from holdfast_gateways.runtime import process
 from holdfast_gateways.runtime.client_cache import ClientCache
 from holdfast_gateways.runtime.config import GatewayConfig
-from holdfast_gateways.runtime.http import HttpLimits, HttpServer
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.runtime.refusals import RefusalReporter
 from holdfast_gateways.runtime.tenant_workers import TenantWorkers
 from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
+from holdfast_kvstore.runtime.http import HttpLimits, HttpServer
 
 process.PRELOADED.append(handle.__module__)
 WORKER_MEMORY_BYTES = 4 << 30
@@ -88,4 +88,4 @@ def serve(
 ) -> None:
     """Runs the gateway until SIGTERM or SIGINT."""
     create = partial(IcebergGateway, config, s3_url, maintenance, memory_bytes)
-    process.run("iceberg", create, ready_path)
+    process.run("iceberg", create, ready_path, config.upstream, config.listener.has_tls)

@@ -97,6 +97,11 @@ class Listener:
                 "pass --tls-cert and --tls-key, or listen on 127.0.0.1"
             )
 
+    @property
+    def has_tls(self) -> bool:
+        """Whether callers must use TLS."""
+        return self.certificate is not None
+
     def follow_key_pair(self, convert: Callable[[bytes, bytes], T]) -> Reloading[T] | None:
         """Returns `convert` of the PEM private key and certificate chain, or None without TLS.
 

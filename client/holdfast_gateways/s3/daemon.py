@@ -8,13 +8,13 @@ from pathlib import Path
 from holdfast import GatewayClient
 from holdfast_gateways.runtime import allocator, process
 from holdfast_gateways.runtime.client_cache import ClientCache
-from holdfast_gateways.runtime.http import HttpLimits, HttpServer
 from holdfast_gateways.runtime.key_lookup import KeyLookup
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.runtime.refusals import RefusalReporter
 from holdfast_gateways.s3.backend import Backend
 from holdfast_gateways.s3.config import S3Config
 from holdfast_gateways.s3.dispatch import Dispatcher
+from holdfast_kvstore.runtime.http import HttpLimits, HttpServer
 
 _THREADS_PER_CALL = 2
 """A large upload is hashed on one thread, and stored on another."""
@@ -63,4 +63,10 @@ class S3Gateway:
 def serve(config: S3Config, ready_path: Path | None = None) -> None:
     """Runs the gateway until SIGTERM or SIGINT."""
     allocator.keep_freed_memory()
-    process.run("s3", lambda: S3Gateway(config), ready_path)
+    process.run(
+        "s3",
+        lambda: S3Gateway(config),
+        ready_path,
+        config.gateway.upstream,
+        config.gateway.listener.has_tls,
+    )

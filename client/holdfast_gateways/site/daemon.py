@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 from holdfast import Tls
 from holdfast.site_link import Observation, SiteLink
 from holdfast_gateways.runtime.allocator import keep_freed_memory
+from holdfast_gateways.runtime.config import Upstream
+from holdfast_gateways.runtime.key_lookup import derive_token
 from holdfast_gateways.runtime.metrics import GatewayMetrics, MetricsEndpoint, is_fault
 from holdfast_gateways.runtime.process import run
 from holdfast_kvstore.security.secret import Secret
@@ -54,4 +57,6 @@ def serve(
     """Serves until SIGTERM or SIGINT."""
     keep_freed_memory()
     endpoint = metrics or MetricsEndpoint()
-    run("site", lambda: SiteGateway(address, secret, listen, tls, endpoint), ready_path)
+    upstream = Upstream(address, tls, token=lambda: derive_token(secret))
+    create = partial(SiteGateway, address, secret, listen, tls, endpoint)
+    run("site", create, ready_path, upstream, has_tls=True)

@@ -12,13 +12,13 @@ from google.protobuf.message import Message
 
 from holdfast.errors import InvalidArgument, PermissionDenied
 from holdfast_gateways.runtime import process
+from holdfast_gateways.runtime.announcer import Announcer
 from holdfast_gateways.runtime.call_slots import CallSlots
 from holdfast_gateways.runtime.config import GatewayConfig, check_advertised
 from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_gateways.runtime.rpc.requests import parsed
 from holdfast_gateways.runtime.rpc.server import RpcServer
 from holdfast_gateways.runtime.rpc.service import Call, Methods, Service
-from holdfast_gateways.sql.announcer import Announcer
 from holdfast_gateways.sql.pool import WorkerPool
 from holdfast_gateways.sql.protocol import Job, QueryLimits
 from holdfast_gateways.sql.relays import Relays
@@ -89,9 +89,10 @@ class SqlGateway:
         address = self._server.start()
         self._maintainer.start()
         try:
-            self._announcer = Announcer(
-                self._server.upstream, self._advertise or address, self._has_tls
-            )
+            upstream, advertised = self._server.upstream, self._advertise or address
+            announcer = Announcer("sql", upstream, advertised, self._has_tls)
+            announcer.start(is_required=True)
+            self._announcer = announcer
         except BaseException:
             self.stop()
             raise

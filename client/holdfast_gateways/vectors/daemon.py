@@ -19,12 +19,12 @@ from holdfast_gateways.runtime import process, sigv4
 from holdfast_gateways.runtime.budget import Budget, Reservation
 from holdfast_gateways.runtime.call_slots import QueuedCallSlots
 from holdfast_gateways.runtime.config import GatewayConfig
-from holdfast_gateways.runtime.http import Disconnected, Exchange, HttpLimits, HttpServer, Response
 from holdfast_gateways.runtime.key_lookup import KeyLookup, KnownKey
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.runtime.refusals import Refusal, RefusalReporter
 from holdfast_gateways.runtime.tenant_workers import Caller, TenantWorkers, has_lost_worker
 from holdfast_gateways.vectors.operations import OPERATIONS, handle
+from holdfast_kvstore.runtime.http import Disconnected, Exchange, HttpLimits, HttpServer, Response
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.runtime.request_metrics import OK
 from holdfast_kvstore.text import shortened

@@ -41,6 +41,8 @@ MOVED = {
     "holdfast_datanode.log": "holdfast_kvstore.runtime.logs",
     "holdfast_metanode.logs": "holdfast_kvstore.runtime.logs",
     "holdfast_gateways._server": "holdfast_gateways.runtime",
+    "holdfast_gateways.runtime.http": "holdfast_kvstore.runtime.http",
+    "holdfast_gateways.runtime.sockets": "holdfast_kvstore.runtime.sockets",
     "holdfast_gateways.runtime.tables": "holdfast_gateways.tables",
     "holdfast_gateways.runtime.maintainer": "holdfast_gateways.tables.maintainer",
     "holdfast_gateways.sql.announcer": "holdfast_gateways.runtime.announcer",

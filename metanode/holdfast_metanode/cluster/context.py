@@ -58,6 +58,8 @@ class MemberContext:
     host: RaftHost
     proposer: Proposer
     peer_addresses: PeerAddresses
+    peer_versions: dict[int, str] = field(default_factory=dict, kw_only=True)
+    """By member id, the version that the member's last stream of Raft messages named."""
     notifier: WatchNotifier
     appends: AppendNotifier = field(default_factory=AppendNotifier, kw_only=True)
     detector: FailureDetector

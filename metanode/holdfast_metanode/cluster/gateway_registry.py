@@ -39,15 +39,15 @@ class GatewayRegistry:
             raise QuotaExceeded(f"a cluster lists at most {_GATEWAYS_MAX} gateways")
         self._leases[gateway.instance] = (announcement, now_ms + LEASE_MS)
 
+    def announcements(self, now_ms: int) -> list[pb.GatewayAnnouncement]:
+        """Returns the last announcement of each running gateway, by protocol and address."""
+        running = (it for it, expires_at_ms in self._leases.values() if expires_at_ms > now_ms)
+        return sorted(running, key=lambda it: (it.protocol, it.gateway.address))
+
     def live(self, protocol: str, now_ms: int, leading_since_ms: int) -> pb.GatewayList:
         """Returns the gateways of a protocol, in the order of their addresses."""
-        gateways = [
-            announcement.gateway
-            for announcement, expires_at_ms in self._leases.values()
-            if expires_at_ms > now_ms and announcement.protocol == protocol
-        ]
         return pb.GatewayList(
-            gateways=sorted(gateways, key=lambda gateway: gateway.address),
+            gateways=[it.gateway for it in self.announcements(now_ms) if it.protocol == protocol],
             is_complete=now_ms - leading_since_ms >= LEASE_MS,
             lease_ms=LEASE_MS,
         )

@@ -89,6 +89,17 @@ def test_status_has_one_line_for_each_node_in_80_columns() -> None:
     assert " ".join(lines[-1].split()) == "12 draining storage-node-17 3.0 GiB 64.0 GiB 7 0"
 
 
+def test_80_columns_show_the_versions_during_an_upgrade() -> None:
+    found = pb.StatusReply(nodes=NODES)
+    found.nodes[0].load.version = "0.3.0"
+    found.gateways.add(protocol="s3", gateway={"address": ADDRESS}, version="0.3.0")
+    lines = status_lines(found)
+    assert {"version 0.3.0 on data nodes 1", "version unknown on data nodes 12"} <= set(lines)
+    assert lines[-1].split() == ["s3", ADDRESS, "0.3.0"]
+    found.nodes[1].load.version = "0.3.0"
+    assert "version 0.3.0 on all nodes" in status_lines(found)
+
+
 @pytest.mark.parametrize(
     ("host", "text"),
     [("gpu[/x]", "gpu[/x]"), ("[red]:smile:", "[red]:smile:"), ("a\x1b[2J\n", "a\\x1b[2J\\n")],

@@ -32,12 +32,16 @@ from holdfast_cli.output.durable_capacity import durable_lines, durable_values
 from holdfast_cli.output.fault_tolerance import fault_tolerance_lines, fault_tolerance_values
 from holdfast_cli.output.node_health import is_responsive
 from holdfast_cli.output.nodes import (
+    GATEWAY_COLUMNS,
     MEMBER_COLUMNS,
     brief_node_table,
+    gateway_rows,
+    gateway_values,
     member_rows,
     member_values,
     node_table,
     node_values,
+    version_lines,
 )
 from holdfast_cli.output.scans import data_lines, message_values
 from holdfast_kvstore.cluster.data_health import data_health
@@ -54,7 +58,7 @@ def status(
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show the cluster's nodes, capacity, hit rate and fault tolerance.
+    """Show the cluster's daemons and their versions, capacity, hit rate and fault tolerance.
 
     The exit status is 6 if there is no leader, a metadata node is unreachable, a data node is
     down, out or unresponsive, or files are lost. A draining node that responds is healthy. With
@@ -133,6 +137,7 @@ def as_values(found: pb.StatusReply) -> dict[str, Any]:
         "durable": durable_values(found),
         "members": [member_values(member) for member in found.members],
         "nodes": [node_values(node) for node in found.nodes],
+        "gateways": gateway_values(found),
     }
 
 
@@ -155,13 +160,19 @@ def _summary(found: pb.StatusReply) -> list[str]:
 def terminal_view(found: pb.StatusReply, width: int) -> RenderableType:
     """Returns the status for a terminal of `width` columns."""
     nodes = rich_table(*node_table(found))
+    members = rich_table(MEMBER_COLUMNS, member_rows(found.members))
+    if is_brief := nodes.width > width:
+        nodes = rich_table(*brief_node_table(found))
+        members = rich_table(MEMBER_COLUMNS[:-1], [it[:-1] for it in member_rows(found.members)])
     return Group(
         *map(styled, _summary(found)),
         *durable_lines(found),
+        *map(styled, version_lines(found) if is_brief else ()),
         "",
-        rich_table(MEMBER_COLUMNS, member_rows(found.members)),
+        members,
         "",
-        nodes if nodes.width <= width else rich_table(*brief_node_table(found)),
+        nodes,
+        *(("", rich_table(GATEWAY_COLUMNS, gateway_rows(found))) if found.gateways else ()),
     )
 
 
@@ -173,6 +184,8 @@ def _show(found: pb.StatusReply) -> None:
         say(line)
     table(MEMBER_COLUMNS, member_rows(found.members))
     table(*node_table(found))
+    if found.gateways:
+        table(GATEWAY_COLUMNS, gateway_rows(found))
 
 
 def _watch(admin: AdminClient) -> None:

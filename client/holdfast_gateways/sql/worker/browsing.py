@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from importlib.metadata import version
 from typing import Any
 
 import pyarrow as pa
@@ -12,12 +11,13 @@ import pyarrow as pa
 from holdfast_gateways.sql.sources import catalog
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import plain_schema
+from holdfast_kvstore.version import VERSION
 from holdfast_proto import flight_pb2 as pb
 
 _TEXT = pa.string()
 _SQL_INFO: dict[int, str | bool | int] = {
     0: "Holdfast",
-    1: version("holdfast"),
+    1: VERSION,
     2: pa.__version__,
     3: False,  # read-only
     4: True,  # SQL

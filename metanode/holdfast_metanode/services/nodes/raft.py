@@ -52,6 +52,7 @@ class RaftService(RaftServicer):
             if own and batch.cluster_id and batch.cluster_id != own:
                 raise WrongCluster(batch.cluster_id.hex(), own.hex())
             self._check_recipient(batch)
+            self._member.peer_versions[getattr(batch, "from")] = batch.version
             self._member.host.submit(Received(batch.messages))
             if own and batch.cluster_id and batch.messages:
                 context.on_request = self._receive

@@ -81,6 +81,7 @@ class AdminService(AdminServicer):
             backups=backups,
             problems=member.problems.current(),
             scan=scan,
+            gateways=member.gateways.announcements(member.clock.monotonic_ms()),
             durable_spaces=counters.durable_spaces,
             durable_chunk_bytes_max=demand.chunk_bytes_max,
         )

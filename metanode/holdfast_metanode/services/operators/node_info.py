@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.settings.addresses import TLS_SCHEME
+from holdfast_kvstore.version import VERSION
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.durable_demand import DurableDemand
 from holdfast_metanode.state.topology.moving import groups_to_move
@@ -70,6 +71,7 @@ def member_statuses(member: MemberContext) -> list[meta.MemberStatus]:
                 learner=member_id in configuration.learners,
                 match_index=found.matched if found else 0,
                 reachable=own or bool(found and found.recently_active),
+                version=VERSION if own else member.peer_versions.get(member_id, ""),
             )
         )
     return statuses
