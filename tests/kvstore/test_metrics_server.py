@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import socket
 import urllib.request
@@ -53,3 +54,23 @@ def test_a_caller_that_falls_silent_is_not_waited_for(said: bytes) -> None:
             assert answer.status == 200
     finally:
         server.close()
+
+
+def test_silent_callers_cannot_keep_a_scrape_out() -> None:
+    server = MetricsServer("127.0.0.1:0", OneFigure(), silence_s=60)
+    with contextlib.closing(server), contextlib.ExitStack() as silent:
+        for _ in range(40):
+            silent.enter_context(socket.create_connection(split_address(server.address), 30))
+        with urllib.request.urlopen(f"http://{server.address}/", timeout=30) as answer:
+            assert answer.status == 200
+
+
+def test_it_responds_while_the_loop_that_started_it_is_blocked() -> None:
+    async def daemon() -> bytes:
+        with (
+            contextlib.closing(MetricsServer("127.0.0.1:0", OneFigure())) as server,
+            urllib.request.urlopen(f"http://{server.address}/", timeout=30) as answer,  # noqa: ASYNC210
+        ):
+            return answer.read()
+
+    assert b"figure 7.0" in asyncio.run(daemon())

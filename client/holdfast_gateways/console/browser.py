@@ -6,7 +6,7 @@ from importlib.resources import files
 from importlib.resources.abc import Traversable
 from urllib.parse import quote, urlsplit
 
-from holdfast_gateways.runtime.http import Exchange
+from holdfast_kvstore.runtime.http import Exchange
 
 CSRF_HEADER = "x-holdfast-csrf"
 _POLICY = (

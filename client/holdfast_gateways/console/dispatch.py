@@ -31,9 +31,9 @@ from holdfast_gateways.console.api.account import identity
 from holdfast_gateways.console.api.call import Arguments
 from holdfast_gateways.console.backend import Backend
 from holdfast_gateways.console.sessions import Session, Sessions
-from holdfast_gateways.runtime.http import Disconnected, Exchange, Response
 from holdfast_gateways.runtime.metrics import GatewayMetrics, is_fault
 from holdfast_gateways.runtime.refusals import Refusal, RefusalReporter
+from holdfast_kvstore.runtime.http import Disconnected, Exchange, Response
 from holdfast_kvstore.runtime.request_metrics import OK
 
 _BODY_BYTES_MAX = 64 << 10

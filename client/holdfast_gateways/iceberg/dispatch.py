@@ -24,12 +24,12 @@ from holdfast_gateways.iceberg.operations import OPERATIONS, Json
 from holdfast_gateways.runtime.call_slots import QueuedCallSlots
 from holdfast_gateways.runtime.claims import is_well_formed
 from holdfast_gateways.runtime.client_cache import ClientCache
-from holdfast_gateways.runtime.http import Disconnected, Exchange, Response
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.runtime.refusals import Refusal, RefusalReporter
 from holdfast_gateways.runtime.tenant_workers import Caller, TenantWorkers, has_lost_worker
 from holdfast_gateways.tables.maintainer import Maintainer
 from holdfast_kvstore.objects.access import split_token, token_of
+from holdfast_kvstore.runtime.http import Disconnected, Exchange, Response
 from holdfast_kvstore.runtime.request_metrics import OK
 
 _BODY_BYTES_MAX = 4 << 20

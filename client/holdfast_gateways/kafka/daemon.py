@@ -18,7 +18,7 @@ from holdfast_gateways.runtime.budget import Budget
 from holdfast_gateways.runtime.client_cache import ClientCache
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.runtime.refusals import RefusalReporter
-from holdfast_gateways.runtime.sockets import ConnectionLimits, SocketServer
+from holdfast_kvstore.runtime.sockets import ConnectionLimits, SocketServer
 
 _ANNOUNCE_DEADLINE_S = 3.0
 

@@ -26,9 +26,9 @@ from holdfast_gateways.runtime import process
 from holdfast_gateways.runtime.client import Client
 from holdfast_gateways.runtime.client_cache import ClientCache
 from holdfast_gateways.runtime.config import GatewayConfig, Upstream
-from holdfast_gateways.runtime.http import Disconnected, Response
 from holdfast_kvstore.errors import from_wire
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.http import Disconnected, Response
 from holdfast_kvstore.text import shortened
 
 Facts = dict[str, Any]

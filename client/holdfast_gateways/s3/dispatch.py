@@ -13,7 +13,6 @@ import structlog
 from holdfast import on_behalf_of
 from holdfast.errors import HoldfastError, Unauthenticated
 from holdfast_gateways.runtime.call_slots import QueuedCallSlots
-from holdfast_gateways.runtime.http import Disconnected, Exchange, Response
 from holdfast_gateways.runtime.key_lookup import KeyLookup
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.runtime.refusals import RefusalReporter
@@ -27,6 +26,7 @@ from holdfast_gateways.s3.operations import OPERATIONS, cors
 from holdfast_gateways.s3.protocol.errors import S3Error, translate
 from holdfast_gateways.s3.protocol.request import Request
 from holdfast_gateways.s3.routing import Router
+from holdfast_kvstore.runtime.http import Disconnected, Exchange, Response
 from holdfast_kvstore.runtime.request_metrics import OK
 
 HEALTH_PATH = "/-/healthy"

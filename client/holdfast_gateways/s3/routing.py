@@ -9,12 +9,12 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.auth import public_access
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.payload import body, checksums
 from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
 from holdfast_gateways.s3.protocol.request import Request
+from holdfast_kvstore.runtime.http import Response
 
 Handler = Callable[[Call], Awaitable[Response]]
 METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE")

@@ -4,23 +4,19 @@ from __future__ import annotations
 
 import hmac
 import socket
-import threading
-from collections.abc import Iterable
-from socketserver import TCPServer, ThreadingMixIn
-from typing import Any
-from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
-from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from prometheus_client import CollectorRegistry, ProcessCollector, make_wsgi_app
 from prometheus_client.registry import Collector
 
 from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.runtime.http import Exchange, HttpLimits, HttpServer, Response
+from holdfast_kvstore.runtime.sockets import PlainEndpoint
 from holdfast_kvstore.security.bearer import bearer_token
-from holdfast_kvstore.security.secret import Secret, load_secret
+from holdfast_kvstore.security.secret import load_secret
 from holdfast_kvstore.settings.addresses import is_loopback, split_address
 
 SILENCE_S = 10.0
-"""A connection that sends nothing for this long is closed: each has a thread of its own."""
+"""A connection that sends nothing for this long is closed."""
 _CONNECTIONS_MAX = 32
 
 
@@ -30,7 +26,7 @@ def is_private(listen: str, token: str | None) -> bool:
 
 
 class MetricsServer:
-    """Serves the metrics on every path of one address.
+    """Serves the metrics on every path of one address, from a thread of its own.
 
     Args:
         listen: `host:port`. Port 0 picks a free port.
@@ -54,75 +50,49 @@ class MetricsServer:
         registry = CollectorRegistry()
         registry.register(collector)
         ProcessCollector(registry=registry)
-        app = make_wsgi_app(registry)
-        if token is not None:
-            app = _requiring(load_secret(token, what="metrics token"), app)
-        host, port = split_address(listen)
+        self._app = make_wsgi_app(registry)
+        self._token = None if token is None else load_secret(token, what="metrics token")
         try:
-            self._server = _Server(host, port, silence_s)
+            family, *_, address = socket.getaddrinfo(
+                *split_address(listen), type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+            )[0]
+            is_dual = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
+            listening = socket.create_server(address, family=family, dualstack_ipv6=is_dual)
         except OSError as error:
             # Not ConfigInvalid: when a machine starts, the address may not be up yet.
             raise FailedPrecondition(f"metrics.listen {listen}: {error.strerror}") from error
-        self._server.set_app(app)
-        self._thread = threading.Thread(
-            target=self._server.serve_forever, name="metrics", daemon=True
-        )
-        self._thread.start()
-        self.address = f"{listen.rpartition(':')[0]}:{self._server.server_port}"
+        limits = HttpLimits(_CONNECTIONS_MAX, stall_s=silence_s, grace_s=0)
+        self._server = HttpServer(PlainEndpoint(listen), self._handle, limits)
+        self.address = self._server.start(listening)
 
     def close(self) -> None:
         """Ends within a second."""
-        threading.Thread(target=self._server.shutdown, daemon=True).start()
-        self._thread.join(1.0)
-        self._server.server_close()
+        self._server.stop(1.0)
 
+    async def _handle(self, exchange: Exchange) -> None:
+        given = (bearer_token(exchange.headers.get("authorization")) or "").encode("latin-1")
+        if self._token is None or any(
+            hmac.compare_digest(given, each.reveal()) for each in self._token.accepted
+        ):
+            await exchange.respond(self._scrape(exchange))
+        else:
+            headers = {"Content-Type": "text/plain", "WWW-Authenticate": "Bearer"}
+            hint = b"send the metrics token in the header `Authorization: Bearer TOKEN`\n"
+            await exchange.respond(Response(401, headers, hint))
 
-def _requiring(token: Secret, app: WSGIApplication) -> WSGIApplication:
-    def guarded(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
-        given = (bearer_token(environ.get("HTTP_AUTHORIZATION")) or "").encode("latin-1")
-        if any(hmac.compare_digest(given, each.reveal()) for each in token.accepted):
-            return app(environ, start_response)
-        headers = [("Content-Type", "text/plain"), ("WWW-Authenticate", "Bearer")]
-        start_response("401 Unauthorized", headers)
-        return [b"send the metrics token in the header `Authorization: Bearer TOKEN`\n"]
+    def _scrape(self, exchange: Exchange) -> Response:
+        """Blocks the server's loop, which serves only scrapes."""
+        response = Response()
 
-    return guarded
+        def start_response(status: str, headers: list[tuple[str, str]]) -> None:
+            response.status, response.headers = int(status[:3]), dict(headers)
 
-
-class _Handler(WSGIRequestHandler):
-    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002
-        """Standard error is for the process's JSON log."""
-
-    def handle(self) -> None:
-        try:
-            super().handle()
-        except (TimeoutError, ConnectionError):
-            self.close_connection = True
-
-
-class _Server(ThreadingMixIn, WSGIServer):
-    """One thread for each connection. Connections beyond the limit are closed."""
-
-    daemon_threads = True
-
-    def __init__(self, host: str, port: int, silence_s: float) -> None:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        self.address_family = found[0][0]
-        self._silence_s = silence_s
-        self._slots = threading.BoundedSemaphore(_CONNECTIONS_MAX)
-        super().__init__((str(found[0][4][0]), port), _Handler)
-
-    def server_bind(self) -> None:
-        TCPServer.server_bind(self)  # The base class would also wait for a reverse DNS lookup.
-        self.server_name, self.server_port = self.socket.getsockname()[:2]
-        self.setup_environ()
-
-    def verify_request(self, request: Any, client_address: Any) -> bool:
-        request.settimeout(self._silence_s)
-        return self._slots.acquire(blocking=False)
-
-    def process_request_thread(self, request: Any, client_address: Any) -> None:
-        try:
-            super().process_request_thread(request, client_address)
-        finally:
-            self._slots.release()
+        request = {
+            "REQUEST_METHOD": exchange.method,
+            "PATH_INFO": exchange.path,
+            "QUERY_STRING": exchange.query,
+            "HTTP_ACCEPT": exchange.headers.get("accept"),
+            "HTTP_ACCEPT_ENCODING": exchange.headers.get("accept-encoding"),
+        }
+        response.body = b"".join(self._app(request, start_response))
+        return response

@@ -11,7 +11,7 @@ import pytest
 
 from holdfast.errors import Unavailable
 from holdfast_gateways.runtime.config import Listener
-from holdfast_gateways.runtime.http import Disconnected, HttpLimits, HttpServer, Response
+from holdfast_kvstore.runtime.http import Disconnected, HttpLimits, HttpServer, Response
 from tests.chaos.certificate import write_self_signed
 
 WAIT_S = 60

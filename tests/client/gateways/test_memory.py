@@ -26,7 +26,7 @@ import holdfast
 from holdfast._vectors.version import schema_of
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.runtime.config import Listener
-from holdfast_gateways.runtime.http import HttpServer, Response
+from holdfast_kvstore.runtime.http import HttpServer, Response
 from holdfast_proto import storage_pb2 as pb
 from tests.client.gateways.iceberg.clients import ROWS, connect
 from tests.client.gateways.processes import MIB, WAIT_S, gateway_processes

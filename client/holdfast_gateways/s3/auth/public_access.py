@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 
 from holdfast import ObjectInfo
 from holdfast.errors import NotFound
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
+from holdfast_kvstore.runtime.http import Response
 
 PRIVATE = ("private", "bucket-owner-full-control", "bucket-owner-read")
 PUBLIC = {"public-read": ("READ",), "public-read-write": ("READ", "WRITE")}

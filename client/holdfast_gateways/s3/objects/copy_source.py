@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from holdfast import CopySource, ObjectInfo, PinnedFile, Volume
 from holdfast.errors import ConditionFailed, NotFound
 from holdfast_gateways.runtime.client import Client
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import conditions
 from holdfast_gateways.s3.objects.attributes import version_header
@@ -16,6 +15,7 @@ from holdfast_gateways.s3.payload.checksums import Hash
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.request import check_key, decoded
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.http import Response
 
 _PREFIX = "x-amz-copy-source-"
 HEADERS = (

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.auth import public_access
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects.reading import stat
 from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.runtime.http import Response
 
 _GRANTEE = (
     '<Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="{}">{}</Grantee>'

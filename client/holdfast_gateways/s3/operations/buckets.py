@@ -6,7 +6,6 @@ import re
 from typing import Literal
 
 from holdfast_gateways.runtime.dates import iso_date
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.auth import public_access
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.config import DEFAULT_REGION
@@ -14,6 +13,7 @@ from holdfast_gateways.s3.protocol import xml_reader
 from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.runtime.http import Response
 
 _NEW_NAME = re.compile(
     r"(?!.*(\.\.|\.-|-\.))(?!([0-9]+\.){3}[0-9]+$)[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]"

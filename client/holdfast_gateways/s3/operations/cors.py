@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from holdfast.errors import NotFound
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.protocol import xml_reader
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.request import Request
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import METHODS, operation
+from holdfast_kvstore.runtime.http import Response
 
 _PROPERTY = "s3.cors"
 _ROOT = "CORSConfiguration"

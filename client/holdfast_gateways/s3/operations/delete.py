@@ -5,7 +5,6 @@ from __future__ import annotations
 from holdfast import ObjectDelete, ObjectInfo, Volume
 from holdfast.errors import HoldfastError, NotFound, Unauthenticated
 from holdfast_gateways.runtime.dates import parse_date
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects.conditions import unquoted
 from holdfast_gateways.s3.protocol.errors import S3Error, translate
@@ -13,6 +12,7 @@ from holdfast_gateways.s3.protocol.request import whole_number
 from holdfast_gateways.s3.protocol.xml_reader import Node, malformed
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.runtime.http import Response
 
 _OBJECTS_MAX = 1000
 _BYPASS = "x-amz-bypass-governance-retention"

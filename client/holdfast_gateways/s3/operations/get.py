@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 
 from holdfast import ObjectInfo
 from holdfast_gateways.runtime.dates import http_date
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.auth import public_access
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import attributes, conditions, reading
@@ -16,6 +15,7 @@ from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.request import whole_number
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.runtime.http import Response
 
 _OVERRIDES = {f"response-{name}": name.title() for name in attributes.STORED_HEADERS}
 _PARAMETERS = ("versionId", "partNumber", *_OVERRIDES)

@@ -7,13 +7,13 @@ from dataclasses import replace
 
 from holdfast import LifecycleRule
 from holdfast_gateways.runtime.dates import iso_date, parse_date
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import tags
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.xml_reader import Node, malformed
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.runtime.http import Response
 
 _ROOT = "LifecycleConfiguration"
 _WITHOUT_FILTERS = "s3.lifecycle-without-filters"

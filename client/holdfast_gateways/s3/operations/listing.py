@@ -9,12 +9,12 @@ from urllib.parse import quote
 
 from holdfast import ObjectInfo, ObjectPage, UploadInfo
 from holdfast_gateways.runtime.dates import iso_date
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects.attributes import modified_s, quoted
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.xml_writer import document, element, escaped, fields
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.runtime.http import Response
 
 _PAGE_MAX = 1000
 _NOT_IN_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")

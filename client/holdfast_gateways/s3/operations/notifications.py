@@ -9,13 +9,13 @@ from dataclasses import dataclass
 
 from holdfast import Cluster, Trigger
 from holdfast.errors import NotFound
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
 from holdfast_gateways.s3.protocol.xml_reader import Node, malformed
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
+from holdfast_kvstore.runtime.http import Response
 from holdfast_kvstore.triggers import DESCRIPTION_CHARACTERS_MAX, VOLUME_TRIGGERS_MAX
 
 _ROOT = "NotificationConfiguration"

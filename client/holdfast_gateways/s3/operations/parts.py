@@ -7,7 +7,6 @@ from functools import partial
 
 from holdfast import PartInfo
 from holdfast_gateways.runtime.dates import iso_date
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import copy_source, multipart, writing
 from holdfast_gateways.s3.objects.attributes import quoted
@@ -16,6 +15,7 @@ from holdfast_gateways.s3.payload.checksums import ALGORITHMS, encoded
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.runtime.http import Response
 
 _RANGE_HEADER = "x-amz-copy-source-range"
 _RANGE = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})")

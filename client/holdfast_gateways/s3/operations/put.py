@@ -7,7 +7,6 @@ from functools import partial
 from holdfast import ObjectInfo, ObjectPut, ObjectWriter, Volume
 from holdfast.errors import HoldfastError
 from holdfast_gateways.runtime.dates import iso_date
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.auth import public_access
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import attributes, conditions, copy_source, writing
@@ -17,6 +16,7 @@ from holdfast_gateways.s3.payload.checksums import algorithm_named
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.xml_writer import document, fields
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.runtime.http import Response
 
 _SMALL_BYTES_MAX = 256 << 10
 """Objects up to this size are held in memory, and stored together with concurrent ones."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import reading, tags
 from holdfast_gateways.s3.objects.attributes import version_header
@@ -12,6 +11,7 @@ from holdfast_gateways.s3.protocol import xml_reader
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.xml_writer import document, element
 from holdfast_gateways.s3.routing import operation
+from holdfast_kvstore.runtime.http import Response
 
 _PROPERTY = "s3.tags"
 

@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 from holdfast import ObjectInfo, PartInfo, UploadInfo
 from holdfast.errors import NotFound, PermissionDenied
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.auth import public_access
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import attributes, conditions, multipart, reading
@@ -21,6 +20,7 @@ from holdfast_gateways.s3.protocol.xml_reader import Node, malformed
 from holdfast_gateways.s3.protocol.xml_writer import document, fields
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.http import Response
 
 _PART_BYTES_MIN = 5 << 20
 _ALGORITHM, _TYPE, _SIZE = "x-amz-checksum-algorithm", "x-amz-checksum-type", "x-amz-mp-object-size"

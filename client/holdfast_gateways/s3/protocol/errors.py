@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from holdfast import errors
-from holdfast_gateways.runtime.http import Response
 from holdfast_gateways.s3.protocol.xml_writer import document, fields
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.http import Response
 from holdfast_kvstore.text import shortened
 
 _MESSAGE_BYTES_MAX = 2048

@@ -6,8 +6,8 @@ import re
 from collections.abc import Sequence
 from urllib.parse import unquote_to_bytes
 
-from holdfast_gateways.runtime.http import Exchange
 from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_kvstore.runtime.http import Exchange
 
 _HOPS_HEADER = "holdfast-hops"
 _KEY_BYTES_MAX = 1024

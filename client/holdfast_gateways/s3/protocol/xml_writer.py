@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from holdfast_gateways.runtime.http import Response
+from holdfast_kvstore.runtime.http import Response
 
 _NAMESPACE = ' xmlns="http://s3.amazonaws.com/doc/2006-03-01/"'
 _SPECIAL = re.compile("[&<>\x00-\x08\x0b-\x1f\ufffe\uffff]")

@@ -3,11 +3,11 @@
 async def handle(exchange: Exchange) -> None:
     await exchange.respond(Response(200, {"Content-Type": "text/plain"}, b"hello"))
 
-server = HttpServer(Listener("127.0.0.1:0"), handle)
+server = HttpServer(PlainEndpoint("127.0.0.1:0"), handle)
 address = server.start()
 """
 
-from holdfast_gateways.runtime.http.exchange import Disconnected, Exchange, Response
-from holdfast_gateways.runtime.http.server import HttpLimits, HttpServer
+from holdfast_kvstore.runtime.http.exchange import Disconnected, Exchange, Response
+from holdfast_kvstore.runtime.http.server import HttpLimits, HttpServer
 
 __all__ = ["Disconnected", "Exchange", "HttpLimits", "HttpServer", "Response"]

@@ -10,20 +10,21 @@ from dataclasses import dataclass
 from functools import partial
 from threading import Thread
 from time import monotonic
-from typing import Protocol, cast
+from typing import Protocol, TypeVar, cast
 
 import structlog
 import uvloop
 
-from holdfast.errors import Unavailable
-from holdfast_gateways.runtime.config import Listener
+from holdfast_kvstore.errors import Unavailable
+from holdfast_kvstore.security.reloading import Reloading
 from holdfast_kvstore.security.tls_files import server_context
 from holdfast_kvstore.settings.addresses import split_address
 
 _BACKLOG = 1024
 _HANDSHAKE_S_MAX = 10.0
 _PAUSE_S = 0.05
-_LOG = structlog.get_logger("gateway")
+_LOG = structlog.get_logger("server")
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +37,27 @@ class ConnectionLimits:
     """How long a client may be idle, take for a request's head, or make no progress on a body."""
     grace_s: float = 5.0
     """How long requests in progress may continue after `stop`."""
+
+
+class Endpoint(Protocol):
+    """Where a server listens, and with which certificate."""
+
+    @property
+    def address(self) -> str:
+        """`host:port`. Port 0 picks a free port."""
+
+    def follow_key_pair(self, convert: Callable[[bytes, bytes], T]) -> Reloading[T] | None:
+        """Returns `convert` of the PEM private key and certificate chain, or None without TLS."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlainEndpoint:
+    """An endpoint without TLS."""
+
+    address: str
+
+    def follow_key_pair(self, convert: Callable[[bytes, bytes], T]) -> None:
+        """Returns None."""
 
 
 class Connection(Protocol):
@@ -74,7 +96,7 @@ class SocketServer:
 
     def __init__(
         self,
-        listener: Listener,
+        listener: Endpoint,
         connect: Callable[[str], Connection],
         limits: ConnectionLimits,
         alpn: tuple[str, ...] = (),
@@ -95,26 +117,39 @@ class SocketServer:
         """The number of open connections."""
         return len(self._tasks)
 
-    def start(self) -> str:
-        """Starts to serve, and returns the address. Raises Unavailable if it cannot listen."""
+    @property
+    def is_tls(self) -> bool:
+        """Whether clients must use TLS."""
+        return self._tls is not None
+
+    def start(self, listening: socket.socket | None = None) -> str:
+        """Starts to serve, and returns the address. Raises Unavailable if it cannot listen.
+
+        Args:
+            listening: A socket that listens on the address already. The server closes it.
+        """
         address = self._listener.address
         host, port = split_address(address)
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
-            listening = socket.create_server((host, port), family=family, backlog=_BACKLOG)
+            if listening is None:
+                listening = socket.create_server((host, port), family=family, backlog=_BACKLOG)
         except OSError as error:
             raise Unavailable(f"cannot listen on {address}: {error.strerror}") from None
         listening.setblocking(False)
         self._loop = uvloop.new_event_loop()
-        self._thread = Thread(target=self._run, args=(listening,), name="gateway-loop", daemon=True)
+        self._thread = Thread(target=self._run, args=(listening,), name="server-loop", daemon=True)
         self._thread.start()
         return f"{address.rpartition(':')[0]}:{listening.getsockname()[1]}"
 
-    def stop(self) -> None:
-        """Refuses new requests, and cancels those that outlast the grace period."""
+    def stop(self, timeout_s: float | None = None) -> None:
+        """Refuses new requests, and cancels those that outlast the grace period.
+
+        `timeout_s` bounds the wait for a handler that blocks the loop.
+        """
         if self._thread.is_alive():
             self._loop.call_soon_threadsafe(self._stopping.set)
-            self._thread.join()
+            self._thread.join(timeout_s)
 
     def _run(self, listening: socket.socket) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:

@@ -12,8 +12,8 @@ from typing import cast
 import httptools
 import structlog
 
-from holdfast_gateways.runtime.http.bulk import BULK_BYTES_MIN, send_while_ready
-from holdfast_gateways.runtime.http.exchange import Disconnected, Exchange, Response
+from holdfast_kvstore.runtime.http.bulk import BULK_BYTES_MIN, send_while_ready
+from holdfast_kvstore.runtime.http.exchange import Disconnected, Exchange, Response
 
 Handler = Callable[[Exchange], Awaitable[None]]
 HEAD_BYTES_MAX = 64 << 10
@@ -22,7 +22,7 @@ _BUFFERED_BYTES_MAX = 1 << 20
 _UNASKED_BYTES_MAX = 64 << 10
 """Likewise, until the handler first asks for it. Its sender may be anyone."""
 _PIPELINED_MAX = 64
-_LOG = structlog.get_logger("gateway")
+_LOG = structlog.get_logger("server")
 
 
 class _RefusedError(Exception):
@@ -100,7 +100,7 @@ class Connection(asyncio.Protocol):
             _LOG.exception("request failed", peer=self.peer)
             if exchange.status:
                 raise Disconnected from None
-            await exchange.respond(_plain(500, "internal error: see the gateway's log"))
+            await exchange.respond(_plain(500, "internal error: see the server's log"))
 
     async def _finish(self) -> None:
         """Closes in an orderly way. A close with unread input would reset the connection, and the
