@@ -1,13 +1,15 @@
 """Installs the outside programs that tests and benchmarks run, and finds them.
 
 `python -m ops.programs test` installs a group, and `python -m ops.programs rclone` one program.
-Packages of conda-forge and PyPI go into `build/programs`, which needs no root. Debian's are
-installed system-wide. To add a program, add a line to `PROGRAMS`, and call `find` in the test.
+Packages of conda-forge and PyPI go into `build/programs`, which needs neither root nor a conda
+client. Debian's are installed system-wide, so `make test` must not depend on them. To add a
+program, add a line to `PROGRAMS`, and call `find` in the test.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import fcntl
 import os
 import shutil
@@ -21,7 +23,7 @@ from ops.soft_roce.fault import RigError, run
 from ops.soft_roce.packages import INSTALL_LIMIT_S, download, install_missing
 
 FOLDER = Path(__file__).resolve().parents[1] / "build" / "programs"
-CONDA_CLIENTS = ("micromamba", "mamba", "conda")
+CHANNEL = "conda-forge"
 
 Group = Literal["test", "full", "peers"]
 """What needs a program: `make test`, only `make test-full`, or `make bench-peers`."""
@@ -44,22 +46,29 @@ class CondaForge:
         return f"{self.package} {self.version} from conda-forge"
 
     def locate(self, name: str) -> Path | None:
-        """Returns the pinned build, or any on PATH if this machine cannot install that build."""
-        if (self._prefix() / "installed").exists():
-            return self._prefix() / "bin" / name
-        return None if _conda_client() else _on_path(name)
+        """Returns the pinned build."""
+        return self._prefix() / "bin" / name if (self._prefix() / "installed").exists() else None
 
     def install(self) -> None:
         """Creates the environment, replacing one whose installation was interrupted."""
-        client = _conda_client()
-        if client is None:
-            raise MissingProgramError(f"none of {', '.join(CONDA_CLIENTS)} is on PATH")
         shutil.rmtree(self._prefix(), ignore_errors=True)
-        create = (str(client), "create", "--yes", "--quiet", "--prefix", str(self._prefix()))
-        channel = ("--override-channels", "--channel", "conda-forge")
-        packages = (f"{name}={self.version}" for name in (self.package, *self.companions))
-        run((*create, *channel, *packages), INSTALL_LIMIT_S)
+        try:
+            asyncio.run(asyncio.wait_for(self._create(), INSTALL_LIMIT_S))
+        except Exception as error:  # The errors of rattler have no narrower base class.
+            raise MissingProgramError(" ".join(str(error).split()) or repr(error)) from error
         (self._prefix() / "installed").touch()
+
+    async def _create(self) -> None:
+        import rattler  # It is large, and tests import this module only to find programs.
+
+        cache = FOLDER / "cache"
+        records = await rattler.solve(
+            [CHANNEL],
+            [f"{name}={self.version}" for name in (self.package, *self.companions)],
+            gateway=rattler.Gateway(cache_dir=cache / "index"),
+            virtual_packages=rattler.VirtualPackage.detect(),
+        )
+        await rattler.install(records, self._prefix(), cache / "packages", show_progress=False)
 
     def _prefix(self) -> Path:
         return FOLDER.resolve() / f"{self.package}-{self.version}"
@@ -100,7 +109,9 @@ class UnpackedDebian:
         return unpacked if unpacked.exists() else _on_path(name)
 
     def install(self) -> None:
-        """Downloads and unpacks the package."""
+        """Downloads and unpacks the package, which needs no root."""
+        if _on_path("apt-get") is None:
+            raise MissingProgramError("this machine has no apt-get")
         with tempfile.TemporaryDirectory(dir=FOLDER) as scratch:
             archive, files = download(self.package, Path(scratch)), Path(scratch) / "files"
             run(("dpkg-deb", "--extract", str(archive), str(files)), INSTALL_LIMIT_S)
@@ -186,9 +197,9 @@ PROGRAMS: dict[str, tuple[Group, CondaForge | Debian | Maven | UnpackedDebian | 
     "helm": ("test", CondaForge("kubernetes-helm", "4.2.0")),
     "kafka-jars": ("full", _KAFKA),
     "kafka-peer": ("peers", _KAFKA),
-    "kcat": ("test", Debian("kcat")),
+    "kcat": ("test", CondaForge("kafkacat", "1.7.1")),
     "minio": ("peers", CondaForge("minio-server", "2025.01.20.14.49.07")),
-    "prometheus": ("test", UnpackedDebian("prometheus")),
+    "prometheus": ("test", CondaForge("prometheus", "2.34.0")),
     "promtool": ("test", UnpackedDebian("prometheus")),
     "nixl": ("full", Wheel("nixl-cu12", "1.5.1")),
     "rclone": ("test", CondaForge("rclone", "1.73.3")),
@@ -200,6 +211,11 @@ PROGRAMS: dict[str, tuple[Group, CondaForge | Debian | Maven | UnpackedDebian | 
     "spark": ("full", Maven("spark-4.1.4", _SPARK)),
     "weed": ("peers", CondaForge("seaweedfs", "4.18")),
 }
+OPTIONAL = ("fusermount3", "promtool")
+"""Programs of the group `test` that not everyone can install. Their tests are skipped without them.
+
+Only root can install `fusermount3`, which is set-user-ID, and conda-forge has no `promtool`.
+"""
 
 
 def find(name: str) -> Path:
@@ -227,13 +243,7 @@ def install(name: str) -> None:
         try:
             source.install()
         except (MissingProgramError, RigError) as error:
-            raise MissingProgramError(
-                f"cannot install {name} ({source}): {error}. Fix that, or install {name} yourself"
-            ) from error
-
-
-def _conda_client() -> Path | None:
-    return next(filter(None, map(_on_path, CONDA_CLIENTS)), None)
+            raise MissingProgramError(f"cannot install {name} ({source}): {error}") from error
 
 
 def _on_path(name: str) -> Path | None:
@@ -252,8 +262,11 @@ def main(arguments: list[str] | None = None) -> int:
             try:
                 install(name)
             except MissingProgramError as error:
-                print(error, file=sys.stderr)
-                status = 1
+                if name in OPTIONAL and name not in wanted:
+                    print(f"{error}; the tests that need it will be skipped", file=sys.stderr)
+                else:
+                    print(error, file=sys.stderr)
+                    status = 1
     return status
 
 

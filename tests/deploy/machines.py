@@ -4,13 +4,12 @@ They are unnamed namespaces, held by children of this process, so nothing outliv
 links them to each other and to nothing else.
 """
 
-import os
 import shlex
 import subprocess
 import sys
 from pathlib import Path
 
-import pytest
+from tests.support.privileges import require_namespaces, require_root
 
 COMMAND_S = 180
 PATH = "/opt/holdfast/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -103,8 +102,8 @@ class Machines:
     """Machines at 10.78.0.1, 10.78.0.2 and so on, which know each other by name."""
 
     def __init__(self, folder: Path):
-        if os.geteuid() != 0:
-            pytest.fail("these tests make network and mount namespaces: run them as root")
+        require_root("make machines out of namespaces, with users of their own")
+        require_namespaces("--net", "--mount")
         self._folder = folder
         self._names = ["127.0.0.1 localhost"]
         self.all: dict[str, Machine] = {}

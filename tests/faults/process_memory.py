@@ -4,13 +4,19 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tests.support.privileges import lacking
+
 WRITABLE = "rw"
 
 
 def find_bytes(pid: int, wanted: bytes) -> list[int]:
     """Addresses in `pid`'s writable memory where `wanted` lies."""
     found = []
-    with Path(f"/proc/{pid}/mem").open("rb", buffering=0) as memory:
+    try:
+        memory = Path(f"/proc/{pid}/mem").open("rb", buffering=0)  # noqa: SIM115
+    except PermissionError:
+        lacking("needs the right to trace a child process: see kernel.yama.ptrace_scope")
+    with memory:
         for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
             span, permissions, *_ = line.split()
             first, _, last = span.partition("-")

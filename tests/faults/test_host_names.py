@@ -15,6 +15,7 @@ from holdfast.local_cluster.local_cluster import LocalCluster
 from tests.datanode.process_rig import Blocks, ProcessRig, layout
 from tests.datanode.waiting import wait_for
 from tests.patience import PATIENT
+from tests.support.privileges import require_namespaces
 
 pytestmark = pytest.mark.process
 NAME = "data.test"
@@ -24,6 +25,7 @@ BLOCKS = 64
 
 
 def test_clients_and_nodes_try_every_address_of_a_name(tmp_path: Path) -> None:
+    require_namespaces(*UNSHARE[1:])
     hosts = tmp_path / "hosts"
     hosts.write_text("".join(f"{address} {NAME}\n" for address in ADDRESSES))
     script = 'mount --bind "$0" /etc/hosts && exec "$1" -m tests.faults.test_host_names'

@@ -37,6 +37,7 @@ from tests.support.monitored_cluster import (
     scrape_text,
     serve_metrics,
 )
+from tests.support.privileges import require_program
 
 pytestmark = pytest.mark.process
 FOLDER = Path(__file__).resolve().parents[2] / "ops/monitoring"
@@ -185,7 +186,7 @@ def test_a_tenant_sees_only_its_own_activity(live):
 
 
 def promtool(*arguments, **options):
-    command = [programs.find("promtool"), *arguments]
+    command = [require_program("promtool"), *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, **options)
 
 

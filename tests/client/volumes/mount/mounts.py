@@ -9,6 +9,7 @@ import threading
 from holdfast import NotFound
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.fuse import mount_points
+from tests.support.privileges import require_fuse
 
 WAIT_S = 120
 GIT = {
@@ -51,6 +52,7 @@ class Mount:
     """`holdfast mount --foreground`. As a context manager, it gives the mount point."""
 
     def __init__(self, cluster, source, path, *options, key=None):
+        require_fuse()
         self.path = path
         path.mkdir(exist_ok=True)
         self._log = path.with_suffix(".log")

@@ -16,6 +16,7 @@ import pytest
 
 from holdfast.local_cluster.waiting import wait_for
 from tests.client.volumes.mount.mounts import WAIT_S, errno_of
+from tests.support.privileges import require_root
 
 pytestmark = pytest.mark.process
 MIB = 1 << 20
@@ -32,6 +33,7 @@ def test_a_large_file_is_readable_while_it_is_written_and_is_an_object_once_clos
 
 
 def test_attributes_that_are_set_before_close_are_stored_with_the_data(shared):
+    require_root("give a file to another user")
     position = shared.volume.info().position
     with (shared.a / "f").open("wb", buffering=0) as file:
         file.write(b"data")
@@ -53,6 +55,7 @@ def test_a_write_after_utime_sets_the_time_again(shared):
 
 
 def test_permissions_hold_against_other_users(folder):
+    require_root("act as another user")
     for name, mode in (("private", 0o600), ("public", 0o644)):
         (folder / name).write_text(name)
         (folder / name).chmod(mode)
@@ -64,6 +67,7 @@ def test_permissions_hold_against_other_users(folder):
 
 
 def test_a_set_group_id_directory_passes_its_group_on(folder):
+    require_root("give a directory to another group")
     os.chown(folder, -1, 77)
     folder.chmod(0o2775)
     (folder / "d").mkdir()
