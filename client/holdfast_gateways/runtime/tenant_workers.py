@@ -164,7 +164,8 @@ class TenantWorkers:
         loop, received = asyncio.get_running_loop(), b""
         try:
             async with asyncio.timeout(_CALL_S_MAX):
-                for part in request:
+                # The worker may respond and close at once, so nothing is sent after the request.
+                for part in filter(None, request):
                     await loop.sock_sendall(channel, part)
                 while piece := await loop.sock_recv(channel, _PIECE_BYTES):
                     line, is_whole, first = (received := received + piece).partition(b"\n")

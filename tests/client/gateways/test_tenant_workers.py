@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import select
 import threading
 
 import pytest
@@ -49,5 +50,31 @@ def test_idle_workers_go_first_and_then_the_largest(served):
 
     try:
         asyncio.run(scenario())
+    finally:
+        workers.close()
+
+
+def test_a_worker_that_responds_before_the_gateway_runs_again_has_not_crashed(served):
+    upstream = Upstream(served.address, metadata_s=60)
+    workers = TenantWorkers(
+        keep, upstream, GatewayConfig(upstream, Listener("127.0.0.1:0")), 1 << 30
+    )
+
+    class LateLoop(asyncio.SelectorEventLoop):
+        async def sock_sendall(self, channel, data):
+            await super().sock_sendall(channel, data)
+            closed = select.poll()
+            closed.register(channel, select.POLLRDHUP)
+            assert closed.poll(120_000)
+
+    async def call():
+        start_fork_server()
+        caller = Caller("tenant", served.key, "127.0.0.1")
+        async with workers.call(caller, {"mib": 0, "stays": False}, b"") as (facts, _):
+            return facts["pid"]
+
+    try:
+        with asyncio.Runner(loop_factory=LateLoop) as runner:
+            assert runner.run(call()) == runner.run(call())
     finally:
         workers.close()
