@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 
 import typer
 
@@ -43,10 +44,76 @@ from holdfast_cli.options import (
 )
 from holdfast_cli.output.help_text import join_paragraphs
 
+_HELP = (
+    "Holdfast is the data layer of an AI cluster. It stores KV cache for inference, and objects, "
+    "files, streams, tables and vectors. It serves them through Python, S3, a mount, gRPC, Kafka, "
+    "Iceberg and SQL.\n\nTo try it on this machine: [bold]holdfast up --detach --serve all[/]"
+)
+_PANELS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
+    "A cluster on this machine": {
+        "up": up.up,
+        "down": local.down,
+        "logs": local.logs,
+        "env": env.env,
+    },
+    "Volumes and files": {
+        "volume": volume.app,
+        "ls": files.ls,
+        "cat": files.cat,
+        "cp": copy.cp,
+        "mv": copy.mv,
+        "sync": copy.sync,
+        "rm": files.rm,
+        "undelete": files.undelete,
+        "du": files.du,
+        "mount": mount.mount,
+        "umount": mount.umount,
+    },
+    "Streams, functions and SQL": {
+        "topic": topic.app,
+        "trigger": trigger.app,
+        "function": function.app,
+        "sql": sql.sql,
+    },
+    "KV cache": {"space": space.app, "kv": kv.app},
+    "Tenants and access": {
+        "tenant": tenant.app,
+        "key": access_key.app,
+        "admin-token": admin_token.admin_token,
+        "audit": audit.app,
+    },
+    "Deploying": {
+        "init": init.init,
+        "metanode": daemons.metanode,
+        "datanode": daemons.datanode,
+        "gateway": gateway.app,
+        "validate": validate.validate,
+    },
+    "Operating": {
+        "status": status.status,
+        "top": top.top,
+        "node": node.app,
+        "member": member.app,
+        "backup": backup.app,
+        "scan": scan.scan,
+        "clock": clock.app,
+    },
+    "Sites": {"site": site.app, "policy": policy.app},
+    "Tools": {"doctor": doctor.doctor, "bench": bench.app, "completion": completion.completion},
+}
+"""Every command and group of commands, as `holdfast --help` arranges them."""
+
+
+class _MainGroup(GroupWithGlobalOptions):
+    def list_commands(self, ctx: object) -> list[str]:
+        """Keeps the order of `_PANELS`. Typer would list all commands before all groups."""
+        return [name for commands in _PANELS.values() for name in commands]
+
+
 app = typer.Typer(
     name="holdfast",
-    cls=GroupWithGlobalOptions,
-    help="A distributed storage cluster with a KV-cache tier for language model inference.",
+    cls=_MainGroup,
+    help=_HELP,
     epilog=EXIT_CODES,
     no_args_is_help=True,
     pretty_exceptions_enable=False,
@@ -89,47 +156,11 @@ def shared_options(
     )
 
 
-app.command("up")(up.up)
-app.command("down")(local.down)
-app.command("logs")(local.logs)
-app.command("env")(env.env)
-app.command("init")(init.init)
-app.command("metanode")(daemons.metanode)
-app.command("datanode")(daemons.datanode)
-app.command("status")(status.status)
-app.command("top")(top.top)
-app.command("doctor")(doctor.doctor)
-app.command("scan")(scan.scan)
-app.command("validate")(validate.validate)
-app.command("admin-token")(admin_token.admin_token)
-app.command("completion")(completion.completion)
-app.command("ls")(files.ls)
-app.command("cat")(files.cat)
-app.command("cp")(copy.cp)
-app.command("mv")(copy.mv)
-app.command("sync")(copy.sync)
-app.command("rm")(files.rm)
-app.command("undelete")(files.undelete)
-app.command("du")(files.du)
-app.command("sql")(sql.sql)
-app.command("mount")(mount.mount)
-app.command("umount")(mount.umount)
 volume.app.add_typer(volume_sites.app)
-app.add_typer(volume.app, name="volume")
-app.add_typer(topic.app, name="topic")
-app.add_typer(trigger.app, name="trigger")
-app.add_typer(function.app, name="function")
-app.add_typer(access_key.app, name="key")
-app.add_typer(audit.app, name="audit")
-app.add_typer(tenant.app, name="tenant")
-app.add_typer(site.app, name="site")
-app.add_typer(policy.app, name="policy")
-app.add_typer(space.app, name="space")
-app.add_typer(node.app, name="node")
-app.add_typer(member.app, name="member")
-app.add_typer(backup.app, name="backup")
-app.add_typer(clock.app, name="clock")
-app.add_typer(kv.app, name="kv")
-app.add_typer(gateway.app, name="gateway")
-app.add_typer(bench.app, name="bench")
+for _panel, _commands in _PANELS.items():
+    for _name, _command in _commands.items():
+        if isinstance(_command, typer.Typer):
+            app.add_typer(_command, name=_name, rich_help_panel=_panel)
+        else:
+            app.command(_name, rich_help_panel=_panel)(_command)
 join_paragraphs(app)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -35,6 +36,26 @@ def test_help_cuts_nothing(command: tuple[str, ...], monkeypatch: pytest.MonkeyP
     shown = CliRunner().invoke(app, [*command, "--help"])
     assert shown.exit_code == 0
     assert "\u2026" not in shown.output
+
+
+def test_the_main_help_describes_the_product_and_groups_every_command(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    description, *panels = CliRunner().invoke(app, ["--help"]).output.split("╭─ ")
+    for subject in ("KV cache", "files", "streams", "tables", "vectors", "S3", "Kafka", "SQL"):
+        assert subject in " ".join(description.split())
+    listed = {
+        panel.split(" ─")[0]: re.findall(r"^│ ([a-z][\w-]*) ", panel, re.MULTILINE)
+        for panel in panels
+        if "ptions" not in panel.splitlines()[0]
+    }
+    assert "Commands" not in listed
+    assert next(iter(listed.values()))[0] == "up"
+    assert {"volume", "cp", "mount"} <= set(listed["Volumes and files"])
+    assert max(map(len, listed.values())) <= 12
+    shown = sorted(name for commands in listed.values() for name in commands)
+    assert shown == sorted(command[0] for command in names(app) if len(command) == 1)
 
 
 def test_paragraphs_break_where_the_terminal_ends(monkeypatch: pytest.MonkeyPatch) -> None:
