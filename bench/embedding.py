@@ -1,4 +1,4 @@
-"""Sentence embeddings on the CPU, for the demo and the vector benchmark. Needs `holdfast[demo]`."""
+"""Sentence embeddings on the CPU, for the demo and the vector benchmark. Needs the extra `demo`."""
 
 from __future__ import annotations
 

@@ -152,7 +152,7 @@ class _Call:
         stats: SqlStats,
     ) -> None:
         if find_spec("pyarrow") is None:
-            raise ConfigInvalid("SQL needs pyarrow: pip install 'holdfast[tables]'")
+            raise ConfigInvalid("SQL needs pyarrow: pip install pyarrow")
         for value in defaults.values():
             check_text("volume or namespace", value)
             if not (value.isascii() and value.isprintable()):

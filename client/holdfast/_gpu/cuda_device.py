@@ -257,7 +257,7 @@ def load_cupy() -> Any:
         import cupy
     except ImportError as error:
         raise Unsupported(
-            "GPU memory requires CuPy: install cupy-cuda13x (cupy-cuda12x for CUDA 12), or "
-            f"holdfast[cuda13] (holdfast[cuda12]), into this environment ({error})"
+            "GPU memory requires CuPy: install cupy-cuda13x (cupy-cuda12x for CUDA 12) "
+            f"into this environment ({error})"
         ) from error
     return cupy

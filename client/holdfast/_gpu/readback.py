@@ -76,7 +76,7 @@ def _reader_of(region: Region, rdma_device: str) -> _NicReader:
             region._reader = _NicReader(region, rdma_device)
             _LOG.warning(
                 "gets into Region.on_device are verified by reading them back through the NIC, "
-                "which is slow: install CuPy (holdfast[cuda13] or holdfast[cuda12])"
+                "which is slow: install CuPy (cupy-cuda13x or cupy-cuda12x)"
             )
         assert isinstance(region._reader, _NicReader)
         return region._reader

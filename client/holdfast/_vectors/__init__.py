@@ -1,1 +1,1 @@
-"""Vector indexes. Only `index` and `values` can be imported without `holdfast[vectors]`."""
+"""Vector indexes. Only `index` and `values` can be imported without their extra."""

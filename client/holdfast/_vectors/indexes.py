@@ -51,7 +51,7 @@ class VectorIndexes(ABC):
         metric: str | None = None,
         non_filterable: Sequence[str] | None = None,
     ) -> VectorIndex:
-        """Opens a vector index, or creates it. It needs `holdfast[vectors]`.
+        """Opens a vector index, or creates it. It needs the extra `vectors`.
 
             index = cluster.vector_index("library", "books", create=True, dimension=384)
 
@@ -94,7 +94,7 @@ class VectorIndexes(ABC):
 
     def _index_store(self, volume: str, name: str) -> Store:
         if not (find_spec("lance") and find_spec("pyarrow")):
-            raise FailedPrecondition("vector indexes need: pip install 'holdfast[vectors]'")
+            raise FailedPrecondition("vector indexes need Holdfast's extra `vectors`")
         os.environ.setdefault("LANCE_LOG", "error")  # It warns of every conflict that is retried.
         from holdfast._vectors.store import Store
 

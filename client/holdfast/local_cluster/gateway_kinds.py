@@ -47,7 +47,8 @@ class GatewayKind:
         """Returns what to install if the gateway cannot run in this environment."""
         if all(find_spec(module) for module in _MODULES_OF_EXTRA[self.extra]):
             return None
-        return f"the {self.name} gateway needs an extra: pip install 'holdfast[{self.extra}]'"
+        advice = f"pip install '.[{self.extra}]' in a checkout"
+        return f"the {self.name} gateway needs an extra: {advice}"
 
 
 SITE_GATEWAY = GatewayKind("site", 7380, token="unused", in_all=False)

@@ -18,7 +18,7 @@ def exercise_kafka(target: GatewayTarget) -> str:
     try:
         import confluent_kafka as kafka
     except ImportError:
-        raise ConfigInvalid("checking a kafka gateway needs `holdfast[streams]`") from None
+        raise ConfigInvalid("checking a kafka gateway needs the extra `streams`") from None
     problems: list[object] = ["no response"]
     settings: dict[str, Any] = {
         "bootstrap.servers": target.address,

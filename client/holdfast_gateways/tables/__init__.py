@@ -1,4 +1,4 @@
-"""Iceberg tables in a volume, for the catalog and the SQL gateway. It needs `holdfast[tables]`.
+"""Iceberg tables in a volume, for the catalog and the SQL gateway. It needs the extra `tables`.
 
 Every call is made with the caller's own key. docs/reference/formats.md describes the files.
 """

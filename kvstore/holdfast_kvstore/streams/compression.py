@@ -71,6 +71,6 @@ def _library(name: str) -> Any:
         import cramjam
     except ImportError:
         raise Unsupported(
-            "compressed record batches need the extra: pip install 'holdfast[streams]'"
+            "compressed record batches need the extra: pip install '.[streams]' in a checkout"
         ) from None
     return getattr(cramjam, name)

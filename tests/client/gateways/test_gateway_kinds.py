@@ -32,9 +32,9 @@ def test_without_extras_all_leaves_gateways_out_and_naming_one_fails(monkeypatch
     assert not any(GATEWAYS[name].extra for name in served)
     for name, kind in GATEWAYS.items():
         if kind.extra:
-            advice = f"the {name} gateway needs an extra: pip install 'holdfast[{kind.extra}]'"
-            assert advice in left_out(["all"])
+            advice = f"the {name} gateway needs an extra: pip install '.[{kind.extra}]'"
+            assert f"{advice} in a checkout" in left_out(["all"])
             with pytest.raises(InvalidArgument, match=f"the {name} gateway needs an extra"):
                 holdfast.LocalLayout(serve=["all", name])
             refused = run_with({"XDG_CONFIG_HOME": str(tmp_path)}, "gateway", name, expect=2)
-            assert f"holdfast[{kind.extra}]" in refused.output
+            assert f".[{kind.extra}]" in refused.output

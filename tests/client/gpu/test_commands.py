@@ -53,4 +53,4 @@ def test_doctor_names_why_memory_is_staged_or_cannot_be_moved(tmp_path, monkeypa
     with monkeypatch.context() as patch:
         patch.setitem(sys.modules, "cupy", None)
         (missing,) = check_gpu(tmp_path)
-    assert "holdfast[cuda13]" in missing.advice
+    assert "cupy-cuda13x" in missing.advice

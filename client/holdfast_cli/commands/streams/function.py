@@ -44,7 +44,7 @@ def run(
     Example: [bold]holdfast function run pipeline.py[/]
     """
     if importlib.util.find_spec("confluent_kafka") is None:
-        raise ConfigInvalid("functions need an extra: pip install 'holdfast[streams]'")
+        raise ConfigInvalid("functions need an extra: pip install '.[streams]' in a checkout")
     from holdfast.worker.process import Connection
     from holdfast.worker.worker import KafkaOptions, Worker
 
