@@ -161,7 +161,7 @@ check: install build/compiler.stamp  ## inner loop: fast tests only
 
 # Each part says what is wrong by itself: `make -k verify` goes on after one that fails.
 verify_parts := verify-format verify-lint verify-types verify-imports verify-stubs verify-rust \
-	verify-repository
+	verify-repository verify-docs
 
 .PHONY: verify $(verify_parts)
 verify: $(verify_parts)  ## formats, lints, types, import directions, limits; only reads
@@ -195,6 +195,15 @@ verify-rust: install
 
 verify-repository: install
 	@$(PYTHON) -m pytest -q --no-header tests/repository
+
+verify-docs: docs
+	@echo "docs: built"
+
+# --quiet would hide the warnings, and then --strict would not count them.
+.PHONY: docs
+docs: build/venv.stamp  ## the manual and the Python API reference as a searchable site, in build/docs
+	@$(BIN)/mkdocs build --strict --config-file ops/docs/mkdocs.yml >build/docs.log 2>&1 \
+		|| { cat build/docs.log; exit 1; }
 
 .PHONY: fix
 fix: install  ## format, and mend what linters can mend
