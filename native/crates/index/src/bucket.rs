@@ -2,7 +2,6 @@ use std::mem::size_of;
 
 use crate::Slot;
 
-/// Entries of one bucket.
 pub(crate) const BUCKET_ENTRIES: usize = 14;
 
 const COUNT_AT: usize = 14;
@@ -21,7 +20,6 @@ pub(crate) struct Bucket {
 const _: () = assert!(size_of::<Bucket>() == 64);
 
 impl Bucket {
-    /// Entries in use.
     #[inline]
     pub(crate) fn count(&self) -> usize {
         usize::from(self.bytes[COUNT_AT])
@@ -34,7 +32,6 @@ impl Bucket {
         equal_bytes(&self.bytes, tag) & used
     }
 
-    /// Slot of one entry.
     #[inline]
     pub(crate) fn slot(&self, entry: usize) -> Slot {
         // The byte before the low part is read along and shifted out, so that the last entry
@@ -96,7 +93,8 @@ fn equal_bytes(bytes: &[u8; 64], tag: u8) -> u32 {
     use std::arch::x86_64::{
         __m128i, _mm_cmpeq_epi8, _mm_load_si128, _mm_movemask_epi8, _mm_set1_epi8,
     };
-    // SAFETY: the first 16 of 64 bytes, aligned to 64; SSE2 is part of x86-64.
+    // SAFETY: `bytes` belongs to a `Bucket`, which is 64 bytes long and aligned to 64, so an
+    // aligned load of 16 bytes is valid. Every x86-64 processor has SSE2.
     unsafe {
         let head = _mm_load_si128(bytes.as_ptr().cast::<__m128i>());
         _mm_movemask_epi8(_mm_cmpeq_epi8(head, _mm_set1_epi8(tag as i8))) as u32

@@ -22,7 +22,7 @@ impl IdHash {
         Self { seeds }
     }
 
-    /// 64 well mixed bits.
+    /// Returns the 64-bit hash of an id.
     #[inline]
     pub fn of(&self, id: &[u8; 16]) -> u64 {
         let value = u128::from_le_bytes(*id);

@@ -1,8 +1,8 @@
-//! The table that finds a block's slot by its id, and the memory that such tables lie in.
+//! The hash table that maps block ids to slots, and the memory mappings that hold it.
 //!
-//! A [`Table`] holds slot numbers and eight bits of hash, never the ids: whoever owns the slots
-//! compares them. So the memory engine and the flash store keep records of their own and share
-//! this.
+//! A [`Table`] stores only slot numbers and eight bits of each hash, and its owner compares the
+//! ids. The memory engine and the flash store can therefore share it while keeping their own
+//! records.
 #![warn(missing_docs)]
 
 mod bucket;

@@ -3,7 +3,7 @@ use std::ptr::{self, NonNull};
 
 /// The kernel's page size in bytes: 4 KiB on x86-64, and 4, 16 or 64 KiB on Arm.
 fn page_bytes() -> usize {
-    // SAFETY: the call has no preconditions.
+    // SAFETY: `sysconf` takes no pointers and has no preconditions.
     let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
     usize::try_from(bytes).expect("Linux always reports a page size")
 }
@@ -24,9 +24,9 @@ pub struct AnonymousMap {
     huge_pages: bool,
 }
 
-// SAFETY: the map is plain memory owned by this value; access goes through its owner's borrow.
+// SAFETY: This value is the only owner of the mapping, which is not tied to a thread.
 unsafe impl Send for AnonymousMap {}
-// SAFETY: as above; shared access only reads.
+// SAFETY: A shared reference gives out only raw addresses, and never touches the memory.
 unsafe impl Sync for AnonymousMap {}
 
 impl AnonymousMap {
@@ -35,7 +35,8 @@ impl AnonymousMap {
     /// # Errors
     /// What the kernel said when it refused.
     pub fn new(bytes: usize, huge_pages: bool) -> io::Result<Self> {
-        // SAFETY: a fresh private mapping at an address of the kernel's choice.
+        // SAFETY: The kernel chooses the address, so the new mapping cannot replace an existing
+        // one.
         let start = unsafe {
             libc::mmap(
                 ptr::null_mut(),
@@ -50,7 +51,7 @@ impl AnonymousMap {
             return Err(io::Error::last_os_error());
         }
         if huge_pages {
-            // SAFETY: the range was just mapped. Advice: a refusal changes nothing but speed.
+            // SAFETY: The range has just been mapped, and the advice does not change its contents.
             unsafe { libc::madvise(start, bytes, libc::MADV_HUGEPAGE) };
         }
         let start = NonNull::new(start.cast()).ok_or_else(io::Error::last_os_error)?;
@@ -64,8 +65,8 @@ impl AnonymousMap {
     /// Makes the first `bytes` resident now, as far as the kernel will.
     pub fn populate(&mut self, bytes: usize) {
         assert!(bytes <= self.bytes, "populating beyond the mapping");
-        // SAFETY: a range of our own mapping, borrowed exclusively. A refusal only means that
-        // pages are made when they are touched.
+        // SAFETY: The range lies in this writable mapping, and `&mut self` makes the access
+        // exclusive. If the kernel refuses, the pages are faulted in when they are first touched.
         let _ = unsafe { prefault(self.start.as_ptr(), bytes) };
     }
 
@@ -91,7 +92,7 @@ impl AnonymousMap {
 
 impl Drop for AnonymousMap {
     fn drop(&mut self) {
-        // SAFETY: mapped in `new` with this size and owned by this value alone.
+        // SAFETY: `new` mapped exactly this range, and this value is its only owner.
         unsafe { libc::munmap(self.start.as_ptr().cast(), self.bytes) };
     }
 }
@@ -99,12 +100,12 @@ impl Drop for AnonymousMap {
 /// Makes `bytes` bytes at `start` resident and writable without changing them.
 ///
 /// # Safety
-/// The range starts at a page boundary and is mapped writable, and nobody else uses it meanwhile.
+/// The range must be page-aligned and mapped writable, and nothing else may use it during the call.
 ///
 /// # Errors
 /// The kernel cannot provide the pages.
 pub unsafe fn prefault(start: *mut u8, bytes: usize) -> io::Result<()> {
-    // SAFETY: the caller vouches for the range; populating changes no byte.
+    // SAFETY: The caller guarantees that the range is mapped, and the advice changes no byte.
     if unsafe { libc::madvise(start.cast(), bytes, libc::MADV_POPULATE_WRITE) } == 0 {
         return Ok(());
     }
@@ -114,7 +115,7 @@ pub unsafe fn prefault(start: *mut u8, bytes: usize) -> io::Result<()> {
     }
     // Linux before 5.14 does not know this advice.
     for offset in (0..bytes).step_by(page_bytes()) {
-        // SAFETY: inside the range, which nobody else uses.
+        // SAFETY: `offset` lies inside the range, which is writable and which nothing else uses.
         unsafe {
             let page = start.add(offset);
             page.write_volatile(page.read_volatile());
@@ -127,7 +128,7 @@ pub unsafe fn prefault(start: *mut u8, bytes: usize) -> io::Result<()> {
 #[inline]
 pub fn prefetch<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch reads nothing and faults on no address.
+    // SAFETY: A prefetch is only a hint, and cannot fault on any address.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T0>(address.cast());

@@ -4,29 +4,29 @@ use std::slice;
 use crate::bucket::{BUCKET_ENTRIES, Bucket};
 use crate::memory::{AnonymousMap, prefetch};
 
-/// Entries per hundred places above which the table begins to grow.
+/// The table starts to grow when this percentage of its entries is in use.
 const LOAD_PERCENT_MAX: u64 = 95;
 /// Buckets of the smallest table.
 const BUCKETS_MIN: u32 = 64;
-/// A growth adds one part in this many.
+/// Each growth adds 1/N of the table's size.
 const GROWTH_PARTS: u32 = 16;
-/// Old buckets carried over by each insertion while the table grows. A growth adds room for
-/// 14 * 0.95 / 16 = 0.8 entries for each old bucket, so it ends long before the next one.
+/// The number of old buckets that each insertion migrates while the table grows. A growth adds 14 *
+/// 0.95 / 16 = 0.8 entries per old bucket, so it ends long before the next one starts.
 const BUCKETS_CARRIED: u32 = 2;
-/// Entries pushed around by one insertion before it gives up.
+/// An insertion fails after it has displaced this many entries.
 const MOVES_MAX: u32 = 500;
 
-/// Number of a place where a block's record lies, below [`SLOTS_MAX`].
+/// The number of a block's record, which is below [`SLOTS_MAX`].
 pub type Slot = u32;
 
 /// Slots that a table can tell apart (28 bits).
 pub const SLOTS_MAX: u64 = 1 << 28;
 
-/// How the table learns the hash of a slot that it holds, when it must move the entry.
+/// Gives the table the hash of a slot's id when it must move that entry.
 pub trait SlotHashes {
     /// Hash of the id in the slot.
     fn hash_of(&self, slot: Slot) -> u64;
-    /// Tells that `hash_of(slot)` comes soon.
+    /// Prefetches the memory that `hash_of(slot)` will read.
     fn prefetch(&self, slot: Slot);
 }
 
@@ -38,13 +38,12 @@ pub struct Probe {
     tag: u8,
 }
 
-/// Open addressing over buckets of one cache line, two choices for each entry (a cuckoo table).
+/// A cuckoo hash table whose buckets are one cache line each. Every entry has two possible buckets.
 ///
-/// It grows in place, a sixteenth at a time, without a stall and without a second table: a bucket's
-/// number is the hash scaled to the number of buckets, so buckets lie in the order of the hash,
-/// and stretching the table moves every entry to the right or not at all. Old buckets are carried
-/// over from the last to the first, two with each insertion; `old_left` of them are still where
-/// they were.
+/// The table grows in place by a sixteenth at a time, without a stall. A bucket's number is the
+/// hash scaled to the number of buckets, so growth moves every entry to the right or not at all.
+/// Each insertion migrates two old buckets, from the last to the first. The first `old_left`
+/// buckets have not been migrated yet.
 #[derive(Debug)]
 pub struct Table {
     memory: AnonymousMap,
@@ -54,7 +53,7 @@ pub struct Table {
     old_left: u32,
     entries: u64,
     turn: u32,
-    /// Entries that found no place when their bucket was carried over; nearly always empty.
+    /// Entries for which a migration found no bucket. The list is nearly always empty.
     aside: Vec<Slot>,
 }
 
@@ -102,7 +101,8 @@ impl Table {
         bytes.next_multiple_of(self.memory.page_bytes()) as u64
     }
 
-    /// Where an id of this hash lies, valid until the next insertion. Begins to fetch it.
+    /// Returns the buckets of a hash, and prefetches them. The probe is valid only for this table,
+    /// and only until its next insertion.
     #[inline]
     pub fn probe(&self, hash: u64) -> Probe {
         let probe = self.place(hash);
@@ -133,7 +133,8 @@ impl Table {
 
     #[inline]
     fn bucket_ptr(&self, number: u32) -> *const Bucket {
-        // SAFETY: numbers stay below `buckets`, which stays within the mapping.
+        // SAFETY: This table's probes have numbers below `buckets`, and the mapping holds that
+        // many.
         unsafe {
             self.memory
                 .as_ptr()
@@ -146,14 +147,15 @@ impl Table {
     #[inline]
     fn bucket(&self, number: u32) -> &Bucket {
         debug_assert!(number < self.buckets);
-        // SAFETY: in the mapping (see `bucket_ptr`), page aligned, any bytes are a bucket, and
-        // the borrow of self guards it.
+        // SAFETY: The address lies in the page-aligned mapping, and every bit pattern is a valid
+        // bucket. The borrow of `self` excludes writers.
         unsafe { &*self.bucket_ptr(number) }
     }
 
     #[inline]
     fn bucket_mut(&mut self, number: u32) -> &mut Bucket {
-        // SAFETY: as in `bucket`, through an exclusive borrow of self.
+        // SAFETY: The mapping holds `buckets` valid buckets, and `&mut self` makes the access
+        // exclusive.
         unsafe {
             let buckets = self.memory.as_ptr().cast::<Bucket>();
             &mut slice::from_raw_parts_mut(buckets, self.buckets as usize)[number as usize]
@@ -193,9 +195,9 @@ impl Table {
         self.aside.iter().copied().find(|&slot| is_it(slot))
     }
 
-    /// Adds a slot whose id has this hash; the caller knows that it is not there.
+    /// Adds a slot, which must not be in the table yet, under the hash of its id.
     ///
-    /// False when no place was found, which takes thousands of colliding ids.
+    /// Returns false if no place was found, which takes thousands of colliding ids.
     pub fn insert(&mut self, hash: u64, slot: Slot, hashes: &impl SlotHashes) -> bool {
         self.grow(hashes);
         let placed = self.settle(hash, slot, hashes);
@@ -203,10 +205,10 @@ impl Table {
         placed
     }
 
-    /// Takes a slot out; the caller knows that it is there.
+    /// Removes a slot.
     ///
     /// # Panics
-    /// When it is not.
+    /// Panics if the slot is not in the table.
     pub fn remove(&mut self, hash: u64, slot: Slot) {
         let probe = self.place(hash);
         for number in [probe.first, probe.second] {
@@ -228,8 +230,8 @@ impl Table {
         self.entries -= 1;
     }
 
-    /// Puts an entry into the emptier of its buckets, pushing others to their second choice when
-    /// both are full. On failure everything pushed goes back to where it was.
+    /// Puts an entry into the emptier of its buckets. If both are full, it displaces other entries
+    /// to their second bucket. A failure undoes all displacements.
     fn settle(&mut self, hash: u64, slot: Slot, hashes: &impl SlotHashes) -> bool {
         let probe = self.place(hash);
         let counts = [probe.first, probe.second].map(|number| self.bucket(number).count());
@@ -286,7 +288,7 @@ impl Table {
         }
     }
 
-    /// Carries the last old bucket over to where its entries belong in the larger table.
+    /// Migrates the entries of the last old bucket to their places in the larger table.
     fn carry(&mut self, hashes: &impl SlotHashes) {
         let number = self.old_left - 1;
         let count = self.bucket(number).count();
@@ -301,8 +303,8 @@ impl Table {
         self.old_left = number;
         self.prefetch_next(hashes);
         for &slot in &slots[..count] {
-            // There was a place for each before and there are more now; should the pushing
-            // around fail all the same, the entry waits aside, where lookups find it too.
+            // The larger table almost always has a place. If not, lookups find the entry in
+            // `aside`.
             if !self.settle(hashes.hash_of(slot), slot, hashes) {
                 self.aside.push(slot);
             }
@@ -319,7 +321,6 @@ impl Table {
     }
 }
 
-/// Scales 32 bits of hash to a number below `count`.
 #[inline]
 fn scale(half: u32, count: u32) -> u32 {
     ((u64::from(half) * u64::from(count)) >> 32) as u32

@@ -23,7 +23,7 @@ fn mix(value: u64) -> u64 {
 
 #[test]
 fn a_bucket_keeps_28_bits_of_each_slot() {
-    // SAFETY: any bytes are a bucket.
+    // SAFETY: Every bit pattern is a valid bucket.
     let mut bucket: Bucket = unsafe { std::mem::zeroed() };
     let slot = |entry: usize| 0x0FED_CBA0 ^ (entry as u32 * 0x0111_1111) & 0x0FFF_FFFF;
     for entry in 0..BUCKET_ENTRIES {

@@ -5,7 +5,6 @@ use thiserror::Error;
 use super::request_id;
 use crate::{BlockId, Engine, PutKey, Reservation, SpaceSpec, WriteSlot};
 
-/// Keys of one batch.
 const BATCH_KEYS: u64 = 256;
 
 /// A fill that did not store what it should.

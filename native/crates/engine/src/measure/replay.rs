@@ -32,7 +32,7 @@ pub enum ReplayError {
 /// What a replay through the engine counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplayResult {
-    /// Blocks found with all blocks before them.
+    /// Blocks that were found together with their whole prefix.
     pub hits: u64,
     /// Blocks asked for.
     pub references: u64,
@@ -115,7 +115,6 @@ struct Replay {
 }
 
 impl Replay {
-    /// Gets the longest stored prefix of a request, then puts what is missing.
     fn serve(&mut self, request: &[u64], now: u64) {
         self.ids.clear();
         self.ids

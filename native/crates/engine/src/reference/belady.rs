@@ -1,10 +1,9 @@
 use std::collections::{BTreeSet, HashMap};
 
-/// Never used again.
 const NEVER: u64 = u64::MAX;
 
-/// Hits of Belady's policy: it knows the future, evicts what is used last, and does not admit
-/// what would be that itself.
+/// Returns the hits of Belady's optimal policy, which evicts the block whose next use is furthest
+/// away, and does not admit a block that it would evict first.
 #[must_use]
 pub fn belady_hits(requests: &[&[u64]], capacity_blocks: u64) -> u64 {
     let next_uses = next_uses(requests);

@@ -48,7 +48,7 @@ pub enum ReplayError {
 /// What a replay through the store counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FlashReplay {
-    /// Blocks found with all blocks before them.
+    /// Blocks that were found together with their whole prefix.
     pub hits: u64,
     /// Blocks asked for.
     pub references: u64,
@@ -149,7 +149,6 @@ struct Replay {
 }
 
 impl Replay {
-    /// Gets the longest stored prefix of a request, then puts what is missing.
     fn serve(&mut self, request: &[u64]) {
         let ids: Vec<BlockId> = request.iter().map(|&number| request_id(number)).collect();
         let mut found = Vec::new();
@@ -168,7 +167,7 @@ impl Replay {
     fn read(&mut self, found: &[Option<Location>], request: &[u64]) {
         let sender = self.sender.clone();
         let done: ReadDone = Arc::new(move |end| {
-            // The replay outlives its reads.
+            // The receiver outlives every callback, so the send cannot fail.
             let _ = sender.send(end);
         });
         let numbers: HashMap<BlockId, u64> = request

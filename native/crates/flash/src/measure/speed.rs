@@ -10,7 +10,7 @@ use crate::store::ends_to;
 use crate::types::{Append, AppendDone, Appended, Durability, ReadInto};
 use crate::{FlashStore, PageMemory};
 
-/// Longest wait for any end.
+/// The longest wait for any completion.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// How fast a store wrote and read.
@@ -58,7 +58,7 @@ pub fn measure_speed(
     let memory = Arc::new(memory);
     let (sender, ends) = channel();
     let done: AppendDone = Arc::new(move |_, result| {
-        // The measure outlives its appends.
+        // The receiver outlives every callback, so the send cannot fail.
         let _ = sender.send(result.is_ok());
     });
     let before = store.stats().counters;
@@ -83,7 +83,7 @@ pub fn measure_speed(
             if out[0] == Appended::Queued {
                 break;
             }
-            // The queue is full: room comes with the next end.
+            // The queue is full, so wait for a completion.
             written += take_end(&ends)?;
         }
     }
