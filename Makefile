@@ -243,11 +243,17 @@ native: build/native.stamp  ## build the native wheel and install it, when a sou
 proto: build/proto.stamp  ## generate the code of the gRPC contracts
 install: build/install.stamp  ## all of it, ready to run
 
+# uv unpacks much faster than pip, but ignores pip's settings. So pip installs if those name an
+# index, or if uv fails. Python compiles a module when it is first imported: most never are.
 build/venv.stamp: requirements.lock
 	@mkdir -p build
 	@test -x $(PYTHON) || { echo "making .venv"; $(HOST_PYTHON) -m venv $(VENV); }
 	@echo "installing the locked dependencies"
-	@$(PIP) install --require-hashes -r requirements.lock
+	@awk '/^[a-z]/ { is_uv = /^uv==/ } is_uv' requirements.lock >build/uv.lock
+	@$(PIP) install --require-hashes -r build/uv.lock
+	@[[ "$$($(PYTHON) -m pip config list)" != *index* ]] \
+		&& $(BIN)/uv --quiet pip install --python $(PYTHON) --require-hashes -r requirements.lock \
+		|| $(PIP) install --no-compile --require-hashes -r requirements.lock
 	@touch $@
 
 build/native.stamp: build/venv.stamp $(native_sources)
@@ -265,6 +271,8 @@ build/proto.stamp: build/venv.stamp $(proto_sources) proto/generate.py
 build/install.stamp: build/venv.stamp build/native.stamp build/proto.stamp pyproject.toml \
 		kvstore/holdfast_kvstore/version.py
 	@$(with_native) $(PIP) install --no-deps --no-build-isolation -e .
+	@# Compiles what every daemon imports, so that the first ones to start do not all do it at once.
+	@$(PYTHON) -c 'import holdfast_cli.app, holdfast_datanode.daemon, holdfast_metanode.daemon'
 	@touch $@
 
 # Tests run the GPU's kernel on the host, which takes a C++ compiler.
