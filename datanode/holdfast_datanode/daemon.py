@@ -43,13 +43,11 @@ from holdfast_datanode.workers import (
     RepairBudgets,
     RepairWorker,
     ScrubWorker,
-    Worker,
-    WorkerStatus,
-    WorkerThread,
 )
 from holdfast_datanode.workers.flash_mark import FlashMarkWorker
 from holdfast_datanode.workers.rebuild import rebuild_budget
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
+from holdfast_kvstore.runtime.jobs import Job, Jobs
 from holdfast_kvstore.runtime.metrics_server import MetricsServer, is_private
 from holdfast_kvstore.security.master_keys import load_master_keys
 from holdfast_kvstore.security.secret import load_secret
@@ -74,7 +72,7 @@ class DataNode:
         self._config = config
         self._ending = threading.Event()
         self._fatal: HoldfastError | None = None
-        self._workers: list[WorkerThread] = []
+        self._jobs = Jobs()
         self._node: Node | None = None
 
     def stop(self) -> None:
@@ -83,17 +81,13 @@ class DataNode:
 
     def pause_workers(self) -> None:
         """Begins no further step of background work."""
-        for worker in self._workers:
-            worker.pause()
+        for thread in self._jobs.threads:
+            thread.pause()
 
     def resume_workers(self) -> None:
         """Goes on with background work."""
-        for worker in self._workers:
-            worker.resume()
-
-    def worker_statuses(self) -> list[WorkerStatus]:
-        """What each background job does."""
-        return [worker.status() for worker in self._workers]
+        for thread in self._jobs.threads:
+            thread.resume()
 
     def run(self) -> None:
         """Serves until `stop`. Raises ConfigInvalid, Unavailable (no metadata member within the
@@ -207,6 +201,7 @@ class DataNode:
         def load() -> dict[str, Any]:
             found = load_of(node.stats(), durable_only=flash.durable_only)
             marks.note_corruption(found["corrupt"])
+            found["jobs"] = self._jobs.report()
             return found | {"flash_mark": marks.mark, "had_corruption": marks.had_corruption}
 
         membership.start(
@@ -310,7 +305,7 @@ class DataNode:
 
     def _make_workers(
         self, node: Node, view: View, membership: Membership, directory: DataDirectory, trust: Trust
-    ) -> list[Worker]:
+    ) -> list[Job]:
         pace = self._config.workers
 
         def tickets() -> Callable[[], bytes]:
@@ -323,7 +318,7 @@ class DataNode:
         repair = RepairWorker(node, view, tickets(), pace, budgets, trust, on_damage=scrub.hurry)
         report = membership.report_moves
         store = partial(store_knowledge, directory.knowledge_file)
-        workers: list[Worker] = [
+        workers: list[Job] = [
             RebalanceWorker(node, view, tickets(), report, pace, repair, budget=budgets.move),
             RebuildWorker(
                 node, view, tickets(), pace, budget=budgets.rebuild, durable_status=repair.status
@@ -337,21 +332,12 @@ class DataNode:
             workers.append(FlashWatch(node.stats, directory.flash_failed_file))
         return workers
 
-    def _start_workers(self, parts: ExitStack, view: View, workers: list[Worker]) -> None:
+    def _start_workers(self, parts: ExitStack, view: View, workers: list[Job]) -> None:
         pace = self._config.workers
         for worker in workers:
             view.on_change(worker.wake)
-            thread = WorkerThread(worker)
-            self._workers.append(thread)
-            thread.start()
-        parts.callback(self._stop_workers, pace.move_step_deadline_ms / 1000 + _THREAD_STOP_S)
-
-    def _stop_workers(self, timeout_s: float) -> None:
-        for worker in self._workers:
-            worker.stop(0)
-        for worker in self._workers:
-            if not worker.stop(timeout_s):
-                _log.warning("worker did not stop in time", worker=worker.status().name)
+            self._jobs.start(worker)
+        parts.callback(self._jobs.stop, pace.move_step_deadline_ms / 1000 + _THREAD_STOP_S)
 
     def _await_view(self, view: View) -> None:
         ends_at_s = time.monotonic() + self._config.join_deadline_s
@@ -380,7 +366,7 @@ class DataNode:
 
         token = self._config.metrics.token
         names = (lambda: view.tenant_names) if is_private(listen, token) else dict
-        collector = DataNodeCollector(node.stats, self.worker_statuses, membership_values, names)
+        collector = DataNodeCollector(node.stats, self._jobs.statuses, membership_values, names)
         server = MetricsServer(listen, collector, token=token)
         parts.callback(server.close)
         return server.address

@@ -11,7 +11,7 @@ from typing import Any, Literal
 from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
-from holdfast_datanode.workers import WorkerState, WorkerStatus
+from holdfast_kvstore.runtime.jobs import JobState, JobStatus
 from holdfast_kvstore.runtime.metrics import Histogram, Metric, families
 
 PREFIX = "holdfast_datanode_"
@@ -65,7 +65,7 @@ WORKER_METRICS = {
     "passes": _per_worker("passes", "counter", "Completed passes over all blocks"),
     "last_pass_s": _per_worker("last_pass_seconds", "gauge", "Duration of the last completed pass"),
 }
-"""By the key in `Worker.status`."""
+"""By the key in `Job.status`."""
 
 TENANTS_MAX = 256
 """Tenants with series of their own: those with the most requests."""
@@ -240,7 +240,7 @@ class DataNodeCollector(Collector):
     def __init__(
         self,
         stats: Callable[[], Mapping[str, Any]],
-        workers: Callable[[], Sequence[WorkerStatus]],
+        workers: Callable[[], Sequence[JobStatus]],
         membership: Callable[[], Mapping[str, float]],
         tenant_names: Callable[[], Mapping[int, str]] = dict,
     ) -> None:
@@ -287,10 +287,10 @@ def _buckets(counts: Sequence[int]) -> Histogram:
     return Histogram(list(zip([*bounds, "+Inf"], accumulate(counts), strict=True)))
 
 
-def _worker_values(statuses: Sequence[WorkerStatus]) -> dict[str, dict[tuple[str, ...], int]]:
+def _worker_values(statuses: Sequence[JobStatus]) -> dict[str, dict[tuple[str, ...], int]]:
     values: dict[str, dict[tuple[str, ...], int]] = defaultdict(dict)
     for status in statuses:
-        for state in WorkerState:
+        for state in (it for it in JobState if it is not JobState.STANDBY):
             values["worker_state"][status.name, state.value] = status.state is state
         values["worker_errors"][(status.name,)] = status.errors
         for key, value in status.figures.items():

@@ -48,11 +48,9 @@ from holdfast_metanode.controller.backup_schedule import BackupSchedule
 from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.controller.event_publisher import EventPublisher
 from holdfast_metanode.controller.flash_marks import log_flash_marks
-from holdfast_metanode.controller.lease_expiry import expire_leases
 from holdfast_metanode.controller.reconciler import Reconciler
 from holdfast_metanode.controller.scan.scanner import Scanner
-from holdfast_metanode.controller.site_heartbeat import log_heartbeats
-from holdfast_metanode.controller.two_homes import report_two_homes
+from holdfast_metanode.controller.sites import SiteJobs
 from holdfast_metanode.data_key import open_log, unlock
 from holdfast_metanode.metrics import MemberCollector
 from holdfast_metanode.qos.scheduler import OperationScheduler
@@ -240,7 +238,7 @@ class Metanode:
         await self._server.start()
         self._driver.start(self._host)
         join_client = JoinClient(self._channels, self._config.member.id, self.address)
-        self._spawn(member.leadership.run())
+        self._spawn(member.leadership.run(member.jobs))
         self._spawn(Reconciler(member, member.leadership, self.address).run())
         self._audit_writer = AuditWriter(member, self._channels)
         self._spawn(self._audit_writer.run())
@@ -249,9 +247,7 @@ class Metanode:
         self._spawn(BackupSchedule(member).run())
         self._spawn(log_flash_marks(member))
         self._spawn(publisher.run())
-        self._spawn(expire_leases(member))
-        self._spawn(log_heartbeats(member))
-        self._spawn(report_two_homes(member))
+        self._spawn(SiteJobs(member).run())
         self._spawn(record_history(member))
         self._spawn(self._key_uses.run(member, self._channels))
         self._spawn(Registrar(join_client, member, self.address).run())

@@ -4,7 +4,7 @@ import urllib.request
 from pathlib import Path
 
 from holdfast_datanode.metrics import METRICS, DataNodeCollector
-from holdfast_datanode.workers import WorkerState, WorkerStatus
+from holdfast_kvstore.runtime.jobs import JobState, JobStatus
 from holdfast_kvstore.runtime.metrics_server import MetricsServer
 from holdfast_native import Node
 
@@ -15,7 +15,7 @@ STATS = {
     "tenants": {3: 1024},
     "latency_us_log2": {"get": [1, 0, 2, 4], "put": [0, 0, 0, 0]},
 }
-MOVE = WorkerStatus("move", WorkerState.PAUSED, 5, 2, "", {"blocks_taken": 9})
+MOVE = JobStatus("move", JobState.PAUSED, 5, 2, "", {"blocks_taken": 9})
 
 
 def collector() -> DataNodeCollector:

@@ -93,11 +93,17 @@ class AdminClient:
         """Says at which sites data may be stored, cached and read."""
         return PolicyAdmin(self._call)
 
-    def status(self) -> pb.StatusReply:
-        """Returns the members, data nodes and totals, from the leader if there is one."""
+    def status(self, *, with_jobs: bool = False) -> pb.StatusReply:
+        """Returns the members, data nodes and totals, from the leader if there is one.
+
+        Args:
+            with_jobs: Also fill `daemon_jobs`, with the background jobs of every daemon.
+        """
         found, is_leaders = self._from_leader_or_not()
         # A follower knows who leads, but not how far the others are.
-        return found if is_leaders else self._call(methods.STATUS, pb.StatusRequest())
+        if is_leaders and not with_jobs:
+            return found
+        return self._call(methods.STATUS, pb.StatusRequest(with_jobs=with_jobs))
 
     def activity(
         self, tenant: str = "", *, history_after_ms: int | None = None

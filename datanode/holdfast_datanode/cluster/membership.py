@@ -326,7 +326,7 @@ class Membership:
         load: dict[str, Any] = {name: int(stats.get(name, 0)) for name in _LOAD_FIELDS}
         load["epoch"] = self._epoch_told
         load["ticket_version"] = TICKET_VERSION_MAX
-        load["version"] = VERSION
+        load["version"], load["jobs"] = VERSION, stats.get("jobs", ())
         omits_usage = self._usage_skips > 0
         if omits_usage:
             self._usage_skips -= 1

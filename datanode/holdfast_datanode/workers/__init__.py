@@ -1,4 +1,4 @@
-"""Background work: one contract, one thread each, paced and pausable."""
+"""The data node's background jobs. Each has a thread of its own, and can be paced and paused."""
 
 from holdfast_datanode.workers.budget import Budget
 from holdfast_datanode.workers.expire import ExpireWorker
@@ -8,8 +8,6 @@ from holdfast_datanode.workers.rebuild import RebuildWorker
 from holdfast_datanode.workers.release import ReleaseWorker
 from holdfast_datanode.workers.repair import RepairBudgets, RepairWorker
 from holdfast_datanode.workers.scrub import ScrubWorker
-from holdfast_datanode.workers.worker import Worker
-from holdfast_datanode.workers.worker_thread import WorkerState, WorkerStatus, WorkerThread
 
 __all__ = [
     "Budget",
@@ -21,8 +19,4 @@ __all__ = [
     "RepairBudgets",
     "RepairWorker",
     "ScrubWorker",
-    "Worker",
-    "WorkerState",
-    "WorkerStatus",
-    "WorkerThread",
 ]

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
-
 from holdfast_datanode.native.interface import BlockMover
-from holdfast_datanode.workers.worker import Worker
+from holdfast_kvstore.runtime.jobs import Job
 
 _SWEEPS = 64
 """Sweeps of one step: each looks at some thousand slots, and the index may have millions."""
 
 
-class ExpireWorker(Worker):
+class ExpireWorker(Job):
     """Sweeps at an interval, without a rest while there is something to drop."""
 
-    name: ClassVar[str] = "expire"
+    name = "expire"
 
     def __init__(self, blocks: BlockMover, interval_ms: int) -> None:
         super().__init__()

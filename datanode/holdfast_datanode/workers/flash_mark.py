@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import ClassVar
 
-from holdfast_datanode.workers.worker import Worker
+from holdfast_kvstore.runtime.jobs import Job
 from holdfast_native import Node
 
 _LOOK_S = 2.0
@@ -14,10 +13,10 @@ _DEADLINE_MS = 1_000
 _CHANGES = ("flash_durable_used_bytes", "flash_tombstones")
 
 
-class FlashMarkWorker(Worker):
+class FlashMarkWorker(Job):
     """A node without durable blocks or tombstones writes no mark."""
 
-    name: ClassVar[str] = "mark"
+    name = "mark"
 
     def __init__(
         self, node: Node, known: int, corruption_file: Path, *, accepts_old_image: bool

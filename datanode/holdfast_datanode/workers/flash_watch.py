@@ -5,26 +5,26 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 import structlog
 
 from holdfast_datanode.identity import write_durably
-from holdfast_datanode.workers.worker import Worker
+from holdfast_kvstore.runtime.jobs import Job
 
 _log = structlog.get_logger(__name__)
 _LOOK_S = 1.0
 _ERRORS = ("flash_write_errors", "flash_sync_errors", "flash_read_errors")
 
 
-class FlashWatch(Worker):
+class FlashWatch(Job):
     """Looks at the native node's statistics. Deletes may not reach a flash that has failed: blocks
     found there after a restart may be deleted ones.
 
     The native node makes the file at once, before a delete is answered; this adds the figures.
     """
 
-    name: ClassVar[str] = "flash"
+    name = "flash"
 
     def __init__(self, stats: Callable[[], Mapping[str, Any]], failed_file: Path) -> None:
         super().__init__()

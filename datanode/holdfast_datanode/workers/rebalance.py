@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import ClassVar, Protocol
+from typing import Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -17,9 +17,9 @@ from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import WorkersConfig
 from holdfast_datanode.native.interface import BlockMover, SpaceTerms
 from holdfast_datanode.workers.budget import Budget
-from holdfast_datanode.workers.worker import Worker
 from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import StaleEpoch
+from holdfast_kvstore.runtime.jobs import Job
 from holdfast_native import NativeError
 
 _log = structlog.get_logger(__name__)
@@ -61,7 +61,7 @@ class _Pass:
     down_since_s: float | None = None
 
 
-class RebalanceWorker(Worker):
+class RebalanceWorker(Job):
     """Empties the list of previous owners of every group that this node owns, in bounded time.
 
     This worker copies cache blocks. A previous owner that is gone, or that cannot be read within
@@ -70,7 +70,7 @@ class RebalanceWorker(Worker):
     is reported once that is done and the repair worker has found its durable blocks complete.
     """
 
-    name: ClassVar[str] = "move"
+    name = "move"
 
     def __init__(
         self,

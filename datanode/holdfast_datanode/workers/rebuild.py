@@ -6,7 +6,6 @@ import math
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import ClassVar
 
 import numpy as np
 import structlog
@@ -16,8 +15,8 @@ from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import WorkersConfig
 from holdfast_datanode.native.interface import Rebuilder
 from holdfast_datanode.workers.budget import Budget
-from holdfast_datanode.workers.worker import Worker
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, absent
+from holdfast_kvstore.runtime.jobs import Job
 
 _log = structlog.get_logger(__name__)
 _MIB = 1 << 20
@@ -86,7 +85,7 @@ class _Outcome:
     without_room: int = 0
 
 
-class RebuildWorker(Worker):
+class RebuildWorker(Job):
     """Surveys this node's groups, makes anew what it lacks, and looks again until all is there.
 
     A survey begins whenever the cluster map has changed (a node came back empty, moves ended), soon
@@ -95,7 +94,7 @@ class RebuildWorker(Worker):
     between surveys, so a node that is killed goes on where it was.
     """
 
-    name: ClassVar[str] = "rebuild"
+    name = "rebuild"
 
     def __init__(
         self,

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import ClassVar
 
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.native.interface import BlockMover
-from holdfast_datanode.workers.worker import Worker
+from holdfast_kvstore.runtime.jobs import Job
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 
 _PASSES = 2
@@ -17,14 +16,14 @@ _REST_S = 0.001
 """Between two steps: a new view that waits for this one to be let go would hardly ever get in."""
 
 
-class ReleaseWorker(Worker):
+class ReleaseWorker(Job):
     """Keeps blocks of groups that the map gives to this node, now or before the moves are done.
 
     What goes elsewhere stays for a while: clients that have not seen the newest map still read it.
     Each map is passed to `store` first, so that a restored cluster can learn where the blocks went.
     """
 
-    name: ClassVar[str] = "release"
+    name = "release"
 
     def __init__(
         self,

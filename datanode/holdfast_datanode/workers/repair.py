@@ -6,7 +6,6 @@ import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import ClassVar
 
 import numpy as np
 import numpy.typing as npt
@@ -17,9 +16,9 @@ from holdfast_datanode.cluster.trust import Trust
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import WorkersConfig
 from holdfast_datanode.workers.budget import Budget
-from holdfast_datanode.workers.worker import Worker
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.runtime.backoff import Backoff
+from holdfast_kvstore.runtime.jobs import Job
 from holdfast_native import DurableSurvey, Node
 
 _log = structlog.get_logger(__name__)
@@ -65,7 +64,7 @@ class _Round:
     rebuilt: int = 0
 
 
-class RepairWorker(Worker):
+class RepairWorker(Job):
     """Rebuilds what a disk lost, applies missed writes and takes groups over, all in one way.
 
     A survey compares records with the other nodes and plans what to fetch. It covers all groups
@@ -73,7 +72,7 @@ class RepairWorker(Worker):
     group is *complete* when this node has every write that was acknowledged before the survey.
     """
 
-    name: ClassVar[str] = "repair"
+    name = "repair"
 
     def __init__(
         self,

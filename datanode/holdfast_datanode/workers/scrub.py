@@ -6,9 +6,9 @@ import contextlib
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, ClassVar, Protocol
+from typing import Any, Protocol
 
-from holdfast_datanode.workers.worker import Worker
+from holdfast_kvstore.runtime.jobs import Job
 
 _STEP_BYTES = 4 << 20
 _REST_S_MAX = 60.0
@@ -29,10 +29,10 @@ class Scrubbing(Protocol):
         """Gauges by name; `used_bytes` and `flash_used_bytes` are those of all blocks."""
 
 
-class ScrubWorker(Worker):
+class ScrubWorker(Job):
     """Goes over all blocks again and again, as slowly as the time for it permits."""
 
-    name: ClassVar[str] = "scrub"
+    name = "scrub"
 
     def __init__(
         self,

@@ -38,16 +38,18 @@ class ClockWatch:
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
+        await self._member.jobs.repeat("watch_clocks", self._step, _INTERVAL_S, at_once=True)
+
+    async def _step(self) -> float:
         member = self._member
-        while True:
-            with member.machine.view() as view:
-                others = {each.id for each in view.members()}
-            others = others or {each.id for each in member.config.cluster.initial_members}
-            others.discard(member.config.member.id)
-            offsets = await asyncio.gather(*map(self._ask, others))
-            self._review({it: ms for it, ms in zip(others, offsets, strict=True) if ms is not None})
-            self._report()
-            await asyncio.sleep(_DOUBT_INTERVAL_S if member.clock.is_in_doubt else _INTERVAL_S)
+        with member.machine.view() as view:
+            others = {each.id for each in view.members()}
+        others = others or {each.id for each in member.config.cluster.initial_members}
+        others.discard(member.config.member.id)
+        offsets = await asyncio.gather(*map(self._ask, others))
+        self._review({it: ms for it, ms in zip(others, offsets, strict=True) if ms is not None})
+        self._report()
+        return _DOUBT_INTERVAL_S if member.clock.is_in_doubt else _INTERVAL_S
 
     async def _ask(self, member_id: int) -> int | None:
         """Notes a member's time of day. Returns its cluster time less this boot clock, if known."""

@@ -39,6 +39,7 @@ async def report_state(
     return recovery_pb2.StateReport(
         fingerprint=fingerprints.get(request.index) if request.level_max == LEVEL_MAX else None,
         repair=next((it.found for it in member.problems.current() if it.check == REPAIRED), ""),
+        jobs=member.jobs.report(),
     )
 
 
@@ -65,20 +66,20 @@ class Comparison:
 
     async def run(self) -> None:
         """Runs until it is cancelled. Raises RepairNeededError if a majority has another state."""
-        member = self._member
-        while True:
-            await asyncio.sleep(min(_INTERVAL_S, member.config.raft.verify_interval_s))
-            if member.clock.monotonic_ms() - self._started_ms > _REPAIR_SHOWN_MS:
-                member.problems.clear(REPAIRED)
-            await self._compare()
+        interval_s = min(_INTERVAL_S, self._member.config.raft.verify_interval_s)
+        await self._member.jobs.repeat("compare_states", self._compare, interval_s)
 
     async def _compare(self) -> None:
         member, own_id = self._member, self._member.config.member.id
+        if member.clock.monotonic_ms() - self._started_ms > _REPAIR_SHOWN_MS:
+            member.problems.clear(REPAIRED)
         voters = member.host.status.configuration.voters
         index, own = member.machine.fingerprints[-1]
         query = recovery_pb2.StateQuery(index=index, level_max=LEVEL_MAX)
         others = [voter for voter in voters if voter != own_id]
         reports = await asyncio.gather(*(self._ask(other, query) for other in others))
+        member.peer_jobs.clear()
+        member.peer_jobs.update(zip(others, (report.jobs for report in reports), strict=True))
         if repairs := [report.repair for report in reports if report.repair]:
             member.problems.report(_PEER_REPAIRED, "; ".join(repairs), _CHECK_HARDWARE)
         else:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from holdfast_kvstore.errors import NotLeader
+from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
@@ -27,6 +28,7 @@ from holdfast_metanode.raft.peer_addresses import PeerAddresses
 from holdfast_metanode.raft.proposer import Proposer
 from holdfast_metanode.state.accounting.limits import default_share
 from holdfast_metanode.store.interface import Store
+from holdfast_proto.jobs_pb2 import JobReport
 
 _STORE_FULL_SHARE = 0.8
 """Beyond this share of `raft.state_bytes_max`, the rest is kept for deletes and for operators."""
@@ -60,6 +62,9 @@ class MemberContext:
     peer_addresses: PeerAddresses
     peer_versions: dict[int, str] = field(default_factory=dict, kw_only=True)
     """By member id, the version that the member's last stream of Raft messages named."""
+    jobs: Jobs = field(default_factory=Jobs, kw_only=True)
+    peer_jobs: dict[int, Sequence[JobReport]] = field(default_factory=dict, kw_only=True)
+    """By member id, the jobs that the member reported at the last comparison of states."""
     notifier: WatchNotifier
     appends: AppendNotifier = field(default_factory=AppendNotifier, kw_only=True)
     detector: FailureDetector
@@ -74,6 +79,10 @@ class MemberContext:
     """Returns the PEM certificates that verify data nodes, or nothing if none are configured."""
     scheduler: OperationScheduler
     refusals: Aggregator
+
+    def leads(self) -> bool:
+        """Whether this member is the leader."""
+        return self.host.role_status.leads
 
     def has_level(self, level: int) -> bool:
         """Whether the cluster has reached a feature level, as far as this member has applied."""

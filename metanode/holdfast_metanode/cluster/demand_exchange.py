@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import grpc.aio
-import structlog
 
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.qos.scheduler import EXCHANGE_INTERVAL_S
@@ -13,7 +10,6 @@ from holdfast_metanode.raft.channels import Channels, error_of
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import RaftStub
 
-_LOG = structlog.get_logger("qos")
 _METHOD = "/holdfast.v1.Raft/ExchangeDemand"
 _CALL_DEADLINE_S = 2.0
 
@@ -33,14 +29,15 @@ class DemandExchange:
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
+        await self._member.jobs.repeat("exchange_demand", self._step, EXCHANGE_INTERVAL_S)
+
+    async def _step(self) -> None:
         member = self._member
-        while True:
-            await asyncio.sleep(EXCHANGE_INTERVAL_S)
-            member.scheduler.members = max(1, len(member.peer_addresses.addresses()))
-            if demands := member.scheduler.take_demands():
-                report = meta.DemandReport(id=member.config.member.id, tenants=demands)
-                if (totals := await self._exchange(report)) is not None:
-                    member.scheduler.apply_totals(demands, totals)
+        member.scheduler.members = max(1, len(member.peer_addresses.addresses()))
+        if demands := member.scheduler.take_demands():
+            report = meta.DemandReport(id=member.config.member.id, tenants=demands)
+            if (totals := await self._exchange(report)) is not None:
+                member.scheduler.apply_totals(demands, totals)
 
     async def _exchange(self, report: meta.DemandReport) -> meta.DemandTotals | None:
         if self._member.host.role_status.leads:
@@ -54,6 +51,5 @@ class DemandExchange:
                     report, metadata=metadata, timeout=_CALL_DEADLINE_S
                 )
         except grpc.aio.AioRpcError as error:
-            _LOG.debug("failed to report demand to the leader", error=error_of(error).message)
-            return None
+            raise error_of(error) from error
         return totals

@@ -12,7 +12,7 @@ from holdfast_proto import gateway_pb2 as pb
 LEASE_MS = 5000
 """A gateway stays listed for this long after its last announcement."""
 _GATEWAYS_MAX = 1024
-_ANNOUNCEMENT_BYTES_MAX = 512
+_ANNOUNCEMENT_BYTES_MAX = 8192
 
 
 class GatewayRegistry:

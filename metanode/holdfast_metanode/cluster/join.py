@@ -87,10 +87,12 @@ class Registrar:
             for found in reply.members:
                 self._member.peer_addresses.configure(found.id, found.address)
             _LOG.info("joined the metadata cluster", cluster_id=reply.cluster_id.hex())
-        while True:
-            if self._bootstrapped() and not self._member.host.role_status.leads:
-                await self._register()
-            await asyncio.sleep(_REGISTER_INTERVAL_S)
+        await self._member.jobs.repeat(
+            "register", self._register, _REGISTER_INTERVAL_S, when=self._follows, at_once=True
+        )
+
+    def _follows(self) -> bool:
+        return self._bootstrapped() and not self._member.host.role_status.leads
 
     def _bootstrapped(self) -> bool:
         with self._member.machine.view() as view:
@@ -112,10 +114,4 @@ class Registrar:
         if not found or not asked:
             # Not in this member's state (yet): it lags, or it was removed. Or it is the only one.
             return
-        try:
-            await self._join_client.try_join(asked)
-        except HoldfastError as error:
-            _LOG.warning(
-                "failed to register this member's address with the leader; retrying",
-                error=error.message,
-            )
+        await self._join_client.try_join(asked)

@@ -5,9 +5,9 @@ It runs as a task of its own, because one round of the reconciler can block for 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 
+from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.raft.interfaces import RoleStatus
@@ -33,11 +33,13 @@ class Leadership:
         self.since_ms = 0
         """When the present leadership began, on the monotonic clock."""
 
-    async def run(self) -> None:
-        """Until cancelled."""
-        while True:
+    async def run(self, jobs: Jobs) -> None:
+        """Runs until it is cancelled."""
+
+        async def step() -> None:
             self.look()
-            await asyncio.sleep(_INTERVAL_MS / 1000)
+
+        await jobs.repeat("leadership", step, _INTERVAL_MS / 1000, at_once=True)
 
     def look(self) -> int | None:
         """The number of the present leadership, None without one.

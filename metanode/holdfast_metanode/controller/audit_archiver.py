@@ -7,8 +7,6 @@ import os
 from collections import Counter
 from itertools import islice
 
-import structlog
-
 from holdfast_kvstore.errors import Expired, HoldfastError, Unavailable
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES, size_class_for
 from holdfast_metanode.audit import segments
@@ -27,7 +25,6 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
 
-_LOG = structlog.get_logger("controller")
 _IDLE_S = 0.25
 _BUSY_S = 0.01
 _BUSY_STEPS = 100
@@ -50,25 +47,27 @@ class AuditArchiver:
         self._member = member
         self._grace_ms = member.config.volumes.gc_grace_s * 1000
         self._next_log = b""
+        self._busy_steps = self._failures = 0
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
-        problems, busy_steps, failures = self._member.problems, 0, 0
-        while True:
-            await asyncio.sleep(_RETRY_S if failures else _BUSY_S if busy_steps else _IDLE_S)
-            try:
-                busy_steps = _BUSY_STEPS if await self.step() else max(0, busy_steps - 1)
-            except HoldfastError as error:
-                _LOG.debug("failed to archive audit records; retrying", error=error.message)
-                if (failures := failures + 1) >= _FAILURES_TO_REPORT:
-                    problems.report(
-                        "audit_archive",
-                        f"audit records cannot be moved to the data nodes: {error.message}",
-                        "restart the data nodes that are down, or free some flash",
-                    )
-            else:
-                failures = 0
-                problems.clear("audit_archive")
+        await self._member.jobs.repeat("archive_audit", self._paced_step, _IDLE_S, retry_s=_RETRY_S)
+
+    async def _paced_step(self) -> float:
+        try:
+            self._busy_steps = _BUSY_STEPS if await self.step() else max(0, self._busy_steps - 1)
+        except HoldfastError as error:
+            self._failures += 1
+            if self._failures >= _FAILURES_TO_REPORT:
+                self._member.problems.report(
+                    "audit_archive",
+                    f"audit records cannot be moved to the data nodes: {error.message}",
+                    "restart the data nodes that are down, or free some flash",
+                )
+            raise
+        self._failures = 0
+        self._member.problems.clear("audit_archive")
+        return _BUSY_S if self._busy_steps else _IDLE_S
 
     async def step(self) -> bool:
         """Does what is due in some of the logs. Returns whether it has archived records."""

@@ -7,7 +7,6 @@ import os
 from contextlib import suppress
 
 import grpc.aio
-import structlog
 
 from holdfast_kvstore.errors import HoldfastError, NotLeader
 from holdfast_metanode.cluster.context import MemberContext
@@ -19,7 +18,6 @@ from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.audit_pb2_grpc import MemberAuditStub
 
-_LOG = structlog.get_logger("controller")
 _APPEND = "/holdfast.v1.MemberAudit/AppendRecords"
 _INTERVAL_S = 0.25
 _CALL_DEADLINE_S = 5.0
@@ -39,17 +37,11 @@ class AuditWriter:
         """Runs until it is cancelled, together with the archiver."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(AuditArchiver(self._member).run())
-            tasks.create_task(self._write())
+            tasks.create_task(self._member.jobs.repeat("write_audit", self._write, _INTERVAL_S))
 
     async def _write(self) -> None:
-        while True:
-            await asyncio.sleep(_INTERVAL_S)
-            try:
-                await self._store_batch(only_due=True)
-                await self.maintain()
-            except HoldfastError as error:
-                log = _LOG.debug if error.retryable else _LOG.warning
-                log("failed to update the audit log; retrying", error=error.message)
+        await self._store_batch(only_due=True)
+        await self.maintain()
 
     async def drain(self, deadline_s: float) -> None:
         """Tries to store all waiting refusals, before the member stops."""

@@ -41,31 +41,33 @@ class BackupSchedule:
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
+        await self._member.jobs.repeat("back_up", self._look, _LOOK_S)
+
+    async def _look(self) -> None:
         member = self._member
-        while True:
-            await asyncio.sleep(_LOOK_S)
-            with member.machine.view() as view:
-                if not view.bootstrapped():
-                    continue
-                backups, recovery = kept_backups(view.reader), recovery_of(view.reader)
-                cluster, has_data = (
-                    view.cluster().cluster_id.hex()[:8],
-                    view.counters().durable_spaces,
-                )
-            self._report_age(backups, has_data=bool(has_data))
-            self._report_space(backups)
-            is_paused = recovery.is_recovering or member.clock.monotonic_ms() < self._retry_at_ms
-            directory = self._settings.directory
-            if directory is None or is_paused or not member.clock.may_delete:
-                continue
-            try:
-                await self._step(directory, cluster, [it for it in backups if it.member])
-            except (HoldfastError, OSError) as error:
-                self._retry_at_ms = member.clock.monotonic_ms() + min(
-                    _RETRY_MS, self._settings.interval_s * 1000
-                )
-                found = f"a scheduled backup failed: {getattr(error, 'message', error)}"
-                member.problems.report("backup_failed", found, "check `backup.directory`")
+        with member.machine.view() as view:
+            if not view.bootstrapped():
+                return
+            backups, recovery = kept_backups(view.reader), recovery_of(view.reader)
+            cluster, has_data = (
+                view.cluster().cluster_id.hex()[:8],
+                view.counters().durable_spaces,
+            )
+        self._report_age(backups, has_data=bool(has_data))
+        self._report_space(backups)
+        is_paused = recovery.is_recovering or member.clock.monotonic_ms() < self._retry_at_ms
+        directory = self._settings.directory
+        if directory is None or is_paused or not member.clock.may_delete:
+            return
+        try:
+            await self._step(directory, cluster, [it for it in backups if it.member])
+        except (HoldfastError, OSError) as error:
+            self._retry_at_ms = member.clock.monotonic_ms() + min(
+                _RETRY_MS, self._settings.interval_s * 1000
+            )
+            member.jobs.note_error("back_up", error)
+            found = f"a scheduled backup failed: {getattr(error, 'message', error)}"
+            member.problems.report("backup_failed", found, "check `backup.directory`")
 
     async def _step(self, directory: Path, cluster: str, scheduled: list[BackupRecord]) -> None:
         member = self._member

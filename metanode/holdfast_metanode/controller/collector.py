@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import NamedTuple
 
 import structlog
@@ -43,7 +44,7 @@ class _Garbage(NamedTuple):
 
 
 class Collector:
-    """Runs five loops while this member leads. Each step reads its work from the state."""
+    """Runs five jobs while this member leads. Each step reads its work from the state."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -57,25 +58,26 @@ class Collector:
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
+        steps = {
+            "sweep_rows": self._sweep_rows,
+            "delete_slices": self._delete_slices,
+            "drop_hidden_rows": self._drop_hidden_rows,
+            "lifecycle": self._expire,
+            "merge_segments": Merger(self._member, self.counts).step,
+        }
         async with asyncio.TaskGroup() as tasks:
-            for step in (
-                self._sweep_rows,
-                self._delete_slices,
-                self._drop_hidden_rows,
-                self._expire,
-                Merger(self._member, self.counts).step,
-            ):
-                tasks.create_task(self._repeat(step))
+            for name, step in steps.items():
+                paced = partial(self._paced, step)
+                tasks.create_task(
+                    self._member.jobs.repeat(name, paced, _IDLE_S, when=self._may_collect)
+                )
 
-    async def _repeat(self, step: Callable[[], Awaitable[bool]]) -> None:
-        while True:
-            is_busy = False
-            try:
-                is_busy = self._may_collect() and await step()
-            except HoldfastError as error:
-                self.counts["gc_failures"] += 1
-                _LOG.info("garbage collection failed and will be retried", error=error.message)
-            await asyncio.sleep(_BUSY_S if is_busy else _IDLE_S)
+    async def _paced(self, step: Callable[[], Awaitable[bool]]) -> float:
+        try:
+            return _BUSY_S if await step() else _IDLE_S
+        except HoldfastError:
+            self.counts["gc_failures"] += 1
+            raise
 
     def _may_collect(self) -> bool:
         if not self._member.clock.may_delete:

@@ -50,10 +50,11 @@ class EventPublisher:
     async def run(self) -> None:
         """Runs until it is cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            while True:
-                await self._search(tasks)
+            await self._member.jobs.repeat(
+                "publish_events", lambda: self._search(tasks), _IDLE_S, when=self._member.leads
+            )
 
-    async def _search(self, tasks: asyncio.TaskGroup) -> None:
+    async def _search(self, tasks: asyncio.TaskGroup) -> float:
         """Goes once through all triggers, in pages, and rests for most of the time."""
         now_s, start = time.monotonic(), b""
         self._paused_until_s = {k: v for k, v in self._paused_until_s.items() if v > now_s}
@@ -74,7 +75,7 @@ class EventPublisher:
         for tenant_number in due.keys() - self._busy_tenants:
             self._busy_tenants.add(tenant_number)
             tasks.create_task(self._serve(tenant_number, due[tenant_number]))
-        await asyncio.sleep(_POLL_S if rows or start else _IDLE_S)
+        return _POLL_S if rows or start else _IDLE_S
 
     async def _serve(self, tenant_number: int, names: list[str]) -> None:
         """Gives each trigger one step, or several if few of the tenant's triggers have work."""

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import suppress
-
-from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.flash_marks import is_news
@@ -18,13 +14,13 @@ _INTERVAL_S = 2.0
 
 async def log_flash_marks(member: MemberContext) -> None:
     """Runs until it is cancelled."""
-    while True:
-        await asyncio.sleep(_INTERVAL_S)
-        is_active = member.host.role_status.leads and member.has_level(levels.RECOVERY)
-        if is_active and (marks := _changed_marks(member)):
-            step = RecoveryCommand(note_marks=FlashMarks(marks=marks))
-            with suppress(HoldfastError):  # The next round has them again.
-                await member.proposer.propose(records.Command(recovery=step))
+
+    async def step() -> None:
+        if member.has_level(levels.RECOVERY) and (marks := _changed_marks(member)):
+            command = RecoveryCommand(note_marks=FlashMarks(marks=marks))
+            await member.proposer.propose(records.Command(recovery=command))
+
+    await member.jobs.repeat("log_flash_marks", step, _INTERVAL_S, when=member.leads)
 
 
 def _changed_marks(member: MemberContext) -> list[FlashMark]:

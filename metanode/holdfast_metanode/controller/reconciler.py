@@ -9,7 +9,6 @@ import structlog
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from holdfast_kvstore.cluster.cluster_map import CLUSTER_ID_BYTES, NodeState
-from holdfast_kvstore.errors import HoldfastError
 from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit import events as audit
 from holdfast_metanode.cluster.context import MemberContext
@@ -46,21 +45,17 @@ class Reconciler:
 
     async def run(self) -> None:
         """Until cancelled. A refused command is tried again at the next round."""
-        while True:
-            leads = self._leadership.look()
-            if leads is not None:
-                if leads != self._led:
-                    self._planner.forget()
-                self._led = leads
-                try:
-                    await self._round()
-                except HoldfastError as error:
-                    _LOG.info(
-                        "reconciliation failed; retrying in the next round",
-                        code=error.code,
-                        error=error.message,
-                    )
-            await asyncio.sleep(_INTERVAL_S)
+        await self._member.jobs.repeat(
+            "reconcile", self._round, _INTERVAL_S, when=self._leads, at_once=True
+        )
+
+    def _leads(self) -> bool:
+        """Notes the leadership that the next round belongs to."""
+        leads = self._leadership.look()
+        if leads is not None and leads != self._led:
+            self._planner.forget()
+            self._led = leads
+        return leads is not None
 
     async def _round(self) -> None:
         with self._member.machine.view() as view:

@@ -9,18 +9,16 @@ from holdfast_datanode.workers import (
     Budget,
     ExpireWorker,
     ReleaseWorker,
-    Worker,
-    WorkerState,
-    WorkerThread,
 )
 from holdfast_kvstore.cluster.map_codec import encode_map
+from holdfast_kvstore.runtime.jobs import Job, JobState, JobThread
 from holdfast_proto import meta_pb2
 from tests.datanode.maps import cluster_map
 from tests.datanode.waiting import DEADLINE_S, wait_for
 from tests.support.fake_native_node import FakeNode
 
 
-class CountingWorker(Worker):
+class CountingWorker(Job):
     """Counts its steps; fails those that it is told to."""
 
     name: ClassVar[str] = "counting"
@@ -50,25 +48,25 @@ class CountingWorker(Worker):
 
 def test_a_worker_steps_until_it_rests_and_goes_on_when_woken() -> None:
     worker = CountingWorker(rest_s=None)
-    thread = WorkerThread(worker)
+    thread = JobThread(worker)
     thread.start()
-    wait_for(lambda: worker.steps == 1 and thread.status().state is WorkerState.WAITING)
+    wait_for(lambda: worker.steps == 1 and thread.status().state is JobState.WAITING)
     worker.wake()
     wait_for(lambda: worker.steps == 2)
     assert thread.stop(DEADLINE_S)
-    assert thread.status().state is WorkerState.STOPPED
+    assert thread.status().state is JobState.STOPPED
 
 
 def test_a_paused_worker_begins_no_step_until_it_is_resumed() -> None:
     worker = CountingWorker(rest_s=0.001)
-    thread = WorkerThread(worker)
+    thread = JobThread(worker)
     thread.start()
     wait_for(lambda: worker.steps > 3)
     thread.pause()
-    wait_for(lambda: thread.status().state is WorkerState.PAUSED)
+    wait_for(lambda: thread.status().state is JobState.PAUSED)
     before = worker.steps
     worker.wake()
-    wait_for(lambda: thread.status().state is WorkerState.PAUSED)
+    wait_for(lambda: thread.status().state is JobState.PAUSED)
     assert worker.steps == before
     thread.resume()
     wait_for(lambda: worker.steps > before)
@@ -82,17 +80,17 @@ class Panic(BaseException):
 @pytest.mark.parametrize("error", [ValueError, Panic])
 def test_a_step_that_fails_is_counted_shown_and_tried_again(error: type[BaseException]) -> None:
     worker = CountingWorker(rest_s=None, failures=1, error=error)
-    thread = WorkerThread(worker)
+    thread = JobThread(worker)
     thread.start()
     wait_for(lambda: thread.status().errors == 1)
     assert thread.status().last_error == f"{error.__name__}: told to fail"
     wait_for(lambda: worker.steps == 1)
-    wait_for(lambda: thread.status().state is WorkerState.WAITING)
+    wait_for(lambda: thread.status().state is JobState.WAITING)
     assert thread.stop(DEADLINE_S)
 
 
 def test_a_paused_worker_stops() -> None:
-    thread = WorkerThread(CountingWorker(rest_s=None))
+    thread = JobThread(CountingWorker(rest_s=None))
     thread.pause()
     thread.start()
     assert thread.stop(DEADLINE_S)

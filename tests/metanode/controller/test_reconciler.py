@@ -12,6 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from holdfast_kvstore.cluster.cluster_map import NodeState
+from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.leadership import Leadership
@@ -62,7 +63,7 @@ class Leader:
             MemberContext,
             SimpleNamespace(
                 config=config, clock=self, machine=self.rig.machine, host=self, proposer=self,
-                detector=self.detector,
+                detector=self.detector, jobs=Jobs(),
             ),
         )  # fmt: skip
 

@@ -15,6 +15,7 @@ import pytest
 from bench.sites.proxy import DelayingProxy
 from holdfast.local_cluster.layout import free_ports
 from holdfast_kvstore.errors import Unavailable
+from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.cluster.context import MemberContext
@@ -193,6 +194,7 @@ async def _register_without_a_leader() -> tuple[int, str]:
         host=SimpleNamespace(role_status=RoleStatus()),
         peer_addresses=PeerAddresses({1: "127.0.0.1:2", 2: silent, 3: answering}),
         leader_address=lambda: None,
+        jobs=Jobs(),
     )
     join_client = JoinClient(_channels(), 1, "127.0.0.1:2")
     registrar = Registrar(join_client, cast(MemberContext, member), "127.0.0.1:2")

@@ -11,7 +11,7 @@ from rich.console import Group, RenderableType
 from rich.live import Live
 
 from holdfast import AdminClient
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.options import AsJson
@@ -19,6 +19,7 @@ from holdfast_cli.output.backups import backup_values, recovery_lines
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
+    human_time,
     out,
     percent,
     print_json,
@@ -49,12 +50,16 @@ from holdfast_proto import meta_pb2 as pb
 
 _ATTEMPTS = 3
 _RETRY_S = 0.4
+_JOB_COLUMNS = ("daemon", "job", "state", "last run (UTC)", "errors", "last error")
 
 
 def status(
     context: typer.Context,
     watch: Annotated[
         bool, typer.Option("--watch", "-w", help="Refresh every second until Ctrl-C.")
+    ] = False,
+    jobs: Annotated[
+        bool, typer.Option("--jobs", help="List the background jobs of every daemon instead.")
     ] = False,
     as_json: AsJson = False,
 ) -> None:
@@ -67,13 +72,17 @@ def status(
 
     Examples: [bold]holdfast status --watch[/], [bold]holdfast status --json | jq .nodes[/]
     """
+    if watch and jobs:
+        raise InvalidArgument("--jobs cannot be combined with --watch")
     with connection_of(context).admin() as admin:
         if watch and not as_json:
             _watch(admin)
             return
-        found = confirmed_status(admin, is_healthy)
+        found = confirmed_status(admin, is_healthy, with_jobs=jobs or as_json)
     if as_json:
         print_json(as_values(found))
+    elif jobs:
+        table(_JOB_COLUMNS, map(_job_row, _job_values(found)))
     else:
         _show(found)
     if not is_healthy(found):
@@ -81,16 +90,16 @@ def status(
 
 
 def confirmed_status(
-    admin: AdminClient, is_fine: Callable[[pb.StatusReply], bool]
+    admin: AdminClient, is_fine: Callable[[pb.StatusReply], bool], *, with_jobs: bool = False
 ) -> pb.StatusReply:
     """Returns the status, and asks again before it returns one that is not fine: Raft's leader
     briefly marks every peer as inactive at each quorum check."""
     for _ in range(_ATTEMPTS - 1):
-        found = admin.status()
+        found = admin.status(with_jobs=with_jobs)
         if is_fine(found):
             return found
         time.sleep(_RETRY_S)
-    return admin.status()
+    return admin.status(with_jobs=with_jobs)
 
 
 def are_members_reachable(found: pb.StatusReply) -> bool:
@@ -138,7 +147,30 @@ def as_values(found: pb.StatusReply) -> dict[str, Any]:
         "members": [member_values(member) for member in found.members],
         "nodes": [node_values(node) for node in found.nodes],
         "gateways": gateway_values(found),
+        "jobs": _job_values(found),
     }
+
+
+def _job_values(found: pb.StatusReply) -> list[dict[str, Any]]:
+    return [
+        {
+            "daemon": f"{daemon.kind} {daemon.name}",
+            "name": job.name,
+            "state": job.state,
+            "last_run_at_ms": job.last_run_at_ms or None,
+            "errors": job.errors,
+            "last_error": job.last_error or None,
+            "last_error_at_ms": job.last_error_at_ms or None,
+        }
+        for daemon in found.daemon_jobs
+        for job in daemon.jobs
+    ]
+
+
+def _job_row(job: dict[str, Any]) -> tuple[object, ...]:
+    last_run = human_time(job["last_run_at_ms"]) if job["last_run_at_ms"] else "-"
+    error = f"{human_time(job['last_error_at_ms'])} {job['last_error']}" if job["errors"] else "-"
+    return job["daemon"], job["name"], job["state"], last_run, job["errors"], error
 
 
 def _summary(found: pb.StatusReply) -> list[str]:

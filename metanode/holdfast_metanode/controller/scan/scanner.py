@@ -20,6 +20,7 @@ import structlog
 
 from holdfast_kvstore.errors import HoldfastError, Unavailable
 from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, SLICE_ID_BYTES, chunk_key
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.scan_results import ScanResult, stored_summary
@@ -63,29 +64,35 @@ class Scanner:
         self._orphans: Counted = np.zeros(0, COUNTED)
         """Those that may be deleted from `_orphans_due_s` on."""
         self._orphans_due_s = 0.0
+        self._seen: tuple[int, ...] | None = None
+        """The last `_cluster_state`."""
+        self._due_s, self._retries = 0.0, 0
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
-        seen, due_s, again_s = None, 0.0, _AGAIN_S
-        while True:
-            await asyncio.sleep(_LOOK_S)
-            state, now_s = self._cluster_state(), time.monotonic()
-            if state is None:
-                seen = self._scans.last = None
-            elif state != seen or self._scans.is_outdated:
-                due_s = now_s + _SETTLE_S if seen is None else min(due_s, now_s + _SETTLE_S)
-                seen, again_s, self._scans.is_outdated = state, _AGAIN_S, False
-            self._report()
-            if state is None or (now_s < due_s and self._scans.awaited <= self._scans.begun):
-                continue
-            rest_s: float = self._member.config.scan.interval_s
-            if await self._scan():
-                again_s = _AGAIN_S
-            else:
-                rest_s, again_s = min(rest_s, again_s), min(rest_s, 2 * again_s)
-            due_s = time.monotonic() + rest_s
-            if len(self._orphans):
-                due_s = min(due_s, max(self._orphans_due_s, time.monotonic() + _SETTLE_S))
+        await self._member.jobs.repeat("scan", self._look, _LOOK_S)
+
+    async def _look(self) -> None:
+        scans, state, now_s = self._scans, self._cluster_state(), time.monotonic()
+        if state is None:
+            self._seen = scans.last = None
+        elif state != self._seen or scans.is_outdated:
+            settled_s = now_s + _SETTLE_S
+            self._due_s = settled_s if self._seen is None else min(self._due_s, settled_s)
+            self._seen, self._retries, scans.is_outdated = state, 0, False
+        self._report()
+        if state is None or (now_s < self._due_s and scans.awaited <= scans.begun):
+            return
+        rest_s: float = self._member.config.scan.interval_s
+        if await self._scan():
+            self._retries = 0
+        else:
+            rest_s = Backoff(_AGAIN_S, rest_s).pause_s(self._retries)
+            self._retries += 1
+        now_s = time.monotonic()
+        self._due_s = now_s + rest_s
+        if len(self._orphans):
+            self._due_s = min(self._due_s, max(self._orphans_due_s, now_s + _SETTLE_S))
 
     def _cluster_state(self) -> tuple[int, ...] | None:
         """Returns numbers that change when data may have been lost; None if no scan may run."""
@@ -106,6 +113,7 @@ class Scanner:
         try:
             result = await self._find(scans.begun)
         except (HoldfastError, NativeError, OSError) as error:
+            self._member.jobs.note_error("scan", error)
             scans.failure = scans.begun, getattr(error, "message", str(error))
             problems.report("scan", f"the scan failed: {scans.failure[1]}", "it will be retried")
             return False

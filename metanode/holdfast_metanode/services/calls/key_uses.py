@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from itertools import islice
 from typing import Any
 
 import grpc.aio
-import structlog
 
-from holdfast_kvstore.errors import HoldfastError, NotLeader
+from holdfast_kvstore.errors import NotLeader
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_metanode.audit.call import AuditCall
 from holdfast_metanode.audit.rules import not_audited
@@ -22,7 +20,6 @@ from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.namespace_pb2_grpc import MemberKeysServicer, MemberKeysStub
 
-_LOG = structlog.get_logger("services")
 _NOTE = "/holdfast.v1.MemberKeys/NoteKeyUses"
 _RESOLUTION_MS = 60_000
 """A member notes each key at most once in this time."""
@@ -57,16 +54,14 @@ class KeyUses:
 
     async def run(self, member: MemberContext, channels: Channels) -> None:
         """Stores what was noted, until it is cancelled."""
-        while True:
-            await asyncio.sleep(_INTERVAL_S)
-            batch = dict(islice(self._waiting.items(), _BATCH_MAX))
-            try:
-                if not batch or not member.has_level(levels.RECOVERY):
-                    continue
-                await _store(member, channels, ns.KeyUses(used_at_ms=batch))
-            except HoldfastError as error:
-                _LOG.debug("failed to store the use of keys; retrying", error=error.message)
-                continue
+        await member.jobs.repeat(
+            "store_key_uses", lambda: self._step(member, channels), _INTERVAL_S
+        )
+
+    async def _step(self, member: MemberContext, channels: Channels) -> None:
+        batch = dict(islice(self._waiting.items(), _BATCH_MAX))
+        if batch and member.has_level(levels.RECOVERY):
+            await _store(member, channels, ns.KeyUses(used_at_ms=batch))
             for key_id, at_ms in batch.items():
                 if self._waiting[key_id] == at_ms:
                     del self._waiting[key_id]

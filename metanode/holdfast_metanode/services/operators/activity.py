@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 
 from holdfast_kvstore.errors import NotFound
 from holdfast_metanode.cluster.activity import STEP_S, by_tenant, summarize
@@ -42,17 +43,19 @@ def read_activity(
 
 async def record_history(member: MemberContext) -> None:
     """Adds a point at every step while this member leads. Runs until it is cancelled."""
-    while True:
-        await asyncio.sleep(STEP_S)
-        if member.leadership.look() is None:
-            member.activity.clear()
-            continue
-        loads = _recent_loads(member).values()
-        point: dict[int | None, pb.Activity] = {None: _of_cluster(member, loads)}
-        for number, reports in list(by_tenant(loads).items())[:_TENANTS_MAX]:
-            point[number] = summarize(reports)
-            await asyncio.sleep(0)  # Raft's messages share the event loop.
-        member.activity.append(member.clock.unix_ms(), point)
+    await member.jobs.repeat("record_activity", partial(_add_point, member), STEP_S)
+
+
+async def _add_point(member: MemberContext) -> None:
+    if member.leadership.look() is None:
+        member.activity.clear()
+        return
+    loads = _recent_loads(member).values()
+    point: dict[int | None, pb.Activity] = {None: _of_cluster(member, loads)}
+    for number, reports in list(by_tenant(loads).items())[:_TENANTS_MAX]:
+        point[number] = summarize(reports)
+        await asyncio.sleep(0)  # Raft's messages share the event loop.
+    member.activity.append(member.clock.unix_ms(), point)
 
 
 def _of_cluster(member: MemberContext, loads: Collection[meta.NodeLoad]) -> pb.Activity:

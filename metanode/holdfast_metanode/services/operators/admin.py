@@ -19,7 +19,12 @@ from holdfast_metanode.cluster.membership import add_member, remove_member, tran
 from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
 from holdfast_metanode.services.operators.activity import read_activity
 from holdfast_metanode.services.operators.node_checks import check_drain, check_durable_rest
-from holdfast_metanode.services.operators.node_info import member_statuses, node_info, node_infos
+from holdfast_metanode.services.operators.node_info import (
+    daemon_jobs,
+    member_statuses,
+    node_info,
+    node_infos,
+)
 from holdfast_metanode.services.survivals import Survivals
 from holdfast_metanode.services.usage import add_space_usage, add_usage, described
 from holdfast_metanode.state.backups import kept_backups
@@ -60,7 +65,7 @@ class AdminService(AdminServicer):
             recovery, backups = recovery_of(view.reader), kept_backups(view.reader)
             scan = member.scans.summary(view.reader)
         levels = [found.level_max for found in registered] or [LEVEL_MAX]
-        return meta.StatusReply(
+        reply = meta.StatusReply(
             cluster_id=cluster.cluster_id,
             epoch=cluster_map.epoch if cluster_map else 0,
             group_count=cluster_map.group_count if cluster_map else 0,
@@ -85,6 +90,11 @@ class AdminService(AdminServicer):
             durable_spaces=counters.durable_spaces,
             durable_chunk_bytes_max=demand.chunk_bytes_max,
         )
+        if request.with_jobs:
+            reply.daemon_jobs.extend(daemon_jobs(member, reply))
+        for gateway in reply.gateways:
+            gateway.ClearField("jobs")
+        return reply
 
     @not_audited
     async def ReadActivity(

@@ -9,6 +9,7 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.durable_demand import DurableDemand
 from holdfast_metanode.state.topology.moving import groups_to_move
 from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.jobs_pb2 import DaemonJobs
 
 
 def node_infos(
@@ -40,7 +41,7 @@ def node_infos(
         if heard is not None:
             info.heartbeat_age_ms = max(0, member.clock.monotonic_ms() - heard.at_ms)
             info.load.CopyFrom(heard.load)
-            for name in ("tenants", "spaces", "traffic", "tenant_traffic"):
+            for name in ("tenants", "spaces", "traffic", "tenant_traffic", "jobs"):
                 info.load.ClearField(name)
             info.durable_full = demand.is_full(heard.load)
         found.append(info)
@@ -75,3 +76,15 @@ def member_statuses(member: MemberContext) -> list[meta.MemberStatus]:
             )
         )
     return statuses
+
+
+def daemon_jobs(member: MemberContext, status: meta.StatusReply) -> list[DaemonJobs]:
+    """Returns the jobs that the daemons in `status` have last reported to this member."""
+    of_members = member.peer_jobs | {member.config.member.id: member.jobs.report()}
+    loads = member.detector.loads()
+    found = [
+        *(("metanode", it.id, of_members.get(it.id, ())) for it in status.members),
+        *(("datanode", it.id, loads[it.id].jobs) for it in status.nodes if it.id in loads),
+        *(("gateway", f"{it.protocol} {it.gateway.address}", it.jobs) for it in status.gateways),
+    ]
+    return [DaemonJobs(kind=kind, name=str(name), jobs=jobs) for kind, name, jobs in found if jobs]

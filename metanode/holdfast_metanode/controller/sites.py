@@ -1,0 +1,85 @@
+"""The background jobs of a cluster that shares volumes with other sites."""
+
+from __future__ import annotations
+
+import asyncio
+
+from holdfast_kvstore.cluster.sites import ABSENCE_MS, LEASE_MS
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.namespace.catalog import volume_of_id
+from holdfast_metanode.state.sites.gate import newer_homes
+from holdfast_metanode.state.sites.records import heartbeat_at_ms, read_leases
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import sites_pb2 as pb
+
+_IDLE_S, _BUSY_S = 0.5, 0.1
+_TWO_HOMES_S = 1.0
+_HEARTBEAT_MS = ABSENCE_MS // 10
+_NAMED_MAX = 20
+
+
+class SiteJobs:
+    """A cluster without peers logs nothing."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._seen_at_ms: dict[int, int] = {}
+        """By the serial number of a recalled lease."""
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        repeat, leads = self._member.jobs.repeat, self._member.leads
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(
+                repeat("expire_leases", self._expire_leases, _IDLE_S, retry_s=_BUSY_S)
+            )
+            tasks.create_task(repeat("site_heartbeat", self._log_heartbeat, _IDLE_S, when=leads))
+            tasks.create_task(repeat("find_two_homes", self._report_two_homes, _TWO_HOMES_S))
+
+    async def _expire_leases(self) -> float:
+        """Removes the recalled read leases of sites that do not release them.
+
+        Every renewal of a lease began before its recall was committed. So any member may count from
+        when it first saw the recall, on its own clock, and a change of leader costs no time.
+        """
+        member = self._member
+        with member.machine.view() as view:
+            recalled = [lease.serial for lease in read_leases(view.reader) if lease.is_recalled]
+        now_ms = member.clock.monotonic_ms()
+        self._seen_at_ms = {serial: self._seen_at_ms.get(serial, now_ms) for serial in recalled}
+        expired = [it for it, at_ms in self._seen_at_ms.items() if now_ms - at_ms > LEASE_MS]
+        if expired and member.leads():
+            command = pb.SiteCommand(release_leases=pb.Serials(serials=expired))
+            await member.proposer.propose(records.Command(change_sites=command))
+        return _BUSY_S if recalled else _IDLE_S
+
+    async def _log_heartbeat(self) -> None:
+        """Logs that this site has a leader, so that it notices when it has been down."""
+        member = self._member
+        with member.machine.view() as view:
+            has_peers = next(view.reader.scan(tables.PEERS), None) is not None
+            is_due = member.clock.unix_ms() > heartbeat_at_ms(view.reader) + _HEARTBEAT_MS
+        if has_peers and is_due:
+            command = pb.SiteCommand(heartbeat=True)
+            await member.proposer.propose(records.Command(change_sites=command))
+
+    async def _report_two_homes(self) -> None:
+        """Reports restored volumes whose home had moved to another site after their backup.
+
+        Only a replica may take a home over, so an operator decides.
+        """
+        member = self._member
+        with member.machine.view() as view:
+            found = sorted(
+                f"{volume.name!r} (site {site!r})"
+                for volume_id, site in newer_homes(view.reader).items()
+                if (volume := volume_of_id(view.reader, volume_id))
+            )
+        if found:
+            names = ", ".join(found[:_NAMED_MAX])
+            text = f"these restored volumes have a newer home, and are read-only here: {names}"
+            advice = "copy what was written to them since the restore, and delete them here"
+            member.problems.report("two_homes", text, advice, is_urgent=True)
+        else:
+            member.problems.clear("two_homes")
