@@ -1,24 +1,17 @@
-"""Options that several commands share, and parsers for sizes, durations and paths."""
+"""Options that several commands share, and parsers for rates and paths."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
 from holdfast_cli.global_options import CONNECTION_PANEL
 from holdfast_kvstore.settings.config_file import expand_home
-from holdfast_kvstore.settings.units import parse_duration, parse_size, parse_whole_duration
+from holdfast_kvstore.settings.option_parsers import duration, size
+from holdfast_kvstore.settings.units import parse_size
 from holdfast_kvstore.version import VERSION
-
-_Number = TypeVar("_Number", int, float)
-
-
-def size(unit: str = "B", least: int = 0, most: int | None = None) -> Callable[[str], int]:
-    """Returns a parser of sizes such as `4GiB`. Its result, and a plain number, are in `unit`."""
-    return _bounded(lambda text: parse_size(text, unit), unit, least, most)
 
 
 def byte_rate(text: str) -> int:
@@ -34,40 +27,6 @@ def byte_rate(text: str) -> int:
         raise typer.BadParameter(
             f"{text!r} is not a rate in whole bytes per second: write it like 500MB/s or 1.5GiB/s"
         ) from None
-
-
-def duration(least_s: float) -> Callable[[str], float]:
-    """Returns a parser of durations such as `1h`. Its result, and a plain number, are seconds."""
-    return _bounded(_seconds, "s", least_s, None)
-
-
-def whole_duration() -> Callable[[str], int]:
-    """Like `duration`, for a whole number of seconds."""
-    return _bounded(parse_whole_duration, "s", 0, None)
-
-
-def _seconds(text: str) -> float:
-    try:
-        return float(text)  # Also reads forms such as 1e3.
-    except ValueError:
-        return float(parse_duration(text))
-
-
-def _bounded(
-    parse: Callable[[str], _Number], unit: str, least: _Number, most: _Number | None
-) -> Callable[[str], _Number]:
-    def parser(text: str) -> _Number:
-        try:
-            value = parse(str(text))  # Typer also passes the default, which is a number.
-        except ValueError as error:
-            raise typer.BadParameter(str(error)) from None
-        if not value >= least:
-            raise typer.BadParameter(f"{text} is less than the minimum of {least} {unit}")
-        if most is not None and value > most:
-            raise typer.BadParameter(f"{text} is more than the maximum of {most} {unit}")
-        return value
-
-    return parser
 
 
 def home_expanded(path: Path | None) -> Path | None:

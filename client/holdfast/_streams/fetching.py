@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 from time import monotonic
 
 from holdfast._meta import metadata_methods as methods
@@ -17,6 +18,7 @@ from holdfast._volumes.namespace import Namespace
 from holdfast.errors import Corrupt, HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import extents
+from holdfast_kvstore.runtime.waiting import current_loop, in_thread
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import frames
 from holdfast_kvstore.streams.records import first_since
@@ -77,7 +79,8 @@ def offset_for_time(
         fetched = _cut(asked, item, data, _BYTES_MAX, has_data=False)
         if isinstance(fetched, HoldfastError):
             raise fetched
-        if found := first_since(fetched.data, asked.offset, timestamp_ms):
+        search = partial(first_since, fetched.data, asked.offset, timestamp_ms)
+        if found := in_thread(search) if current_loop() else search():  # It decompresses.
             return found
         if item.searched_offset >= item.end_offset:
             return None

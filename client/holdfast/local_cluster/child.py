@@ -38,7 +38,7 @@ def main() -> None:
         target=_end_with_parent, args=(descriptor,), name="parent-watch", daemon=True
     ).start()
     sys.argv = [module, *sys.argv[3:]]
-    runpy.run_module(module, run_name="__main__", alter_sys=True)
+    runpy.run_module(module.partition(".")[0], run_name="__main__", alter_sys=True)
 
 
 def _end_with_parent(descriptor: int) -> None:

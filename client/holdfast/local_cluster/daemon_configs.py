@@ -99,13 +99,14 @@ def gateway_config(directory: ClusterDirectory, ports: Ports, gateway: str) -> P
     """Writes the configuration of a gateway into its folder."""
     folder = directory.daemon(f"gateway-{gateway}")
     settings = {
+        "gateway": gateway,
         "members": ",".join(map(loopback, ports.metadata)),
         "listen": loopback(ports.gateways[gateway]),
         "secret": f"file:{directory.secret_path}",
         # The daemons share the machine with whatever uses them.
         "metadata_s": 20.0,
-        "urls": {
-            name: GATEWAYS[name].url(loopback(ports.gateways[name]))
+        "options": {
+            f"{name}_url": GATEWAYS[name].url(loopback(ports.gateways[name]))
             for name in GATEWAYS[gateway].needs
         },
     }

@@ -155,7 +155,8 @@ class DaemonProcess:
 
     def _signal(self, number: signal.Signals) -> None:
         if self._process is not None and self._process.poll() is None:
-            self._process.send_signal(number)
+            # A daemon stops its own workers in order, but cannot pass the other signals on.
+            (os.kill if number == signal.SIGTERM else os.killpg)(self._process.pid, number)
 
     def _state(self) -> str:
         stat = Path(f"/proc/{self.pid}/stat").read_text()

@@ -1,7 +1,6 @@
 """The table of gateways, which `up`, `env`, `gateway` and `init` read.
 
-A gateway NAME has its daemon in `holdfast_gateways.NAME`, and its command in
-`holdfast_cli.commands.gateway.NAME`.
+Everything else about the gateway NAME is in the package `holdfast_gateways.NAME`.
 """
 
 from __future__ import annotations
@@ -38,6 +37,8 @@ class GatewayKind:
     """The gateways whose URLs it takes as `--NAME-url`. A local cluster starts them too."""
     in_all: bool = True
     """Whether `--serve all` includes it."""
+    is_stateless: bool = False
+    """Whether several processes can share its port."""
 
     def url(self, address: str) -> str:
         """Returns what clients are given for a gateway at `address` that has no TLS."""
@@ -54,8 +55,8 @@ class GatewayKind:
 SITE_GATEWAY = GatewayKind("site", 7380, token="unused", in_all=False)
 """It serves no clients. A cluster has one, which takes the cluster secret and no certificate."""
 _KINDS = (
-    GatewayKind("grpc", 7310),
-    GatewayKind("s3", 7320, "http", token="required"),
+    GatewayKind("grpc", 7310, is_stateless=True),
+    GatewayKind("s3", 7320, "http", token="required", is_stateless=True),
     GatewayKind("iceberg", 7350, "http", extra="tables", needs=("s3",)),
     GatewayKind("console", 7330, "http"),
     GatewayKind("vectors", 7370, "http", extra="vectors", token="required"),

@@ -1,75 +1,211 @@
-"""Assembles the console: the server, its sessions and its background work."""
+"""The web console: takes each request through the origin check and its session."""
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
-from threading import Event, Thread
+import hmac
+import json
+from collections.abc import AsyncIterator, Callable
+from typing import Any, TypeVar
+from urllib.parse import parse_qsl
 
+import structlog
+
+from holdfast.errors import (
+    HoldfastError,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    Unauthenticated,
+)
+from holdfast_gateways.console import browser
+from holdfast_gateways.console.api import ROUTES
+from holdfast_gateways.console.api.account import identity
+from holdfast_gateways.console.api.call import Arguments
 from holdfast_gateways.console.backend import Backend
-from holdfast_gateways.console.dispatch import Dispatcher
-from holdfast_gateways.console.sessions import SessionLimits, Sessions
-from holdfast_gateways.runtime import process
-from holdfast_gateways.runtime.client_cache import ClientCache
+from holdfast_gateways.console.sessions import Session, SessionLimits, Sessions
+from holdfast_gateways.runtime.call_slots import QueuedCallSlots
 from holdfast_gateways.runtime.config import GatewayConfig
-from holdfast_gateways.runtime.metrics import GatewayMetrics
-from holdfast_gateways.runtime.refusals import RefusalReporter
-from holdfast_kvstore.runtime.http import HttpLimits, HttpServer
+from holdfast_gateways.runtime.http_gateway import HttpGateway, Record
+from holdfast_gateways.runtime.refusals import Refusal
+from holdfast_kvstore.runtime.http import Exchange, Response
+from holdfast_kvstore.runtime.waiting import in_thread, on_loop
 
-_SWEEP_S = 5.0
+_BODY_BYTES_MAX = 64 << 10
+_PIECE_BYTES = 1 << 20
+_CALLS_PER_OWNER_MAX = 32
+_LOGINS = "(logins)"
+"""The owner of requests that have no session yet."""
+_DOWNLOAD = "/download/"
+_STATUSES = {
+    "INVALID_ARGUMENT": 400,
+    "UNAUTHENTICATED": 401,
+    "PERMISSION_DENIED": 403,
+    "NOT_FOUND": 404,
+    "ALREADY_EXISTS": 409,
+    "FAILED_PRECONDITION": 409,
+    "RESOURCE_EXHAUSTED": 409,
+    "UNIMPLEMENTED": 501,
+}
+_LOG = structlog.get_logger("gateway")
+_Result = TypeVar("_Result")
 
 
-class Console:
-    """A server of the web console. Raises ConfigInvalid."""
+class Console(HttpGateway):
+    """A server of the web console. Its calls include SQL queries, so each gets a thread."""
+
+    name, unknown_operation = "console", "unknown"
 
     def __init__(self, config: GatewayConfig, limits: SessionLimits | None = None) -> None:
-        upstream = config.upstream.serving("console", config.upstream.token)
-        upstream.check()
+        super().__init__(config)
+        self.slots = QueuedCallSlots(config.calls_max, 0, _CALLS_PER_OWNER_MAX)
         self._sessions = Sessions(limits or SessionLimits())
-        self._clients = ClientCache(upstream.connect, config.clients_max)
-        self._threads = ThreadPoolExecutor(config.calls_max, "console-call")
-        self._metrics = GatewayMetrics("console", config.metrics)
-        self._refusals = RefusalReporter(upstream)
-        backend = Backend(upstream, self._clients, self._sessions)
-        dispatcher = Dispatcher(
-            backend, self._sessions, self._threads, config.calls_max, self._metrics, self._refusals
-        )
-        http_limits = HttpLimits(stall_s=config.stall_s, grace_s=config.grace_s)
-        self._server = HttpServer(config.listener, dispatcher, http_limits)
-        self._stopped = Event()
+        self._backend = Backend(self.upstream, self.clients, self._sessions)
+        self._static = browser.static_files()
+        self.running.callback(self._sessions.end_all)
 
-    def start(self) -> str:
-        """Starts to serve, and returns the address. Raises Unavailable if it cannot listen."""
-        self._metrics.start()
-        address = self._server.start()
-        self._refusals.start()
-        Thread(target=self._sweep, name="gateway-sweeper", daemon=True).start()
-        return address
+    def sweep(self) -> None:
+        """Also ends the sessions that have expired."""
+        self._sessions.sweep()
+        super().sweep()
 
-    def stop(self) -> None:
-        """Refuses new requests, cancels those that outlast the grace period, and ends sessions."""
-        self._server.stop()
-        self._stopped.set()
-        self._metrics.stop()
-        self._refusals.stop()
-        self._sessions.end_all()
-        self._threads.shutdown()  # Each call to the cluster has a deadline.
-        self._clients.close()
+    def common_headers(self) -> dict[str, str]:
+        """Returns the headers that restrict what browsers do with a response."""
+        return browser.SECURITY_HEADERS
 
-    def _sweep(self) -> None:
-        while not self._stopped.wait(_SWEEP_S):
-            self._sessions.sweep()
-            self._clients.sweep()
+    def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:
+        """See `HttpGateway.error_response`."""
+        assert isinstance(error, HoldfastError)
+        status = 503 if error.retryable else _STATUSES.get(error.grpc_status, 500)
+        return error.code, _json(status, {"code": error.code, "message": error.message})
+
+    async def handle(self, record: Record) -> Response:
+        """See `HttpGateway.handle`."""
+        exchange = record.exchange
+        if exchange.method in ("GET", "HEAD") and exchange.path in self._static:
+            record.operation, (kind, body) = "static", self._static[exchange.path]
+            return Response(200, {"Content-Type": kind}, body)
+        operation = record.operation = _operation_of(exchange)
+        session = self._sessions.find(browser.session_id(exchange))
+        record.tenant, record.is_timed = session.tenant if session else "", operation != "download"
+        if operation == "unknown":
+            raise NotFound("the console has no such page")
+        if (error := _refusal(exchange, operation, session)) is not None:
+            self._report(exchange, operation, session, error)
+            raise error
+        if session is None or operation == "POST login":
+            return await self._log_in(record, session)
+        if operation == "download":
+            return await self._download(record, session)
+        self._sessions.touch(session)
+        arguments = await _arguments(record)
+        if operation == "POST logout":
+            await _in_thread(lambda: self._sessions.end(session))
+            return _json(200, {}, browser.session_cookie(exchange, ""))
+        _, function = ROUTES[operation]
+
+        def run() -> Response:
+            with self._backend.call(session, arguments) as call:
+                return _json(200, function(call))
+
+        await self.admit(record.held, session.tenant)
+        return await _in_thread(run)
+
+    def _report(
+        self, exchange: Exchange, operation: str, session: Session | None, error: HoldfastError
+    ) -> None:
+        """Audits what the console refuses by itself. The cluster records all other refusals."""
+        refusal = Refusal(exchange.host, action=operation, reason=error.message)
+        if session is not None:
+            key_id = (session.access_key or {}).get("id", "")
+            is_known = bool(session.tenant) and isinstance(error, PermissionDenied)
+            refusal = refusal._replace(
+                tenant=session.tenant, key_id=key_id, is_authenticated=is_known
+            )
+        self.refusals.add(refusal)
+
+    async def _log_in(self, record: Record, previous: Session | None) -> Response:
+        exchange, arguments = record.exchange, await _arguments(record)
+        await self.admit(record.held, _LOGINS)
+        try:
+            session = await _in_thread(lambda: self._backend.log_in(arguments))
+        except InvalidArgument:
+            malformed = Unauthenticated("the key or the tenant's name is malformed")
+            self._report(exchange, "POST login", None, malformed)
+            raise
+        if previous is not None:
+            await _in_thread(lambda: self._sessions.end(previous))
+        _LOG.info("logged in", role=session.role.value, tenant=session.tenant, peer=exchange.peer)
+        body = identity(session) | {"csrf_token": session.csrf_token}
+        return _json(200, body, browser.session_cookie(exchange, session.id))
+
+    async def _download(self, record: Record, session: Session) -> Response:
+        link = self._sessions.use_link(session, record.exchange.path.removeprefix(_DOWNLOAD))
+
+        def open_file() -> Any:
+            call = record.held.enter_context(self._backend.call(session, Arguments({})))
+            volume = call.cluster.volume(link["volume"])
+            return record.held.enter_context(volume.open(link["path"], "rb"))
+
+        async def pieces() -> AsyncIterator[bytes]:
+            while piece := await on_loop(lambda: file.read(_PIECE_BYTES)):
+                if self._sessions.find(session.id) is None:
+                    raise Unauthenticated("the session has ended")
+                self._sessions.touch(session)
+                yield piece
+
+        await self.admit(record.held, session.tenant)
+        file = await on_loop(open_file)
+        return Response(200, browser.download_headers(link["path"], file.entry.size), pieces())
 
 
-def serve(
-    config: GatewayConfig, limits: SessionLimits | None = None, ready_path: Path | None = None
-) -> None:
-    """Runs the console until SIGTERM or SIGINT."""
-    process.run(
-        "console",
-        lambda: Console(config, limits),
-        ready_path,
-        config.upstream,
-        config.listener.has_tls,
-    )
+async def _in_thread(function: Callable[[], _Result]) -> _Result:
+    return await on_loop(lambda: in_thread(function))
+
+
+def _operation_of(exchange: Exchange) -> str:
+    """Returns one of a fixed set of names, which also serves as a label of metrics."""
+    if exchange.method == "GET" and exchange.path.startswith(_DOWNLOAD):
+        return "download"
+    name = f"{exchange.method} {exchange.path.removeprefix('/api/')}"
+    return name if name in ROUTES or name in ("POST login", "POST logout") else "unknown"
+
+
+def _refusal(exchange: Exchange, operation: str, session: Session | None) -> HoldfastError | None:
+    """Returns why the request may not proceed. Only a login proceeds without a session."""
+    if not browser.is_own_origin(exchange):
+        return PermissionDenied("the console does not take requests from other sites")
+    if operation == "POST login":
+        return None
+    if session is None:
+        return Unauthenticated("your session has ended: log in again")
+    if operation == "download":
+        return None
+    # Reads need the token too: a server on another port of this host also gets the cookie.
+    token = exchange.headers.get(browser.CSRF_HEADER, "")
+    if not hmac.compare_digest(token.encode(), session.csrf_token.encode()):
+        return Unauthenticated("the request lacks its session's CSRF token: log in again")
+    if operation in ROUTES and session.role not in ROUTES[operation][0]:
+        return PermissionDenied("this page is not for the kind of key that you logged in with")
+    return None
+
+
+async def _arguments(record: Record) -> Arguments:
+    exchange = record.exchange
+    if exchange.method == "GET":
+        return Arguments(dict(parse_qsl(exchange.query)))
+    # A form cannot send this type, and a script of another origin would need permission first.
+    if exchange.headers.get("content-type", "").partition(";")[0].strip() != "application/json":
+        raise InvalidArgument("the request's Content-Type must be application/json")
+    body = await record.body(_BODY_BYTES_MAX)
+    try:
+        values = json.loads(body)
+    except (ValueError, RecursionError):
+        values = None
+    if not isinstance(values, dict):
+        raise InvalidArgument("the request is not a JSON object")
+    return Arguments(values)
+
+
+def _json(status: int, value: object, headers: dict[str, str] | None = None) -> Response:
+    body = json.dumps(value, separators=(",", ":")).encode()
+    return Response(status, {"Content-Type": "application/json", **(headers or {})}, body)

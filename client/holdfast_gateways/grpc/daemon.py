@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from holdfast_gateways.grpc import batches, blocks, bodies, files, keys, uploads, volumes
 from holdfast_gateways.grpc.call import DATA_BYTES_MAX
-from holdfast_gateways.runtime import process
 from holdfast_gateways.runtime.config import GatewayConfig
-from holdfast_gateways.runtime.rpc.server import RpcServer
+from holdfast_gateways.runtime.rpc.server import RpcGateway
 from holdfast_gateways.runtime.rpc.service import Service
 from holdfast_proto import storage_pb2 as pb
 
@@ -25,19 +22,14 @@ _METHODS = {
 # Larger than the limit on data, so that most oversized requests get the gateway's own error.
 _MESSAGE_BYTES_MAX = 2 * DATA_BYTES_MAX
 _STORAGE = Service(
-    "grpc", _CONTRACT.full_name, _CONTRACT, _METHODS, _MESSAGE_BYTES_MAX, untimed=("Changes",)
+    _CONTRACT.full_name, _CONTRACT, _METHODS, _MESSAGE_BYTES_MAX, untimed=("Changes",)
 )
 
 
-class GrpcGateway(RpcServer):
+class GrpcGateway(RpcGateway):
     """A server of `holdfast.v1.Storage`, health and reflection. Raises ConfigInvalid."""
+
+    name = "grpc"
 
     def __init__(self, config: GatewayConfig) -> None:
         super().__init__(config, _STORAGE)
-
-
-def serve(config: GatewayConfig, ready_path: Path | None = None) -> None:
-    """Runs the gateway until SIGTERM or SIGINT."""
-    process.run(
-        "grpc", lambda: GrpcGateway(config), ready_path, config.upstream, config.listener.has_tls
-    )

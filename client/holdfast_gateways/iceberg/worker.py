@@ -6,11 +6,14 @@ import json
 import re
 from urllib.parse import parse_qsl
 
+from pyiceberg.exceptions import CommitStateUnknownException
+
 from holdfast import Volume
 from holdfast.errors import InvalidArgument, Unauthenticated
 from holdfast_gateways.iceberg.messages import EXPECTED_ERRORS, error_body, status_of
 from holdfast_gateways.iceberg.operations import LEVEL_SEPARATOR, OPERATIONS, Call, Json
 from holdfast_gateways.runtime.client import Client
+from holdfast_gateways.runtime.metrics import is_fault
 from holdfast_gateways.tables import Warehouse
 from holdfast_gateways.tables.maintainer import TablePath, reporting_commits
 from holdfast_kvstore.runtime.request_metrics import OK
@@ -30,6 +33,7 @@ def handle(client: Client, facts: Json, body: bytes) -> tuple[Json, bytes]:
         return OPERATIONS[facts["endpoint"]](Call(*where, query, body, **facts["caller"]))
 
     committed: list[TablePath] = []
+    is_at_fault = False
     try:
         with reporting_commits(committed.append):
             result = client.volumes.run(name, run)
@@ -38,5 +42,11 @@ def handle(client: Client, facts: Json, body: bytes) -> tuple[Json, bytes]:
         raise
     except EXPECTED_ERRORS as error:
         (status, code), result = status_of(error), error_body(error)
+        is_at_fault = is_fault(error) or isinstance(error, CommitStateUnknownException)
     content = b"" if result is None else json.dumps(result, separators=(",", ":")).encode()
-    return {"status": status, "code": code, "committed": committed}, content
+    return {
+        "status": status,
+        "code": code,
+        "is_fault": is_at_fault,
+        "committed": committed,
+    }, content

@@ -4,25 +4,18 @@ from __future__ import annotations
 
 import hashlib
 import math
-import secrets
 import time
 import zlib
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
-from threading import Event, Thread
-
-import structlog
 
 from holdfast import GatewayClient
-from holdfast.errors import HoldfastError
+from holdfast_gateways.runtime.announcer import INTERVAL_S, Announcer
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_proto import gateway_pb2 as pb
 
-ANNOUNCE_S = 1.0
-_INTRODUCTION_S = 2 * ANNOUNCE_S
+_INTRODUCTION_S = 2 * INTERVAL_S
 """Time for the other gateways to learn of a new one."""
-_LOG = structlog.get_logger("gateway")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +33,7 @@ def node_of(address: str) -> dict[str, int | str]:
     return {"node_id": node_id, "broker_id": node_id, "host": host, "port": port}
 
 
-class Peers:
+class Peers(Announcer):
     """Announces this gateway, and picks coordinators by rendezvous hashing. Thread-safe.
 
     A group never has two coordinators. A gateway acts on a list only while its own lease lasts,
@@ -49,40 +42,22 @@ class Peers:
     """
 
     def __init__(self, monotonic_s: Callable[[], float] = time.monotonic) -> None:
-        self._client: GatewayClient
+        super().__init__("kafka", is_required=True)
         self._monotonic_s = monotonic_s
-        self._me = pb.LiveGateway(instance=secrets.token_hex(8))
         self._view = _View()
         self._introduced_s = math.inf
-        self._stopping = Event()
-        self._thread = Thread(target=self._run, name="gateway-announcer", daemon=True)
 
     def start(self, client: GatewayClient, address: str, tls: bool) -> None:
         """Announces the gateway now and from now on. Raises if the cluster refuses its token."""
-        self._client, self._me.address, self._me.tls = client, address, tls
         self._view = _View({self._me.instance: address})
-        try:
-            self.announce()
-        except HoldfastError as error:
-            if not error.retryable:
-                raise
-            _LOG.warning("cannot reach the cluster yet", reason=error.message)
+        super().start(client, address, tls)
         is_alone = self.addresses() == [address]
         self._introduced_s = self._monotonic_s() + (0 if is_alone else _INTRODUCTION_S)
-        self._thread.start()
 
-    def stop(self) -> None:
-        """Stops coordinating, and lets the other gateways take over at once."""
-        self._stopping.set()
-        self._thread.join()
-        self._view = _View(self._view.gateways)
-        with suppress(HoldfastError):  # Then the lease runs out.
-            self._client.announce(pb.GatewayAnnouncement(gateway=self._me, is_leaving=True))
-
-    def announce(self) -> None:
+    def announce(self) -> pb.GatewayList:
         """Renews the lease, and learns of the other gateways."""
         sent_s, view = self._monotonic_s(), self._view
-        reply = self._client.announce(pb.GatewayAnnouncement(protocol="kafka", gateway=self._me))
+        reply = super().announce()
         now_s, lease_s = self._monotonic_s(), reply.lease_ms / 1000
         gateways = {it.instance: it.address for it in reply.gateways}
         valid_from_s = view.valid_from_s if now_s < view.valid_until_s else now_s + lease_s
@@ -91,6 +66,7 @@ class Peers:
         elif len(gateways) == 1:
             valid_from_s = now_s
         self._view = _View(gateways, valid_from_s, sent_s + lease_s)
+        return reply
 
     def is_introduced(self) -> bool:
         """Whether the other gateways have had time to list this one. Until then it must not serve.
@@ -120,18 +96,12 @@ class Peers:
     def has_lease(self) -> bool:
         """Whether the other gateways agree with this one about its groups."""
         view = self._view
-        return view.valid_from_s <= self._monotonic_s() < view.valid_until_s
+        is_valid = view.valid_from_s <= self._monotonic_s() < view.valid_until_s
+        return is_valid and not self._stopping.is_set()
 
     def awaits_lease(self) -> bool:
         """Whether this gateway has no lease, and is trying to get one."""
         return not self.has_lease() and not self._stopping.is_set()
-
-    def _run(self) -> None:
-        while not self._stopping.wait(ANNOUNCE_S):
-            try:
-                self.announce()
-            except HoldfastError as error:
-                _LOG.warning("cannot announce the gateway to the cluster", reason=error.message)
 
 
 def _winner(view: _View, tenant: str, group: str) -> str:

@@ -1,1 +1,1 @@
-"""What all gateways share: their settings, their clients and the life of their process."""
+"""The runtime of all gateways. `gateway.py` is the place to start."""

@@ -4,57 +4,63 @@ from __future__ import annotations
 
 import secrets
 import socket
-from contextlib import closing, suppress
+from contextlib import suppress
 from threading import Event, Thread
 
 import structlog
 
 from holdfast import GatewayClient
 from holdfast.errors import HoldfastError
-from holdfast_gateways.runtime.config import Upstream
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_proto import gateway_pb2 as pb
 
-_INTERVAL_S = 1.0
+INTERVAL_S = 1.0
 _REFUSED_INTERVAL_S = 60.0
 """After the cluster has refused the token, or if it is too old to list gateways."""
-_DEADLINE_S = 3.0
+DEADLINE_S = 3.0
 _LEAVE_S = 1.0
 _LOG = structlog.get_logger("gateway")
 
 
 class Announcer:
-    """Announces a gateway from `start` until `stop`. The upstream must have a token."""
+    """Announces a gateway from `start` until `stop`.
 
-    def __init__(self, protocol: str, upstream: Upstream, address: str, has_tls: bool) -> None:
-        assert upstream.token is not None
-        host, port = split_address(address)
-        if host in ("0.0.0.0", "::"):
-            address = f"{socket.gethostname()}:{port}"
-        self._client = GatewayClient(upstream.address, upstream.token, _DEADLINE_S, upstream.tls)
-        self._protocol = protocol
-        self._me = pb.LiveGateway(instance=secrets.token_hex(8), address=address, tls=has_tls)
+    If clients find the gateway through the list, it `is_required`: `start` then waits for the first
+    announcement, and raises if the cluster refuses it.
+    """
+
+    def __init__(self, protocol: str, *, is_required: bool = False) -> None:
+        self._protocol, self._is_required = protocol, is_required
+        self._client: GatewayClient
+        self._me = pb.LiveGateway(instance=secrets.token_hex(8))
         self._error: HoldfastError | None = None
         self._stopping = Event()
         self._thread = Thread(target=self._run, name="gateway-announcer", daemon=True)
 
-    def start(self, *, is_required: bool = False) -> None:
-        """With `is_required`, waits for the first announcement, and raises if it is refused."""
-        if is_required and (refusal := self._announce()):
-            self._client.close()
+    def start(self, client: GatewayClient, address: str, tls: bool) -> None:
+        """Announces that the gateway serves at `address`."""
+        host, port = split_address(address)
+        if host in ("0.0.0.0", "::"):
+            address = f"{socket.gethostname()}:{port}"
+        self._client, self._me.address, self._me.tls = client, address, tls
+        if self._is_required and (refusal := self._try_announce()):
             raise refusal
         self._thread.start()
 
     def stop(self) -> None:
         """Leaves the list. If the cluster does not respond, the lease runs out instead."""
         self._stopping.set()
-        with closing(self._client):
-            self._thread.join(_LEAVE_S)
+        self._thread.join(2 * DEADLINE_S if self._is_required else _LEAVE_S)
 
-    def _announce(self) -> HoldfastError | None:
+    def announce(self) -> pb.GatewayList:
+        """Renews the lease, and returns the gateways of the same protocol."""
+        announcement = pb.GatewayAnnouncement(protocol=self._protocol, gateway=self._me)
+        return self._client.announce(announcement)
+
+    def _try_announce(self) -> HoldfastError | None:
         """Returns the error if trying again at once would not help."""
         try:
-            self._client.announce(pb.GatewayAnnouncement(protocol=self._protocol, gateway=self._me))
+            self.announce()
         except HoldfastError as error:
             if type(error) is not type(self._error) and not self._stopping.is_set():
                 _LOG.warning("cannot announce the gateway to the cluster", reason=error.message)
@@ -64,7 +70,9 @@ class Announcer:
         return None
 
     def _run(self) -> None:
-        while not self._stopping.wait(_REFUSED_INTERVAL_S if self._announce() else _INTERVAL_S):
-            pass
+        pause_s = INTERVAL_S if self._is_required else 0.0
+        while not self._stopping.wait(pause_s):
+            is_hopeless = self._try_announce() and not self._is_required
+            pause_s = _REFUSED_INTERVAL_S if is_hopeless else INTERVAL_S
         with suppress(HoldfastError):
             self._client.announce(pb.GatewayAnnouncement(gateway=self._me, is_leaving=True))

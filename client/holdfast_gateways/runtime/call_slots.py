@@ -21,7 +21,8 @@ class CallSlots:
     tenant may hold. The last slot goes only to a tenant that has none. Thread-safe.
     """
 
-    def __init__(self, slots: int) -> None:
+    def __init__(self, slots: int, per_tenant_max: int | None = None) -> None:
+        self._per_tenant_max = per_tenant_max
         self._slots = self._free = slots
         self._held: Counter[str] = Counter()
         self._changed = Condition()
@@ -30,7 +31,11 @@ class CallSlots:
         """Takes a slot if the tenant may have one more."""
         with self._changed:
             held, free = self._held[tenant], self._free
-            if held >= _HELD_PER_FREE_MAX * free or (held and free == 1):
+            if (
+                held >= _HELD_PER_FREE_MAX * free
+                or (held and free == 1)
+                or held == self._per_tenant_max
+            ):
                 return False
             self._held[tenant] += 1
             self._free -= 1
@@ -70,8 +75,8 @@ class CallSlots:
 class QueuedCallSlots:
     """`CallSlots` for one event loop, where a call may wait up to `wait_s` for its slot."""
 
-    def __init__(self, slots: int, wait_s: float) -> None:
-        self._slots = CallSlots(slots)
+    def __init__(self, slots: int, wait_s: float, per_tenant_max: int | None = None) -> None:
+        self._slots = CallSlots(slots, per_tenant_max)
         self._wait_s = wait_s
         self._queues: dict[str, deque[tuple[float, asyncio.Future[None]]]] = {}
 

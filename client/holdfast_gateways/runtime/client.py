@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
 from holdfast import Cluster, Space, VectorIndex, Volume
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.lru import LruCache
+from holdfast_kvstore.runtime.waiting import on_loop
 
 REOPEN_AFTER_S = 30.0
 """Opening a handle checks the key. Calls on blocks do not, so this bounds how long they outlive
@@ -47,6 +48,20 @@ class Handles(Generic[Handle]):
                     raise
                 self._handles.pop(name)
         return action(self.open(name))
+
+    async def run_async(self, name: str, action: Callable[[Handle], Awaitable[Result]]) -> Result:
+        """As `run`, for an asynchronous action."""
+        handle, due_s = self._handles.get(name) or (None, 0.0)
+        if handle is not None and self._monotonic_s() >= due_s:
+            handle = await on_loop(lambda: self._cached(name))
+        if handle is not None:
+            try:
+                return await action(handle)
+            except HoldfastError as error:
+                if not self._is_stale(error):
+                    raise
+                self._handles.pop(name)
+        return await action(await on_loop(lambda: self.open(name)))
 
     def open(self, name: str) -> Handle:
         """Returns a fresh handle, for work that cannot be repeated, such as reading a stream."""

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from threading import Event, Lock, Thread
 
@@ -14,6 +15,7 @@ from holdfast.errors import HoldfastError, Unauthenticated
 from holdfast_gateways.runtime.claims import is_well_formed, loggable_tenant, with_loggable_id
 from holdfast_gateways.runtime.client import Client
 from holdfast_kvstore.objects.access import ANY_TENANT
+from holdfast_kvstore.runtime.waiting import current_loop, in_thread, on_loop
 
 IDLE_S_MAX = 300.0
 """A client that no call has used for this long is closed."""
@@ -85,6 +87,12 @@ class ClientCache:
         finally:
             self._release(entry)
 
+    async def enter(self, held: AsyncExitStack, tenant: str, key: str) -> Client:
+        """As `lease`, for a task on an event loop. The lease lasts until `held` is closed."""
+        if (tenant, key) in self._entries:
+            return held.enter_context(self.lease(tenant, key))
+        return await on_loop(lambda: held.enter_context(self.lease(tenant, key)))
+
     def sweep(self) -> None:
         """Closes the clients that have been idle for long, and those whose keys were revoked."""
         oldest_s = self._monotonic_s() - IDLE_S_MAX
@@ -117,7 +125,11 @@ class ClientCache:
 
     def _authenticate(self, entry: _Entry) -> None:
         try:
-            _ = entry.client.cluster.tenant  # It connects, or raises what has ended the connection.
+            # Reading the tenant connects, or raises what has ended the connection.
+            if current_loop() is None or self._entries.get(entry.name) is entry:
+                _ = entry.client.cluster.tenant
+            else:  # Connecting can only block.
+                in_thread(lambda: entry.client.cluster.tenant)
         except HoldfastError:
             self._forget(entry)
             raise
@@ -166,5 +178,11 @@ def _has_failed(entry: _Entry) -> bool:
 
 
 def _close(entry: _Entry) -> None:
-    with suppress(HoldfastError):
-        entry.client.cluster.close()
+    def close() -> None:
+        with suppress(HoldfastError):
+            entry.client.cluster.close()
+
+    try:
+        asyncio.get_running_loop().run_in_executor(None, close)  # It waits for threads.
+    except RuntimeError:
+        close()

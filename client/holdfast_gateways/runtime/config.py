@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
+import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -51,9 +53,9 @@ class Upstream:
     token: Callable[[], str] | None = None
     """Returns the gateway token, with which the audit log believes the callers' addresses."""
 
-    def serving(self, protocol: str, token: Callable[[], str] | None) -> Upstream:
+    def serving(self, protocol: str) -> Upstream:
         """Returns the upstream of one kind of gateway. Raises ConfigInvalid for the token."""
-        return replace(self, protocol=protocol, token=token and _CachedToken(token))
+        return replace(self, protocol=protocol, token=self.token and _CachedToken(self.token))
 
     def connect(self, tenant: str, key: str) -> Cluster:
         """Returns a client for one caller. Nothing is sent until it is first used."""
@@ -83,6 +85,8 @@ class Listener:
     """`host:port`. Port 0 picks a free port."""
     certificate: Path | None = None
     private_key: Path | None = None
+    has_own_tls: bool = field(default=False, kw_only=True)
+    """Whether the protocol brings its own certificates, as that between sites does."""
 
     def __post_init__(self) -> None:
         try:
@@ -91,7 +95,7 @@ class Listener:
             raise ConfigInvalid(f"the listen address {error}") from None
         if (self.certificate is None) != (self.private_key is None):
             raise ConfigInvalid("--tls-cert and --tls-key go together: give both")
-        if self.certificate is None and not is_loopback(host):
+        if not self.has_tls and not is_loopback(host):
             raise ConfigInvalid(
                 f"other machines can reach {self.address}, and keys would travel unencrypted: "
                 "pass --tls-cert and --tls-key, or listen on 127.0.0.1"
@@ -100,7 +104,7 @@ class Listener:
     @property
     def has_tls(self) -> bool:
         """Whether callers must use TLS."""
-        return self.certificate is not None
+        return self.certificate is not None or self.has_own_tls
 
     def follow_key_pair(self, convert: Callable[[bytes, bytes], T]) -> Reloading[T] | None:
         """Returns `convert` of the PEM private key and certificate chain, or None without TLS.
@@ -133,11 +137,27 @@ class GatewayConfig:
     """How long a call may wait for its caller to send or accept a message."""
     grace_s: float = 5.0
     """How long calls in progress may continue after SIGTERM."""
-    metrics: MetricsEndpoint = field(default_factory=MetricsEndpoint, kw_only=True)
+    _: KW_ONLY
+    metrics: MetricsEndpoint = field(default_factory=MetricsEndpoint)
+    workers: int = 1
+    """The processes that share the port. Each has the limits above to itself."""
+    secret: str = ""
+    """Where the cluster secret is, for a gateway that needs it."""
+    is_listed: bool = True
+    """Whether this process announces the gateway to the cluster."""
 
     def __post_init__(self) -> None:
         check_integer("calls_max", self.calls_max, 1, 4096)
         check_integer("clients_max", self.clients_max, 1, 4096)
+
+
+def default_workers() -> int:
+    """Returns the number of cores that this process may use, but at most eight."""
+    cores = len(os.sched_getaffinity(0))
+    with suppress(OSError, ValueError):  # Without a quota, the file is missing or says "max".
+        quota_us, period_us = map(int, Path("/sys/fs/cgroup/cpu.max").read_text().split())
+        cores = min(cores, math.ceil(quota_us / period_us))
+    return min(cores, 8)
 
 
 def check_advertised(name: str, config: GatewayConfig, advertise: str) -> None:

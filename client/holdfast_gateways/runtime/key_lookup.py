@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 
 import structlog
@@ -22,8 +23,9 @@ from holdfast.errors import (
 )
 from holdfast_kvstore.objects.access import KEY_ID, KEY_IDS_PER_CALL_MAX, token_of
 from holdfast_kvstore.runtime.lru import LruCache
+from holdfast_kvstore.runtime.waiting import on_loop
 from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
-from holdfast_kvstore.security.secret import Secret, load_secret
+from holdfast_kvstore.security.secret import load_secret
 
 _KEYS_MAX = 16_384
 _KEEP_S = 600.0
@@ -53,12 +55,9 @@ def token_from(reference: str) -> Callable[[], str]:
 
 def token_from_secret(reference: str) -> Callable[[], str]:
     """Returns a source that derives gateway tokens from the cluster secret at `reference`."""
-    return lambda: derive_token(load_secret(reference, what="cluster secret"))
-
-
-def derive_token(secret: Secret) -> str:
-    """Returns a gateway token that is valid for a day."""
-    return GATEWAY_TOKEN.issue(secret, int(time.time()), _DERIVED_TOKEN_LIFE_S)
+    return lambda: GATEWAY_TOKEN.issue(
+        load_secret(reference, what="cluster secret"), int(time.time()), _DERIVED_TOKEN_LIFE_S
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +117,7 @@ class KeyLookup:
 
     async def _look_up_waiting(self) -> None:
         while key_ids := list(islice(self._waiting, KEY_IDS_PER_CALL_MAX)):
-            outcomes = await asyncio.to_thread(self._look_up, key_ids)
+            outcomes = await on_loop(partial(self._look_up, key_ids))
             for key_id, outcome in zip(key_ids, outcomes, strict=True):
                 self.forget(key_id)
                 if isinstance(outcome, KnownKey):

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from threading import Lock
+from typing import Any
 
 import structlog
 from prometheus_client.metrics_core import Metric as Family
@@ -15,12 +16,12 @@ from holdfast.errors import (
     ConfigInvalid,
     Corrupt,
     DeadlineExceeded,
-    HoldfastError,
     Internal,
     OutcomeUnknown,
     Unavailable,
 )
-from holdfast_kvstore.runtime.metrics import Metric, families
+from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.metrics import Histogram, Metric, families
 from holdfast_kvstore.runtime.metrics_server import MetricsServer, is_private
 from holdfast_kvstore.runtime.request_metrics import OTHER, RequestMetrics
 
@@ -50,16 +51,22 @@ METRICS = (
     *_PER_TENANT,
 )
 """Every metric of a gateway."""
+Values = dict[str, dict[tuple[str, ...], Any]]
+"""By metric and by label values."""
 TENANTS_MAX = 256
 """Tenants with series of their own. Later ones are counted together."""
 _LOG = structlog.get_logger("gateway")
 
 
-def is_fault(error: HoldfastError) -> bool:
-    """Whether the gateway or the cluster is to blame for an error, and not the caller."""
-    if isinstance(error, Busy):
+def is_fault(error: BaseException) -> bool:
+    """Whether the gateway or the cluster is to blame for an error, and not the caller.
+
+    A tenant's worker that ends during a call has most likely met that tenant's own limit or file.
+    """
+    kinds = Corrupt | DeadlineExceeded | Internal | OutcomeUnknown | Unavailable
+    if not isinstance(error, kinds) or isinstance(error, Busy):
         return False
-    return isinstance(error, Corrupt | DeadlineExceeded | Internal | OutcomeUnknown | Unavailable)
+    return error.reason is not Reason.WORKER_ENDED
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +106,8 @@ class GatewayMetrics(Collector):
         self._tenants: dict[str, list[int]] = {}
         """The values of `_PER_TENANT`."""
         self._server: MetricsServer | None = None
+        self.other_workers: Callable[[], Iterable[Values]] = list
+        """Returns the values of the gateway's other processes, which a scrape adds up."""
 
     def observe(
         self,
@@ -134,16 +143,25 @@ class GatewayMetrics(Collector):
             counts[1] += received_bytes
             counts[2] += sent_bytes
 
-    def collect(self) -> Iterable[Family]:
-        """Returns the samples of one scrape."""
+    def values(self) -> Values:
+        """Returns what this process has counted."""
         values = self._requests.values()
         with self._lock:
-            values |= {"info": {(self._name,): 1}, "faults": {(self._name,): self._faults}}
+            values["faults"] = {(self._name,): self._faults}
             for index, metric in enumerate(_PER_TENANT):
                 values[metric.name] = {
                     (self._name, tenant): counts[index] for tenant, counts in self._tenants.items()
                 }
-        return families(PREFIX, METRICS, values)
+        return values
+
+    def collect(self) -> Iterable[Family]:
+        """Returns the samples of one scrape."""
+        values = self.values()
+        for other in self.other_workers():
+            for name, series in other.items():
+                for labels, value in series.items():
+                    values[name][labels] = _sum(value, values[name].get(labels))
+        return families(PREFIX, METRICS, values | {"info": {(self._name,): 1}})
 
     def start(self) -> None:
         """Serves the metrics if they have an address. Raises ConfigInvalid, FailedPrecondition."""
@@ -155,3 +173,10 @@ class GatewayMetrics(Collector):
         """Stops serving the metrics."""
         if self._server is not None:
             self._server.close()
+
+
+def _sum(first: Any, second: Any) -> Any:
+    if second is None or not isinstance(first, Histogram):
+        return first + second if second else first
+    pairs = zip(first.buckets, second.buckets, strict=True)
+    return Histogram([(bound, a + b) for (bound, a), (_, b) in pairs], first.total + second.total)

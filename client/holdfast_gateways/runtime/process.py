@@ -1,82 +1,40 @@
-"""Runs a gateway as the job of a process, until a signal stops it."""
+"""Prepares and measures a gateway's processes, above all those that run tenants' work."""
 
 from __future__ import annotations
 
+import ctypes
 import mmap
 import multiprocessing
 import os
 import resource
 import signal
 import sys
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from multiprocessing import forkserver
 from multiprocessing.connection import wait
 from pathlib import Path
 from threading import Thread
-from typing import Protocol
 
-import structlog
-
-from holdfast_gateways.runtime.announcer import Announcer
-from holdfast_gateways.runtime.config import Upstream
 from holdfast_kvstore.runtime.logs import configure_logging
 
 PROCESSES = multiprocessing.get_context("forkserver")
 """It makes a worker in milliseconds, which shares the libraries with the others."""
 PRELOADED: list[str] = []
 """The modules of the fork server. A gateway adds its workers' module when it is imported."""
-_LOG = structlog.get_logger("gateway")
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 
 
-class Gateway(Protocol):
-    """A server of one protocol."""
+def keep_freed_memory() -> None:
+    """Makes glibc reuse buffers of some MiB. Call it before threads are started.
 
-    def start(self) -> str:
-        """Starts to serve, and returns the `host:port` at which it listens."""
-
-    def stop(self) -> None:
-        """Refuses new calls, and returns when those in progress have ended or were cancelled."""
-
-
-def run(
-    name: str,
-    create: Callable[[], Gateway],
-    ready_path: Path | None = None,
-    upstream: Upstream | None = None,
-    has_tls: bool = False,
-) -> None:
-    """Serves until SIGTERM or SIGINT, and logs JSON lines to standard error.
-
-    Args:
-        name: The gateway's name in the log.
-        create: Returns the gateway.
-        ready_path: A file to which the process id is written once the gateway serves.
-        upstream: The cluster in which to list the gateway, unless the gateway lists itself.
-        has_tls: Whether the gateway serves TLS.
+    By default it returns them to the kernel, which then clears and maps each page again for the
+    next request. That costs more than copying the data. Other C libraries are left as they are.
     """
-    configure_logging()
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # The soft limit is often 1,024.
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    # A signal may be delivered to any thread, and the pipe wakes this one.
-    readable, writable = os.pipe2(os.O_CLOEXEC)
-    os.set_blocking(writable, False)
-    signal.set_wakeup_fd(writable)
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: None)
-    gateway = create()
-    address = gateway.start()
-    with ExitStack() as running:
-        running.callback(gateway.stop)
-        if upstream is not None and upstream.token is not None:
-            announcer = Announcer(name, upstream, address, has_tls)
-            announcer.start()
-            running.callback(announcer.stop)
-        _LOG.info("serving", gateway=name, listen=address)
-        if ready_path is not None:
-            ready_path.write_text(f"{os.getpid()}\n")
-        os.read(readable, 1)
-        _LOG.info("stopping", gateway=name)
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    if mallopt is not None:
+        mallopt(_M_ARENA_MAX, 1)  # Under the interpreter's lock, threads hardly compete for it.
+        mallopt(_M_MMAP_THRESHOLD, 32 << 20)
+        mallopt(_M_TRIM_THRESHOLD, 256 << 20)
 
 
 def start_fork_server() -> None:

@@ -128,7 +128,11 @@ class TenantWorkers:
         """It starts processes and waits for their ends, in order."""
         self._watching: asyncio.Task[None] | None = None
 
-    def close(self) -> None:
+    def start(self) -> None:
+        """Loads the workers' libraries in the background."""
+        process.start_fork_server()
+
+    def stop(self) -> None:
         """Kills the workers. Call it when the event loop has ended."""
         for tenant, worker in list(self._workers.items()):
             self._end(tenant, worker, "the gateway has stopped")

@@ -1,72 +1,127 @@
-"""Assembles the S3 gateway: the server, its clients and its background work."""
+"""The S3 gateway: authenticates each request, and routes it to its operation."""
 
 from __future__ import annotations
 
 import contextlib
-from pathlib import Path
+import itertools
+import os
+from dataclasses import replace
 
-from holdfast import GatewayClient
-from holdfast_gateways.runtime import allocator, process
-from holdfast_gateways.runtime.client_cache import ClientCache
-from holdfast_gateways.runtime.key_lookup import KeyLookup
-from holdfast_gateways.runtime.metrics import GatewayMetrics
-from holdfast_gateways.runtime.refusals import RefusalReporter
-from holdfast_gateways.s3.backend import Backend
+from holdfast import on_behalf_of
+from holdfast.errors import HoldfastError, Unauthenticated
+from holdfast_gateways.runtime.http_gateway import HttpGateway, Record
+from holdfast_gateways.runtime.refusals import Refusal
+from holdfast_gateways.s3.auth.authenticator import Identity, authenticate
+from holdfast_gateways.s3.auth.public_access import serve_unsigned
+from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.config import S3Config
-from holdfast_gateways.s3.dispatch import Dispatcher
-from holdfast_kvstore.runtime.http import HttpLimits, HttpServer
+from holdfast_gateways.s3.operations import OPERATIONS, cors
+from holdfast_gateways.s3.protocol.errors import S3Error, translate
+from holdfast_gateways.s3.protocol.request import Request, bucket_of_host
+from holdfast_gateways.s3.routing import Router
+from holdfast_kvstore.objects.access import KEY_ID
+from holdfast_kvstore.runtime.http import Exchange, Response
 
-_THREADS_PER_CALL = 2
-"""A large upload is hashed on one thread, and stored on another."""
+_REQUEST_ID = "x-amz-request-id"
 
 
-class S3Gateway:
-    """A server of the S3 API. Raises ConfigInvalid, and Unauthenticated for a refused token."""
+class S3Gateway(HttpGateway):
+    """A server of the S3 API. A body is read only after its sender is authenticated."""
+
+    name = "s3"
+    protocol_errors = (S3Error,)
 
     def __init__(self, config: S3Config) -> None:
-        shared, upstream = config.gateway, config.gateway.upstream.serving("s3", config.token)
-        upstream.check()
-        self._client = GatewayClient(
-            upstream.address, config.token, upstream.metadata_s, upstream.tls
-        )
-        self._keys = KeyLookup(self._client)
-        clients = ClientCache(upstream.connect, shared.clients_max)
-        self._backend = Backend(clients, _THREADS_PER_CALL * shared.calls_max)
-        limits = HttpLimits(config.connections_max, shared.stall_s, shared.grace_s)
-        self.metrics = GatewayMetrics("s3", shared.metrics)
-        self._refusals = RefusalReporter(upstream)
-        dispatcher = Dispatcher(config, self._keys, self._backend, self.metrics, self._refusals)
-        self._server = HttpServer(shared.listener, dispatcher, limits)
+        upstream = replace(config.gateway.upstream, token=config.token)
+        super().__init__(replace(config.gateway, upstream=upstream), config.connections_max)
+        self._s3 = config
+        self._router = Router(OPERATIONS)
+        self._ids = itertools.count(int.from_bytes(os.urandom(7)))
 
-    def start(self) -> str:
-        """Starts to serve, and returns the address. Raises Unavailable if it cannot listen."""
-        with contextlib.ExitStack() as cleanup:
-            cleanup.callback(self._client.close)
-            self._keys.check()
-            self.metrics.start()
-            cleanup.callback(self.metrics.stop)
-            address = self._server.start()
-            cleanup.pop_all()
-        self._backend.clients.sweep_in_background()
-        self._refusals.start()
-        return address
+    def listen(self) -> str:
+        """See `Gateway.listen`."""
+        self.keys.check()
+        return super().listen()
 
-    def stop(self) -> None:
-        """Refuses new requests, and cancels those that outlast the grace period."""
-        self._server.stop()
-        self._refusals.stop()
-        self._client.close()
-        self._backend.close()
-        self.metrics.stop()
+    def common_headers(self) -> dict[str, str]:
+        """Returns a new request id."""
+        return {_REQUEST_ID: f"{next(self._ids):016X}"}
+
+    def is_health_check(self, exchange: Exchange) -> bool:
+        """No bucket can be named "-", but at a bucket's own host name the path is a key."""
+        host = exchange.headers.get("host", "")
+        return super().is_health_check(exchange) and not bucket_of_host(host, self._s3.domains)
+
+    async def handle(self, record: Record) -> Response:
+        """See `HttpGateway.handle`."""
+        request, identity = Request(record.exchange, self._s3.domains), None
+        try:
+            if request.method == "OPTIONS":
+                return await self._preflight(record, request)
+            identity = await authenticate(
+                request, request.method, self.keys, self._s3.anonymous_key
+            )
+            record.tenant = identity.key.tenant
+            return await self._run(record, request, identity)
+        except (S3Error, Unauthenticated) as error:
+            if isinstance(error, Unauthenticated) and identity is not None:
+                self.keys.forget(identity.key.id)
+            elif refusal := _refusal_of(request, identity, error):
+                self.refusals.add(refusal)
+            raise
+
+    def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:
+        """See `HttpGateway.error_response`."""
+        found = translate(error) if isinstance(error, HoldfastError) else error
+        assert isinstance(found, S3Error)
+        return found.code, found.response(record.exchange.path, record.headers[_REQUEST_ID])
+
+    async def _run(self, record: Record, request: Request, identity: Identity) -> Response:
+        operation = self._router.find(request)
+        record.operation = operation.name
+        call = await self._admitted(record, request, identity)
+        if "origin" in request.headers:
+            record.headers |= await cors.enforce(call)
+        operation.check(request)
+        for name in ("x-amz-expected-bucket-owner", "x-amz-source-expected-bucket-owner"):
+            if request.headers.get(name, call.tenant) != call.tenant:
+                raise S3Error("AccessDenied", f"{name} is not the tenant of the access key")
+        if call.is_anonymous:
+            return await serve_unsigned(call, operation.name, operation.handler)
+        if call.hops:
+            record.held.enter_context(on_behalf_of(record.exchange.host, hops=call.hops))
+        return await operation.handler(call)
+
+    async def _preflight(self, record: Record, request: Request) -> Response:
+        """Only a presigned URL says whose bucket a preflight request is for."""
+        record.operation = "Preflight"
+        preflight, identity = cors.Preflight.of(request), None
+        with contextlib.suppress(S3Error, Unauthenticated):
+            identity = await authenticate(request, preflight.method, self.keys)
+        if identity is None:
+            return preflight.deferred()
+        return await preflight.decided(await self._admitted(record, request, identity))
+
+    async def _admitted(self, record: Record, request: Request, identity: Identity) -> Call:
+        await self.admit(record.held, identity.key.tenant)
+        client = await self.clients.enter(record.held, "", identity.key.token)
+        return Call(request, identity, client, record.held, self._s3)
 
 
-def serve(config: S3Config, ready_path: Path | None = None) -> None:
-    """Runs the gateway until SIGTERM or SIGINT."""
-    allocator.keep_freed_memory()
-    process.run(
-        "s3",
-        lambda: S3Gateway(config),
-        ready_path,
-        config.gateway.upstream,
-        config.gateway.listener.has_tls,
+def _refusal_of(request: Request, identity: Identity | None, error: Exception) -> Refusal | None:
+    """Describes a denial by the gateway itself. Messages are left out: they quote headers."""
+    if isinstance(error, S3Error) and error.status != 403 and (identity or error.status >= 500):
+        return None
+    credential = request.headers.get("authorization") or request.query.get(
+        "X-Amz-Credential", request.query.get("AWSAccessKeyId", "")
+    )
+    claimed = KEY_ID.search(credential)
+    return Refusal(
+        address=request.exchange.host,
+        key_id=identity.key.id if identity else claimed[0] if claimed else "",
+        is_authenticated=identity is not None and not identity.is_anonymous,
+        action=request.method,
+        reason=error.code if isinstance(error, S3Error) else "InvalidAccessKeyId",
+        volume=request.bucket,
+        path=request.key,
     )

@@ -6,18 +6,16 @@ import base64
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
 
 from google.protobuf.message import Message
 
 from holdfast.errors import InvalidArgument, PermissionDenied
-from holdfast_gateways.runtime import process
 from holdfast_gateways.runtime.announcer import Announcer
 from holdfast_gateways.runtime.call_slots import CallSlots
 from holdfast_gateways.runtime.config import GatewayConfig, check_advertised
 from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_gateways.runtime.rpc.requests import parsed
-from holdfast_gateways.runtime.rpc.server import RpcServer
+from holdfast_gateways.runtime.rpc.server import RpcGateway
 from holdfast_gateways.runtime.rpc.service import Call, Methods, Service
 from holdfast_gateways.sql.pool import WorkerPool
 from holdfast_gateways.sql.protocol import Job, QueryLimits
@@ -38,7 +36,7 @@ _SMALL_ACTION_BYTES = 1 << 20
 _ACTION_WAIT_S = 30.0
 
 
-class SqlGateway:
+class SqlGateway(RpcGateway):
     """A Flight SQL server. Raises ConfigInvalid.
 
     Args:
@@ -48,6 +46,8 @@ class SqlGateway:
         maintenance: What the maintenance of tables may use; by default a query's memory.
     """
 
+    name = "sql"
+
     def __init__(
         self,
         config: GatewayConfig,
@@ -56,7 +56,6 @@ class SqlGateway:
         maintenance: MaintenanceLimits | None = None,
     ) -> None:
         check_advertised("sql", config, advertise)
-        self._advertise, self._has_tls = advertise, config.listener.certificate is not None
         methods: Methods = {
             "Handshake": _handshake,
             "GetFlightInfo": partial(self._reply, "GetFlightInfo"),
@@ -66,45 +65,20 @@ class SqlGateway:
             "DoAction": self._act,
         }
         service = Service(
-            "sql",
-            flight.SERVICE,
-            _CONTRACT,
-            methods,
-            _MESSAGE_BYTES_MAX,
-            key_of=_key_of,
-            is_raw=True,
+            flight.SERVICE, _CONTRACT, methods, _MESSAGE_BYTES_MAX, key_of=_key_of, is_raw=True
         )
-        self._server = RpcServer(config, service)
+        super().__init__(config, service)
         maintenance = maintenance or MaintenanceLimits(memory_bytes=limits.memory_bytes)
-        self._maintainer = Maintainer(self._server.upstream, self._server.metrics, maintenance)
-        self._pool = WorkerPool(self._server.upstream, limits, self._maintainer)
-        self._relays = Relays(self._server.upstream)
+        self._maintainer = Maintainer(self.upstream, self.metrics, maintenance)
+        self._pool = WorkerPool(self.upstream, limits, self._maintainer)
+        self._relays = Relays(self.upstream)
         self._actions = CallSlots(_ACTIONS_MAX)
-        self._announcer: Announcer | None = None
-        self.metrics = self._server.metrics
+        self.announcer, self.advertised = Announcer("sql", is_required=True), advertise
 
-    def start(self) -> str:
-        """Starts to serve, and returns the address. Raises Unavailable if it cannot listen."""
-        self._pool.start()
-        address = self._server.start()
-        self._maintainer.start()
-        try:
-            upstream, advertised = self._server.upstream, self._advertise or address
-            announcer = Announcer("sql", upstream, advertised, self._has_tls)
-            announcer.start(is_required=True)
-            self._announcer = announcer
-        except BaseException:
-            self.stop()
-            raise
-        return address
-
-    def stop(self) -> None:
-        """Refuses new calls, and cancels those that outlast the grace period."""
-        if self._announcer is not None:
-            self._announcer.stop()
-        self._server.stop()
-        self._pool.stop()
-        self._maintainer.stop()
+    def listen(self) -> str:
+        """See `Gateway.listen`."""
+        self.run(self._maintainer, self._pool)
+        return super().listen()
 
     def _reply(self, method: str, call: Call, bodies: Iterator[bytes]) -> bytes:
         (reply,) = self._replies(method, call, _single(bodies))
@@ -121,7 +95,7 @@ class SqlGateway:
                 yield from self._replies("DoAction", call, iter([body]))
 
     def _replies(self, method: str, call: Call, bodies: Iterator[bytes]) -> Iterator[bytes]:
-        context, token = call.context, self._server.upstream.token
+        context, token = call.context, self.upstream.token
         headers = {name: str(value) for name, value in context.invocation_metadata()}
         job = Job(
             method,
@@ -140,7 +114,7 @@ class SqlGateway:
             if action := error.details.get("refused_action"):  # The cluster records the others.
                 key_id, _ = split_token(call.key) or ("", "")
                 refusal = Refusal(job.host, key_id, job.tenant, True, action, error.message)
-                self._server.refusals.add(refusal)
+                self.refusals.add(refusal)
             raise
         context.set_trailing_metadata(((flight.SCANNED_TRAILER, str(scanned_bytes)),))
 
@@ -168,10 +142,3 @@ def _key_of(header: object) -> str | None:
         return None
     is_id = user.startswith("HF") and not split_token(password)
     return token_of(user, password) if is_id else password
-
-
-def serve(
-    config: GatewayConfig, limits: QueryLimits, advertise: str = "", ready_path: Path | None = None
-) -> None:
-    """Runs the gateway until SIGTERM or SIGINT."""
-    process.run("sql", lambda: SqlGateway(config, limits, advertise), ready_path)

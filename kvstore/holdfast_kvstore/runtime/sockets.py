@@ -122,18 +122,21 @@ class SocketServer:
         """Whether clients must use TLS."""
         return self._tls is not None
 
-    def start(self, listening: socket.socket | None = None) -> str:
+    def start(self, listening: socket.socket | None = None, *, shares_port: bool = False) -> str:
         """Starts to serve, and returns the address. Raises Unavailable if it cannot listen.
 
         Args:
             listening: A socket that listens on the address already. The server closes it.
+            shares_port: Whether other processes listen on the same port.
         """
         address = self._listener.address
         host, port = split_address(address)
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
             if listening is None:
-                listening = socket.create_server((host, port), family=family, backlog=_BACKLOG)
+                listening = socket.create_server(
+                    (host, port), family=family, backlog=_BACKLOG, reuse_port=shares_port
+                )
         except OSError as error:
             raise Unavailable(f"cannot listen on {address}: {error.strerror}") from None
         listening.setblocking(False)

@@ -44,7 +44,8 @@ TOO_LARGE = "it needs more than 256 MiB"
 def gateways(served, tmp_path_factory):
     iceberg = [*LIMIT, "--s3-url", f"http://{served.gateway_address('s3')}"]
     folder = tmp_path_factory.mktemp("gateways")
-    with gateway_processes(served, folder, vectors=LIMIT, iceberg=iceberg, grpc=[]) as running:
+    grpc = ["--workers", "1"]  # The memory of one process is measured.
+    with gateway_processes(served, folder, vectors=LIMIT, iceberg=iceberg, grpc=grpc) as running:
         yield running
 
 

@@ -51,7 +51,7 @@ def test_idle_workers_go_first_and_then_the_largest(served):
     try:
         asyncio.run(scenario())
     finally:
-        workers.close()
+        workers.stop()
 
 
 def test_a_worker_that_responds_before_the_gateway_runs_again_has_not_crashed(served):
@@ -77,4 +77,4 @@ def test_a_worker_that_responds_before_the_gateway_runs_again_has_not_crashed(se
         with asyncio.Runner(loop_factory=LateLoop) as runner:
             assert runner.run(call()) == runner.run(call())
     finally:
-        workers.close()
+        workers.stop()

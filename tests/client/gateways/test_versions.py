@@ -1,13 +1,13 @@
 """`holdfast status` shows the version of every daemon."""
 
 import json
+from contextlib import closing
 
 import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.runtime.announcer import Announcer
-from holdfast_gateways.runtime.config import Upstream
 from holdfast_kvstore.version import VERSION
 from tests.client.command_runner import runner
 
@@ -46,10 +46,10 @@ def test_nodes_show_their_versions_and_a_stopped_gateway_leaves_the_list(tmp_pat
 
 
 def test_a_refused_token_stops_only_a_gateway_that_must_be_listed(served):
-    upstream = Upstream(served.address, token=lambda: "wrong")
-    with pytest.raises(holdfast.Unauthenticated):
-        Announcer("sql", upstream, "127.0.0.1:1", has_tls=False).start(is_required=True)
-    announcer = Announcer("s3", upstream, "127.0.0.1:1", has_tls=False)
-    announcer.start()
-    announcer.stop()
+    with closing(holdfast.GatewayClient(served.address, lambda: "wrong")) as client:
+        with pytest.raises(holdfast.Unauthenticated):
+            Announcer("sql", is_required=True).start(client, "127.0.0.1:1", tls=False)
+        announcer = Announcer("s3")
+        announcer.start(client, "127.0.0.1:1", tls=False)
+        announcer.stop()
     assert "127.0.0.1:1" not in [it.gateway.address for it in served.admin.status().gateways]

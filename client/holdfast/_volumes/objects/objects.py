@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import Any, TypeVar, Unpack
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.data.pinned import PinnedFile
 from holdfast._volumes.data.reading import Reader
 from holdfast._volumes.data.writing import Writer
+from holdfast._volumes.objects.aio import ObjectsAio
 from holdfast._volumes.objects.copying import CopySource, copy_from
 from holdfast._volumes.objects.listing import list_objects
 from holdfast._volumes.objects.settings import request_settings, settings_of
@@ -64,6 +66,12 @@ class Objects:
         self._namespace = writer.namespace
         self._id = writer.volume.id
         self.uploads = ObjectUploads(writer)
+
+    @cached_property
+    def aio(self) -> ObjectsAio:
+        """The asyncio form of the calls on small objects."""
+        reads = self.stat_many, self.open_many, self.read_many
+        return ObjectsAio(*reads, self.put_many, self.delete_many)
 
     # ------------------------------------------------------------------------ reading
 

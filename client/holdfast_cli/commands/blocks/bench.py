@@ -16,9 +16,10 @@ from holdfast import Space, Status, Transport
 from holdfast.errors import InvalidArgument, Unavailable
 from holdfast_cli.commands.blocks.bench_gpu import gpu
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, duration, size
+from holdfast_cli.options import AsJson
 from holdfast_cli.output.console import inform, print_json, progress_bars, table
 from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.settings.option_parsers import duration, size
 
 app = typer.Typer(help="Run quick benchmarks against a cluster.", no_args_is_help=True)
 KEY_BYTES = 32

@@ -16,8 +16,9 @@ import typer
 from holdfast import Cluster, Gpu, Plane, Region, Segments, Space, Transport
 from holdfast.errors import Corrupt, HoldfastError, InvalidArgument, Unavailable, Unsupported
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, size
+from holdfast_cli.options import AsJson
 from holdfast_cli.output.console import inform, print_json, table
+from holdfast_kvstore.settings.option_parsers import size
 
 _BLOCK_BYTES = 1 << 20
 _KEY_BYTES = 16

@@ -17,10 +17,11 @@ from holdfast import BlockStat, Cluster, Space
 from holdfast.errors import FailedPrecondition, NotFound
 from holdfast_cli.commands.blocks.stored_file import StoredFile
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Overwrite, size
+from holdfast_cli.options import AsJson, Overwrite
 from holdfast_cli.output.console import human_bytes, inform, print_json, progress_bars, table
 from holdfast_cli.output_file import output_file
 from holdfast_kvstore.settings.config_file import expand_home
+from holdfast_kvstore.settings.option_parsers import size
 
 app = typer.Typer(
     help="Put and get files as blocks of a space, to try things out.", no_args_is_help=True

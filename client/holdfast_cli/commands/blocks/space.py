@@ -9,9 +9,10 @@ import typer
 
 from holdfast.errors import NotFound
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes, size, whole_duration
+from holdfast_cli.options import AsJson, Yes
 from holdfast_cli.output.console import human_bytes, human_time, print_json, say, table
 from holdfast_kvstore.checks import check_lookup_name
+from holdfast_kvstore.settings.option_parsers import size, whole_duration
 from holdfast_kvstore.text import printable
 from holdfast_proto import meta_pb2 as pb
 

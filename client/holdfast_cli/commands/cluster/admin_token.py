@@ -8,9 +8,9 @@ from typing import Annotated
 import typer
 
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import whole_duration
 from holdfast_kvstore.security.bearer import issue_admin_token
 from holdfast_kvstore.security.secret import load_secret
+from holdfast_kvstore.settings.option_parsers import whole_duration
 
 
 def admin_token(

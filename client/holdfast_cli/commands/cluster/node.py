@@ -8,10 +8,11 @@ import typer
 
 from holdfast_cli.commands.cluster.drain import wait_until_empty
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, duration
+from holdfast_cli.options import AsJson
 from holdfast_cli.output.console import inform, print_json, say, table
 from holdfast_cli.output.durable_capacity import durable_warnings
 from holdfast_cli.output.nodes import node_table, node_values
+from holdfast_kvstore.settings.option_parsers import duration
 
 app = typer.Typer(help="Manage data nodes (operators).", no_args_is_help=True)
 Node = Annotated[int, typer.Argument(help="The node's id, as `node list` shows it.", min=1)]

@@ -19,9 +19,10 @@ from rich.live import Live
 from holdfast import AdminClient, Cluster
 from holdfast.errors import HoldfastError
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, duration
+from holdfast_cli.options import AsJson
 from holdfast_cli.output.activity import Sample, as_values, print_sample, screen
 from holdfast_cli.output.console import out, print_json, styled
+from holdfast_kvstore.settings.option_parsers import duration
 
 
 def top(

@@ -1,7 +1,7 @@
 """`holdfast gateway`: runs one gateway in the foreground.
 
-Each gateway of the table has a module here, with a function `command`. Such a module imports its
-daemon inside that function, so that other commands start fast and work without the extra.
+Each gateway's package has a module `command` with a function `create`. That imports the daemon
+only when it is called, so that other commands start fast and work without the extra.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from typing import Annotated
 
 import typer
 
-from holdfast.local_cluster.gateway_kinds import GATEWAYS, SITE_GATEWAY
+from holdfast.local_cluster.gateway_kinds import GATEWAYS
 from holdfast_cli.commands.gateway.shared import with_shared_options
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import whole_duration
 from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.security.secret import load_secret
+from holdfast_kvstore.settings.option_parsers import whole_duration
 
 app = typer.Typer(help="Serve the cluster through another protocol.", no_args_is_help=True)
 for _name, _kind in GATEWAYS.items():
-    _command = import_module(f"{__name__}.{_name}").command
-    app.command(_name)(_command if _kind is SITE_GATEWAY else with_shared_options(_kind, _command))
+    _create = import_module(f"holdfast_gateways.{_name}.command").create
+    app.command(_name)(with_shared_options(_kind, _create))
 
 
 @app.command("token")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -13,15 +14,19 @@ from holdfast import Tls
 from holdfast.errors import ConfigInvalid
 from holdfast.local_cluster.gateway_kinds import GatewayKind
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import MetricsListen, MetricsToken, duration, home_expanded
-from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream, default_workers
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
+from holdfast_kvstore.settings.option_parsers import duration
 
 Listen = Annotated[
     str,
     typer.Option(
         help="Address to serve on. Any host other than loopback needs TLS.", metavar="HOST:PORT"
     ),
+]
+SiteListen = Annotated[
+    str, typer.Option(help="Address to serve on, always with mutual TLS.", metavar="HOST:PORT")
 ]
 Certificate = Annotated[
     Path | None,
@@ -52,6 +57,15 @@ Grace = Annotated[
         help="How long calls may continue after SIGTERM.", parser=duration(0), metavar="TIME"
     ),
 ]
+Workers = Annotated[
+    int | None,
+    typer.Option(
+        help="Processes behind the port. Each has the --max limits to itself.",
+        min=1,
+        max=256,
+        show_default="one for each core, up to 8; with a --max option, 1",
+    ),
+]
 RequiredToken = Annotated[
     str,
     typer.Option(
@@ -68,42 +82,36 @@ OptionalToken = Annotated[
         show_default=False,
     ),
 ]
-Advertise = Annotated[
-    str,
-    typer.Option(
-        help="Address at which clients reach this gateway, and no other.",
-        metavar="HOST:PORT",
-        show_default="the listen address",
-    ),
-]
-ConnectionsMax = Annotated[
-    int, typer.Option(help="Open connections; further ones wait.", min=1, max=65_536)
-]
 
 
-def with_shared_options(kind: GatewayKind, command: Callable[..., None]) -> Callable[..., None]:
-    """Returns a Typer command with the shared options, and those of `command`.
+def with_shared_options(kind: GatewayKind, create: Callable[..., Any]) -> Callable[..., None]:
+    """Returns a Typer command with the shared options, and those of `create`.
 
-    `command` takes the `GatewayConfig` that the shared options describe, and then its own options.
+    `create` takes the `GatewayConfig` that the shared options describe, and then its own options.
     """
     shared = dict(inspect.signature(_config, eval_str=True).parameters)
     del shared["kind"]
     shared["listen"] = shared["listen"].replace(default=f"127.0.0.1:{kind.port}")
+    if not kind.is_stateless:
+        del shared["workers"]
     if kind.token == "unused":
-        del shared["token"]
+        shared = {it: shared[it] for it in ("context", "listen", "metrics_listen", "metrics_token")}
+        shared["listen"] = shared["listen"].replace(annotation=SiteListen)
     elif kind.token == "required":
         shared["token"] = shared["token"].replace(annotation=RequiredToken)
-    _, *own = inspect.signature(command, eval_str=True).parameters.values()
+    _, *own = inspect.signature(create, eval_str=True).parameters.values()
 
     def run(**options: Any) -> None:
+        from holdfast_gateways.runtime.workers import serve
+
         if missing := kind.missing_extra():
             raise ConfigInvalid(missing)
         config = _config(kind, **{name: options.pop(name) for name in shared})
-        command(config, **options)
+        serve(partial(create, **options), config)
 
     context, listen, *others = shared.values()
     parameters = [one.replace(kind=one.KEYWORD_ONLY) for one in (context, listen, *own, *others)]
-    run.__doc__ = command.__doc__
+    run.__doc__ = create.__doc__
     run.__annotations__ = {one.name: one.annotation for one in parameters}
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     return run
@@ -116,6 +124,7 @@ def _config(
     token: OptionalToken = "",
     tls_cert: Certificate = None,
     tls_key: PrivateKey = None,
+    workers: Workers = None,
     max_calls: CallsMax = 128,
     max_clients: ClientsMax = 64,
     stall_timeout: StallTimeout = 60.0,
@@ -125,10 +134,11 @@ def _config(
 ) -> GatewayConfig:
     from holdfast_gateways.runtime.key_lookup import token_from, token_from_secret
 
-    listener = Listener(listen, tls_cert, tls_key)
+    listener = Listener(listen, tls_cert, tls_key, has_own_tls=kind.token == "unused")
     connection = connection_of(context)
     address = connection.required("address")
-    source = token_from(token) if token else None
+    secret = connection.required("secret") if kind.token == "unused" else ""
+    source = token_from(token) if token else token_from_secret(secret) if secret else None
     if source is None and kind.token == "required":
         if not connection.secret:
             raise ConfigInvalid(
@@ -138,7 +148,17 @@ def _config(
         source = token_from_secret(connection.secret)
     tls = Tls(Path(connection.ca_file)) if connection.ca_file else None
     upstream = Upstream(address, tls, connection.deadline_s, token=source)
-    metrics = MetricsEndpoint(metrics_listen, metrics_token)
+    # A limit that an operator has set keeps bounding the whole gateway.
+    sources = [context.get_parameter_source(it) for it in context.params if it.startswith("max_")]
+    is_limited = any(it is not None and it.name != "DEFAULT" for it in sources)
     return GatewayConfig(
-        upstream, listener, max_calls, max_clients, stall_timeout, grace, metrics=metrics
+        upstream,
+        listener,
+        max_calls,
+        max_clients,
+        stall_timeout,
+        grace,
+        metrics=MetricsEndpoint(metrics_listen, metrics_token),
+        workers=workers or (default_workers() if kind.is_stateless and not is_limited else 1),
+        secret=secret,
     )

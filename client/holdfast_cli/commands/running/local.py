@@ -17,8 +17,9 @@ from holdfast.errors import FailedPrecondition, NotFound
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.background import UpProcess
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import duration, home_expanded
+from holdfast_cli.options import home_expanded
 from holdfast_cli.output.console import say
+from holdfast_kvstore.settings.option_parsers import duration
 from holdfast_kvstore.text import printable
 
 _POLL_S = 0.2

@@ -19,8 +19,9 @@ from holdfast_cli.background import Detached, hold_lock
 from holdfast_cli.checks.local_layout import changes_of, check_arenas
 from holdfast_cli.connection import connection_of
 from holdfast_cli.context_file import ContextFile
-from holdfast_cli.options import home_expanded, size
+from holdfast_cli.options import home_expanded
 from holdfast_cli.output.console import inform, say, styled
+from holdfast_kvstore.settings.option_parsers import size
 
 _POLL_S = 0.5
 

@@ -9,8 +9,9 @@ import typer
 
 from holdfast.errors import DeadlineExceeded, FailedPrecondition
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, duration
+from holdfast_cli.options import AsJson
 from holdfast_cli.output.console import inform, print_json, say, table
+from holdfast_kvstore.settings.option_parsers import duration
 from holdfast_proto import residency_pb2 as pb
 
 app = typer.Typer(help="Keep data at the sites where it may be (operators).", no_args_is_help=True)

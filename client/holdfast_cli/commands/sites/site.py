@@ -13,8 +13,9 @@ from holdfast.errors import InvalidArgument, NotFound
 from holdfast.local_cluster.daemon_configs import loopback
 from holdfast_cli.commands.running.env import running_directory
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, whole_duration
+from holdfast_cli.options import AsJson
 from holdfast_cli.output.console import human_bytes, inform, print_json, say, table
+from holdfast_kvstore.settings.option_parsers import whole_duration
 from holdfast_proto import sites_pb2 as pb
 
 app = typer.Typer(

@@ -13,10 +13,11 @@ import typer
 
 from holdfast.errors import ConfigInvalid, NotFound
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes, duration, home_expanded
+from holdfast_cli.options import AsJson, Yes, home_expanded
 from holdfast_cli.output.console import counted, print_json, say, table
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.security.secret import load_api_key
+from holdfast_kvstore.settings.option_parsers import duration
 from holdfast_kvstore.text import printable
 
 app = typer.Typer(help="Run and manage functions, which events call.", no_args_is_help=True)

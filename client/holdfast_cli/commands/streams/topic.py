@@ -15,9 +15,10 @@ import typer
 from holdfast import Record, TopicInfo
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes, duration, size
+from holdfast_cli.options import AsJson, Yes
 from holdfast_cli.output.console import counted, human_bytes, inform, out, print_json, say, table
 from holdfast_cli.output.streaming import until_pipe_closes
+from holdfast_kvstore.settings.option_parsers import duration, size
 from holdfast_kvstore.text import printable
 
 app = typer.Typer(help="Manage topics, the event streams of a tenant.", no_args_is_help=True)

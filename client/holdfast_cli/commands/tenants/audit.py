@@ -20,7 +20,7 @@ from holdfast import AuditLog, AuditRecord, AuditRetention
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
-from holdfast_cli.options import AsJson, home_expanded, size, whole_duration
+from holdfast_cli.options import AsJson, home_expanded
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
@@ -32,6 +32,7 @@ from holdfast_cli.output.console import (
 )
 from holdfast_cli.output.streaming import print_json_array, print_row, until_pipe_closes
 from holdfast_kvstore.security.audit import OUTCOMES, Category
+from holdfast_kvstore.settings.option_parsers import size, whole_duration
 from holdfast_kvstore.settings.units import parse_duration
 from holdfast_kvstore.text import as_utf8
 

@@ -10,10 +10,11 @@ from holdfast import AdminClient
 from holdfast.errors import InvalidArgument, NotFound
 from holdfast_cli.connection import connection_of
 from holdfast_cli.key_file import IssuedKey, KeyFile, issue_key
-from holdfast_cli.options import AsJson, Overwrite, QuotaBytes, QuotaFiles, Yes, byte_rate, size
+from holdfast_cli.options import AsJson, Overwrite, QuotaBytes, QuotaFiles, Yes, byte_rate
 from holdfast_cli.output.console import human_bytes, human_time, print_json, say, table
 from holdfast_kvstore.checks import check_lookup_name
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
+from holdfast_kvstore.settings.option_parsers import size
 from holdfast_kvstore.text import printable
 from holdfast_proto import accounts_pb2
 from holdfast_proto import meta_pb2 as pb

@@ -19,9 +19,10 @@ from holdfast_cli.connection import connection_of
 from holdfast_cli.files.failures import Failures
 from holdfast_cli.files.store import CHUNK_BYTES
 from holdfast_cli.files.urls import SCHEME, parse_url, url_of
-from holdfast_cli.options import AsJson, Recursive, Yes, duration, size
+from holdfast_cli.options import AsJson, Recursive, Yes
 from holdfast_cli.output.console import human_bytes, human_time, out, print_json, say, table
 from holdfast_cli.output.streaming import print_json_array, print_row, until_pipe_closes
+from holdfast_kvstore.settings.option_parsers import duration, size
 from holdfast_kvstore.text import printable
 
 Urls = Annotated[list[str], typer.Argument(help="holdfast:// URLs.", metavar="URL...")]

@@ -15,10 +15,11 @@ from holdfast.errors import InvalidArgument, NotFound
 from holdfast_cli.background import Detached
 from holdfast_cli.connection import connection_of
 from holdfast_cli.files.urls import parse_url
-from holdfast_cli.options import MetricsListen, MetricsToken, duration, home_expanded
+from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded
 from holdfast_cli.output.console import inform
 from holdfast_gateways.fuse import mount_points
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
+from holdfast_kvstore.settings.option_parsers import duration
 
 _SECONDS_MAX = 600.0
 _EXIT_S = 10.0

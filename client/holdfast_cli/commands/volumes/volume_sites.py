@@ -11,7 +11,7 @@ from holdfast import SharingStatus, SiteCopy
 from holdfast.errors import FailedPrecondition
 from holdfast_cli.commands.volumes.volume import Name, NameOrSnapshot
 from holdfast_cli.connection import connection_of
-from holdfast_cli.options import AsJson, Yes, byte_rate, duration
+from holdfast_cli.options import AsJson, Yes, byte_rate
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
@@ -21,6 +21,7 @@ from holdfast_cli.output.console import (
     say,
     table,
 )
+from holdfast_kvstore.settings.option_parsers import duration
 
 app = typer.Typer()
 Site = Annotated[str, typer.Option("--site", help="The other site.")]

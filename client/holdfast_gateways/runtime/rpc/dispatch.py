@@ -26,9 +26,9 @@ from holdfast.errors import (
 )
 from holdfast_gateways.runtime.call_slots import CallSlots
 from holdfast_gateways.runtime.claims import is_well_formed
-from holdfast_gateways.runtime.client_cache import ClientCache
-from holdfast_gateways.runtime.metrics import GatewayMetrics, is_fault
-from holdfast_gateways.runtime.refusals import Refusal, RefusalReporter
+from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_gateways.runtime.metrics import is_fault
+from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_gateways.runtime.rpc.requests import parsed
 from holdfast_gateways.runtime.rpc.service import Call, Service
 from holdfast_kvstore.runtime.request_metrics import OK
@@ -68,23 +68,14 @@ class _Tally:
 class Dispatcher:
     """Runs the methods of the service. A request is read only after its caller is authenticated."""
 
-    def __init__(
-        self,
-        service: Service,
-        clients: ClientCache,
-        calls_max: int,
-        stopping: Event,
-        metrics: GatewayMetrics,
-        refusals: RefusalReporter,
-    ) -> None:
+    def __init__(self, service: Service, gateway: Gateway, stopping: Event) -> None:
         self._service = service
         self._methods = service.methods
         assert self._methods.keys() == set(service.contract.methods_by_name), "one function each"
-        self._clients = clients
-        self._slots = CallSlots(calls_max)
+        self._clients = gateway.clients
+        self._metrics, self._refusals = gateway.metrics, gateway.refusals
+        self._slots = CallSlots(gateway.config.calls_max)
         self._stopping = stopping
-        self._metrics = metrics
-        self._refusals = refusals
 
     def handler(self) -> grpc.GenericRpcHandler:
         """Returns the service for a gRPC server."""

@@ -45,8 +45,6 @@ iterator of messages. A reply may be serialized already."""
 class Service:
     """What one gateway serves."""
 
-    protocol: str
-    """The gateway's name in metrics and audit records."""
     name: str
     """The service's name on the wire."""
     contract: ServiceDescriptor

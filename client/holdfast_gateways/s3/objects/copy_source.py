@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 
 from holdfast import CopySource, ObjectInfo, PinnedFile, Volume
 from holdfast.errors import ConditionFailed, NotFound
@@ -16,6 +18,7 @@ from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.request import check_key, decoded
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.http import Response
+from holdfast_kvstore.runtime.waiting import on_loop
 
 _PREFIX = "x-amz-copy-source-"
 HEADERS = (
@@ -37,7 +40,7 @@ class Source:
 
     @classmethod
     def open(cls, call: Call, client: Client) -> Source:
-        """Opens the source until the end of the call. It blocks, and raises S3Error."""
+        """Opens the source until the end of the call. Raises S3Error."""
         path, _, query = call.headers["x-amz-copy-source"].partition("?versionId=")
         bucket, _, key = decoded(path).removeprefix("/").partition("/")
         if not (bucket and key):
@@ -54,10 +57,11 @@ class Source:
         info = self.file.info
         return CopySource(self.volume.objects, info.key, info.version, info.etag)
 
-    def digest(self, checksum: Hash, start: int, end: int) -> bytes:
-        """Reads a range, and returns its checksum. It blocks."""
+    async def digest(self, checksum: Hash, start: int, end: int) -> bytes:
+        """Reads a range, and returns its checksum."""
         for at in range(start, end, _PIECE_BYTES):
-            checksum.update(self.file.read(at, min(_PIECE_BYTES, end - at)))
+            piece = await on_loop(partial(self.file.read, at, min(_PIECE_BYTES, end - at)))
+            await asyncio.to_thread(checksum.update, piece)
         return checksum.digest()
 
 

@@ -4,39 +4,31 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from typing import NamedTuple
+from functools import partial
 
 import numpy as np
 
-from holdfast import ObjectInfo, PinnedFile, Volume
-from holdfast.errors import HoldfastError
+from holdfast import ObjectInfo, PinnedFile
 from holdfast_gateways.s3.call import Call
+from holdfast_kvstore.runtime.waiting import on_loop
 
-_SMALL_BYTES_MAX = 256 << 10
 _PIECE_BYTES = 8 << 20
 """A multiple of the largest chunk, so that chunks arrive without a copy."""
 
 
-class Opened(NamedTuple):
-    """One version of an object, which stays readable until the end of its call."""
-
-    file: PinnedFile[ObjectInfo]
-    data: bytes | None
-    """The content, if it is small."""
-
-
 async def stat(call: Call) -> ObjectInfo:
     """Returns the object or version that the request names."""
-    return await call.in_batch(_stat_many, (call.key, call.query.get("versionId")))
+    return await call.on_objects(lambda it: it.aio.stat(call.key, call.query.get("versionId")))
 
 
-async def open_object(call: Call) -> Opened:
-    """Opens the object or version that the request names."""
-    return await call.in_batch(_open_many, call)
+async def open_object(call: Call) -> tuple[PinnedFile[ObjectInfo], bytes | None]:
+    """Opens the object or version that the request names. A small one comes with its content."""
+    file, data = await call.on_objects(lambda it: it.aio.get(call.key, call.query.get("versionId")))
+    return (call.keep(file) if data is None else file), data
 
 
 async def stream(
-    call: Call, file: PinnedFile[ObjectInfo], start: int, end: int
+    file: PinnedFile[ObjectInfo], start: int, end: int
 ) -> AsyncGenerator[memoryview, None]:
     """Yields a range, and reads one piece ahead. A piece is valid until the next is asked for."""
     buffers: list[memoryview] = []
@@ -49,39 +41,13 @@ async def stream(
         file.read_into(piece, at)
         return piece
 
-    index, at, reading = 0, start, call.backend.start(read, 0, start)
+    index, at, reading = 0, start, asyncio.create_task(on_loop(partial(read, 0, start)))
     try:
         while at < end:
             piece = await reading
             index, at = index + 1, at + len(piece)
             if at < end:
-                reading = call.backend.start(read, index, at)
+                reading = asyncio.create_task(on_loop(partial(read, index, at)))
             yield piece
     finally:
         await asyncio.gather(reading, return_exceptions=True)
-
-
-def _stat_many(
-    volume: Volume, names: list[tuple[str, str | None]]
-) -> list[ObjectInfo | HoldfastError]:
-    return volume.objects.stat_many(names)
-
-
-def _open_many(volume: Volume, calls: list[Call]) -> list[Opened | HoldfastError]:
-    files = volume.objects.open_many([(call.key, call.query.get("versionId")) for call in calls])
-    small = [it for it in files if isinstance(it, PinnedFile) and it.info.size <= _SMALL_BYTES_MAX]
-    try:
-        contents = volume.objects.read_many([(file, 0, None) for file in small])
-    finally:
-        for each in small:
-            each.close()
-    data_of = dict(zip(small, contents, strict=True))
-    outcomes: list[Opened | HoldfastError] = []
-    for call, file in zip(calls, files, strict=True):
-        if isinstance(file, HoldfastError):
-            outcomes.append(file)
-        elif (data := data_of.get(file)) is None:
-            outcomes.append(Opened(call.keep(file), None))
-        else:
-            outcomes.append(data if isinstance(data, HoldfastError) else Opened(file, data))
-    return outcomes

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
 from typing import Any
 
 from holdfast import ObjectWriter
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.payload.body import Piece
+from holdfast_gateways.s3.payload.checksums import Hash
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
+from holdfast_kvstore.runtime.waiting import on_loop
 
 _STEP_BYTES = 2 << 20
 _BLOCK_BYTES = 8 << 20
@@ -25,18 +26,19 @@ class _Blocks:
         self._pieces: list[Piece] = []
         self._room = _BLOCK_BYTES
 
-    def add(self, piece: Piece) -> None:
-        view = memoryview(piece)
-        while len(view) >= self._room:
-            self._pieces.append(view[: self._room])
-            view = view[self._room :]
-            self.flush()
-        self._pieces.append(view)
-        self._room -= len(view)
+    async def add(self, pieces: list[Piece]) -> None:
+        for piece in pieces:
+            view = memoryview(piece)
+            while len(view) >= self._room:
+                self._pieces.append(view[: self._room])
+                view = view[self._room :]
+                await self.flush()
+            self._pieces.append(view)
+            self._room -= len(view)
 
-    def flush(self) -> None:
-        block, self._pieces, self._room = b"".join(self._pieces), [], _BLOCK_BYTES
-        self._writer.write(block)
+    async def flush(self) -> None:
+        pieces, self._pieces, self._room = self._pieces, [], _BLOCK_BYTES
+        await on_loop(lambda: self._writer.write(b"".join(pieces)))
 
 
 def expected_size(call: Call) -> int:
@@ -51,12 +53,10 @@ def expected_size(call: Call) -> int:
 async def receive(call: Call, writer: ObjectWriter[Any]) -> None:
     """Writes the body and verifies it. The caller commits it.
 
-    MD5 is the slowest part, so it has a thread to itself, while the next step is received.
+    Each checksum of a step is computed on a thread, while the next step is received.
     """
-    await call.backend.start(writer.reserve)
-    body, blocks = call.body, _Blocks(writer)
-    md5, *others = (each.update for each in body.hashes)
-    lanes: tuple[list[Callable[[Piece], object]], ...] = ([md5], [*others, blocks.add])
+    await on_loop(writer.reserve)
+    body, blocks, loop = call.body, _Blocks(writer), asyncio.get_running_loop()
     running: list[asyncio.Future[None]] = []
     try:
         while True:
@@ -67,14 +67,14 @@ async def receive(call: Call, writer: ObjectWriter[Any]) -> None:
                 await each
             if not step:
                 break
-            running = [call.backend.start(_feed, lane, step) for lane in lanes]
+            running = [loop.run_in_executor(None, _feed, each, step) for each in body.hashes]
+            running.append(loop.create_task(blocks.add(step)))
     finally:
         await asyncio.gather(*running, return_exceptions=True)
     body.verify()
-    await call.backend.start(blocks.flush)
+    await blocks.flush()
 
 
-def _feed(consumers: Iterable[Callable[[Piece], object]], pieces: list[Piece]) -> None:
+def _feed(checksum: Hash, pieces: list[Piece]) -> None:
     for piece in pieces:
-        for consume in consumers:
-            consume(piece)
+        checksum.update(piece)

@@ -27,7 +27,7 @@ async def delete_object(call: Call) -> Response:
     """A missing object is no error."""
     conditions = map(call.headers.get, _CONDITION_HEADERS)
     delete = _delete_of(call.key, call.query.get("versionId"), *conditions)
-    info = await call.in_batch(_delete_many, delete)
+    info = await call.on_objects(lambda it: it.aio.delete(delete))
     headers = {} if delete.version is None else {"x-amz-version-id": delete.version}
     if info is not None and info.is_delete_marker:
         headers = {"x-amz-version-id": info.version, "x-amz-delete-marker": "true"}

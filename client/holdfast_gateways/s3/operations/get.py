@@ -35,8 +35,8 @@ async def get_object(call: Call) -> Response:
     if data is not None:
         response.body = data[start:end]
     elif start < end:
-        pieces = reading.stream(call, file, start, end)
-        call.on_close(pieces.aclose)
+        pieces = reading.stream(file, start, end)
+        call.held.push_async_callback(pieces.aclose)
         # If the data cannot be read at all, the client gets an error instead of a short body.
         response.body = _chained(await anext(pieces), pieces)
     return response

@@ -16,6 +16,7 @@ from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.runtime.http import Response
+from holdfast_kvstore.runtime.waiting import on_loop
 
 _RANGE_HEADER = "x-amz-copy-source-range"
 _RANGE = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})")
@@ -37,7 +38,7 @@ async def upload_part(call: Call) -> Response:
     )
     await writing.receive(call, writer)
     etag, xattrs = body.md5.hexdigest(), multipart.part_xattrs(body.algorithm, body.checksum)
-    await call.backend.start(lambda: writer.commit(etag=etag, xattrs=xattrs))
+    await on_loop(lambda: writer.commit(etag=etag, xattrs=xattrs))
     headers = {body.algorithm.header: encoded(body.checksum)} if body.algorithm else {}
     return Response(200, {"ETag": quoted(etag), **headers})
 
@@ -59,7 +60,7 @@ async def _copy(call: Call, source: Source) -> Response:
     start, end = _copied_range(call.headers.get(_RANGE_HEADER), source.file.info.size)
     algorithm, digest = multipart.checksum_of(upload).algorithm, b""
     if algorithm is not None:
-        digest = await call.backend.start(source.digest, algorithm.new(), start, end)
+        digest = await source.digest(algorithm.new(), start, end)
     xattrs = multipart.part_xattrs(algorithm, digest)
     part = await call.on_volume(
         lambda volume: volume.objects.uploads.copy_part(

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 
 from holdfast import ObjectInfo, ObjectPut, ObjectWriter, Volume
-from holdfast.errors import HoldfastError
 from holdfast_gateways.runtime.dates import iso_date
 from holdfast_gateways.s3.auth import public_access
 from holdfast_gateways.s3.call import Call
@@ -17,6 +16,7 @@ from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.xml_writer import document, fields
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.runtime.http import Response
+from holdfast_kvstore.runtime.waiting import on_loop
 
 _SMALL_BYTES_MAX = 256 << 10
 """Objects up to this size are held in memory, and stored together with concurrent ones."""
@@ -51,9 +51,9 @@ async def put_object(call: Call) -> Response:
     given["xattrs"] = xattrs | content.xattrs(etag)
     if writer is None:
         put = ObjectPut(call.key, data, etag, attributes=given, **required)
-        info = await call.in_batch(_put_many, put)
+        info = await call.on_objects(lambda it: it.aio.put(put))
     else:
-        info = await call.backend.start(lambda: writer.commit(etag=etag, **given))
+        info = await on_loop(lambda: writer.commit(etag=etag, **given))
     return Response(200, attributes.identity_headers(info) | content.headers())
 
 
@@ -84,7 +84,7 @@ async def _copy(call: Call, source: Source) -> Response:
         given["tags"] = original.tags
     content = Content.load(original.xattrs, original.etag)
     if algorithm is not None and algorithm is not content.algorithm:
-        digest = await call.backend.start(source.digest, algorithm.new(), 0, original.size)
+        digest = await source.digest(algorithm.new(), 0, original.size)
         content = Content.of_digest(algorithm, digest)
     given["xattrs"] = xattrs | content.xattrs(original.etag)
     info = await call.on_volume(
@@ -100,10 +100,6 @@ async def _copy(call: Call, source: Source) -> Response:
     response = document("CopyObjectResult", result)
     response.headers |= attributes.version_header(info)
     return response
-
-
-def _put_many(volume: Volume, puts: list[ObjectPut]) -> list[ObjectInfo | HoldfastError]:
-    return volume.objects.put_many(puts)
 
 
 def _is_copied(call: Call, header: str) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from itertools import pairwise
 from typing import NamedTuple
@@ -77,7 +78,7 @@ async def complete_multipart_upload(call: Call) -> Response:
         it: call.headers.pop(it.header) for it in ALGORITHMS.values() if it.header in call.headers
     }
     call.headers.pop("x-amz-sdk-checksum-algorithm", None)
-    named = await call.backend.start(_named_parts, await call.xml("CompleteMultipartUpload"))
+    named = await asyncio.to_thread(_named_parts, await call.xml("CompleteMultipartUpload"))
     etag = _etag_of(named)
     try:
         info = await _complete(call, named, etag, expected)

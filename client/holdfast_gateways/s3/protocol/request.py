@@ -31,7 +31,7 @@ class Request:
         """After authentication, it has only the operation's parameters."""
         if not exchange.path.startswith("/"):
             raise S3Error("InvalidURI", "the request's path does not start with a slash")
-        self.bucket = _bucket_of_host(self.headers.get("host", ""), domains)
+        self.bucket = bucket_of_host(self.headers.get("host", ""), domains)
         self.is_virtual_host = bool(self.bucket)
         self.key = decoded(exchange.path[1:])
         if not self.bucket:
@@ -98,7 +98,8 @@ def _parse_query(query: str) -> dict[str, str]:
     return parameters
 
 
-def _bucket_of_host(host: str, domains: Sequence[str]) -> str:
+def bucket_of_host(host: str, domains: Sequence[str]) -> str:
+    """Returns the bucket that a `Host` header names, or nothing."""
     name = host.partition(":")[0].lower()
     if name not in domains:
         for domain in domains:

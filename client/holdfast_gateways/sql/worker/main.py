@@ -16,10 +16,9 @@ from pyiceberg import exceptions as iceberg
 from pyiceberg.io.pyarrow import UnsupportedPyArrowTypeException
 
 from holdfast import Cluster, errors, on_behalf_of
-from holdfast_gateways.runtime.allocator import keep_freed_memory
 from holdfast_gateways.runtime.client_cache import ClientCache
 from holdfast_gateways.runtime.config import Upstream
-from holdfast_gateways.runtime.process import become_worker
+from holdfast_gateways.runtime.process import become_worker, keep_freed_memory
 from holdfast_gateways.sql.pool import out_of_memory
 from holdfast_gateways.sql.protocol import (
     DONE,

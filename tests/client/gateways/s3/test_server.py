@@ -40,7 +40,7 @@ def test_the_guide_lists_exactly_the_operations():
 
 def test_requests_beyond_a_limit_get_slow_down(served, bucket, signer, monkeypatch):
     assert translate(holdfast.Busy("the tenant is at its limit")).status == 503
-    monkeypatch.setattr("holdfast_gateways.s3.dispatch._ADMISSION_S", 0.01)
+    monkeypatch.setattr("holdfast_gateways.runtime.http_gateway.ADMISSION_S", 0.01)
     upload = {"Content-Length": 9 * MIB, "Expect": "100-continue"}
     with own_gateway(served, calls_max=1) as address:
         with begun(signer, "PUT", address, f"/{bucket.name}/k", upload) as holding:
@@ -50,7 +50,7 @@ def test_requests_beyond_a_limit_get_slow_down(served, bucket, signer, monkeypat
 
 
 def test_stalled_clients_lose_their_place(served, bucket, signer, monkeypatch):
-    monkeypatch.setattr("holdfast_gateways.s3.dispatch._ADMISSION_S", WAIT_S)
+    monkeypatch.setattr("holdfast_gateways.runtime.http_gateway.ADMISSION_S", WAIT_S)
     bucket.put("large", bytes(20 * MIB))
     upload = {"Content-Length": 9 * MIB, "Expect": "100-continue"}
     with own_gateway(served, calls_max=1, stall_s=2) as address:

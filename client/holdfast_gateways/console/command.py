@@ -6,11 +6,12 @@ from typing import Annotated
 
 import typer
 
-from holdfast_cli.options import duration
 from holdfast_gateways.runtime.config import GatewayConfig
+from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_kvstore.settings.option_parsers import duration
 
 
-def command(
+def create(
     config: GatewayConfig,
     session_idle: Annotated[
         float,
@@ -30,7 +31,7 @@ def command(
             show_default="12h",
         ),
     ] = 43_200.0,
-) -> None:
+) -> Gateway:
     """Serve the web console until SIGTERM.
 
     The console needs only the cluster's address. Operators log in with a token from
@@ -38,7 +39,7 @@ def command(
 
     Example: [bold]holdfast gateway console --address meta-1:7300 --ca-cert ca.pem[/]
     """
-    from holdfast_gateways.console.daemon import serve
+    from holdfast_gateways.console.daemon import Console
     from holdfast_gateways.console.sessions import SessionLimits
 
-    serve(config, SessionLimits(session_idle, session_life))
+    return Console(config, SessionLimits(session_idle, session_life))

@@ -6,21 +6,23 @@ from typing import Annotated
 
 import typer
 
-from holdfast_cli.commands.gateway.shared import Advertise, ConnectionsMax
 from holdfast_gateways.kafka.config import KafkaConfig
 from holdfast_gateways.runtime.config import GatewayConfig
+from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_gateways.runtime.options import Advertise, ConnectionsMax
+from holdfast_gateways.runtime.process import keep_freed_memory
 
 BufferMib = Annotated[
     int, typer.Option(help="Memory for requests and responses in progress.", min=64, max=1 << 20)
 ]
 
 
-def command(
+def create(
     config: GatewayConfig,
     advertise: Advertise = "",
     max_connections: ConnectionsMax = 1024,
     buffer_mib: BufferMib = 512,
-) -> None:
+) -> Gateway:
     """Serve topics to Kafka clients until SIGTERM.
 
     Clients log in with SASL PLAIN and an access key. Any number of gateways can run side by side.
@@ -28,6 +30,7 @@ def command(
 
     Example: [bold]holdfast gateway kafka --address meta-1:7300 --token file:gateway.token[/]
     """
-    from holdfast_gateways.kafka.daemon import serve
+    from holdfast_gateways.kafka.daemon import KafkaGateway
 
-    serve(KafkaConfig(config, advertise, max_connections, buffer_mib << 20))
+    keep_freed_memory()
+    return KafkaGateway(KafkaConfig(config, advertise, max_connections, buffer_mib << 20))

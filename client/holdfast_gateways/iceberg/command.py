@@ -6,8 +6,9 @@ from typing import Annotated
 
 import typer
 
-from holdfast_cli.options import size
 from holdfast_gateways.runtime.config import GatewayConfig
+from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_kvstore.settings.option_parsers import size
 
 S3Url = Annotated[
     str,
@@ -37,12 +38,12 @@ WorkerMemory = Annotated[
 ]
 
 
-def command(
+def create(
     config: GatewayConfig,
     s3_url: S3Url = "",
     maintenance_memory: MaintenanceMemory = 2 << 30,
     worker_memory: WorkerMemory = 4 << 30,
-) -> None:
+) -> Gateway:
     """Serve the Iceberg REST catalog until SIGTERM.
 
     A warehouse is a volume. Engines read and write a table's files through the S3 gateway, with
@@ -50,8 +51,9 @@ def command(
 
     Example: [bold]holdfast gateway iceberg --address meta-1:7300 --s3-url https://s3:7320[/]
     """
-    from holdfast_gateways.iceberg.daemon import serve
+    from holdfast_gateways.iceberg.daemon import IcebergGateway
     from holdfast_gateways.tables.maintainer import MaintenanceLimits
 
-    maintenance = MaintenanceLimits(memory_bytes=maintenance_memory)
-    serve(config, s3_url, maintenance=maintenance, memory_bytes=worker_memory)
+    return IcebergGateway(
+        config, s3_url, MaintenanceLimits(memory_bytes=maintenance_memory), worker_memory
+    )

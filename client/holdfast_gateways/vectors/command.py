@@ -6,8 +6,9 @@ from typing import Annotated
 
 import typer
 
-from holdfast_cli.options import size
 from holdfast_gateways.runtime.config import GatewayConfig
+from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_kvstore.settings.option_parsers import size
 
 WorkerMemory = Annotated[
     int | None,
@@ -20,7 +21,7 @@ WorkerMemory = Annotated[
 ]
 
 
-def command(config: GatewayConfig, worker_memory: WorkerMemory = None) -> None:
+def create(config: GatewayConfig, worker_memory: WorkerMemory = None) -> Gateway:
     """Serve the Amazon S3 Vectors API until SIGTERM.
 
     A vector bucket is a volume, and requests are signed with access keys. The gateway needs a
@@ -28,6 +29,6 @@ def command(config: GatewayConfig, worker_memory: WorkerMemory = None) -> None:
 
     Example: [bold]holdfast gateway vectors --address meta-1:7300 --token file:gateway.token[/]
     """
-    from holdfast_gateways.vectors.daemon import serve
+    from holdfast_gateways.vectors.daemon import VectorGateway, size_caches
 
-    serve(config, memory_bytes=worker_memory or 0)
+    return VectorGateway(config, size_caches(worker_memory or 0))

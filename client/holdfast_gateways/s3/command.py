@@ -6,8 +6,10 @@ from typing import Annotated
 
 import typer
 
-from holdfast_cli.commands.gateway.shared import ConnectionsMax
 from holdfast_gateways.runtime.config import GatewayConfig
+from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_gateways.runtime.options import ConnectionsMax
+from holdfast_gateways.runtime.process import keep_freed_memory
 from holdfast_gateways.s3.config import DEFAULT_REGION, S3Config
 
 Domains = Annotated[
@@ -20,7 +22,7 @@ Domains = Annotated[
 ]
 
 
-def command(
+def create(
     config: GatewayConfig,
     domain: Domains = None,
     region: Annotated[str, typer.Option(help="Location that buckets report.")] = DEFAULT_REGION,
@@ -33,7 +35,7 @@ def command(
         ),
     ] = "",
     max_connections: ConnectionsMax = 1024,
-) -> None:
+) -> Gateway:
     """Serve the S3 API until SIGTERM.
 
     A bucket is a volume, and requests are signed with access keys. The gateway verifies them with
@@ -41,8 +43,11 @@ def command(
 
     Example: [bold]holdfast gateway s3 --address meta-1:7300 --token file:gateway.token[/]
     """
-    from holdfast_gateways.s3.daemon import serve
+    from holdfast_gateways.s3.daemon import S3Gateway
 
     token = config.upstream.token
     assert token is not None
-    serve(S3Config(config, token, domain or ["localhost"], region, max_connections, anonymous_key))
+    keep_freed_memory()
+    return S3Gateway(
+        S3Config(config, token, domain or ["localhost"], region, max_connections, anonymous_key)
+    )

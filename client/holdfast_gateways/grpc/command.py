@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from holdfast_gateways.runtime.config import GatewayConfig
+from holdfast_gateways.runtime.gateway import Gateway
 
 
-def command(config: GatewayConfig) -> None:
+def create(config: GatewayConfig) -> Gateway:
     """Serve the gRPC API holdfast.v1.Storage until SIGTERM.
 
     The gateway needs only the cluster's address. Each call brings its own key. With --token, the
@@ -13,6 +14,6 @@ def command(config: GatewayConfig) -> None:
 
     Example: [bold]holdfast gateway grpc --address meta-1:7300 --ca-cert ca.pem[/]
     """
-    from holdfast_gateways.grpc.daemon import serve
+    from holdfast_gateways.grpc.daemon import GrpcGateway
 
-    serve(config)
+    return GrpcGateway(config)

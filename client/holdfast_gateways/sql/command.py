@@ -7,9 +7,10 @@ from typing import Annotated
 
 import typer
 
-from holdfast_cli.commands.gateway.shared import Advertise
-from holdfast_cli.options import duration, size
 from holdfast_gateways.runtime.config import GatewayConfig
+from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_gateways.runtime.options import Advertise
+from holdfast_kvstore.settings.option_parsers import duration, size
 
 QueriesMax = Annotated[
     int, typer.Option(help="Statements that run at once; further ones wait.", min=1, max=256)
@@ -48,7 +49,7 @@ SpillDir = Annotated[
 ]
 
 
-def command(
+def create(
     config: GatewayConfig,
     advertise: Advertise = "",
     max_queries: QueriesMax = 8,
@@ -56,7 +57,7 @@ def command(
     query_timeout: QueryTimeout = 600.0,
     query_spill: QuerySpill = 32 << 30,
     spill_dir: SpillDir = None,
-) -> None:
+) -> Gateway:
     """Serve SQL over Arrow Flight SQL until SIGTERM.
 
     Each call brings its own key. Any number of gateways can run side by side, best on the hosts of
@@ -64,7 +65,7 @@ def command(
 
     Example: [bold]holdfast gateway sql --address meta-1:7300 --token file:gateway.token[/]
     """
-    from holdfast_gateways.sql.daemon import serve
+    from holdfast_gateways.sql.daemon import SqlGateway
     from holdfast_gateways.sql.protocol import QueryLimits
 
     limits = QueryLimits(
@@ -74,4 +75,4 @@ def command(
         spill_bytes=query_spill,
         spill_directory=str(spill_dir or ""),
     )
-    serve(config, limits, advertise)
+    return SqlGateway(config, limits, advertise)

@@ -1,0 +1,111 @@
+"""The base of every gateway: its shared parts, its start-up and its shutdown."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from contextlib import ExitStack, closing
+from threading import Event, Thread
+from typing import ClassVar, Protocol
+
+from holdfast import GatewayClient
+from holdfast.errors import ConfigInvalid
+from holdfast_gateways.runtime.announcer import DEADLINE_S, Announcer
+from holdfast_gateways.runtime.client_cache import ClientCache
+from holdfast_gateways.runtime.config import GatewayConfig
+from holdfast_gateways.runtime.metrics import GatewayMetrics
+from holdfast_gateways.runtime.refusals import RefusalReporter
+from holdfast_kvstore.runtime.sockets import ConnectionLimits, SocketServer
+
+ADMISSION_S = 10.0
+"""How long a request may wait for a slot."""
+
+
+class Part(Protocol):
+    """Something that runs for as long as its gateway does."""
+
+    def start(self) -> None:
+        """Starts it."""
+
+    def stop(self) -> None:
+        """Stops it."""
+
+
+class Gateway(ABC):
+    """A server of one protocol. Raises ConfigInvalid.
+
+    A gateway derives from `HttpGateway` or `RpcGateway` if it speaks HTTP or gRPC.
+    """
+
+    name: ClassVar[str]
+    """In logs, metrics and audit records."""
+    sweep_s: ClassVar[float] = 5.0
+
+    def __init__(self, config: GatewayConfig, connections_max: int = 1024) -> None:
+        self.config = config
+        self.upstream = config.upstream.serving(self.name)
+        self.upstream.check()
+        self.limits = ConnectionLimits(connections_max, config.stall_s, config.grace_s)
+        self.metrics = GatewayMetrics(self.name, config.metrics)
+        self.refusals = RefusalReporter(self.upstream)
+        self.clients = ClientCache(self.upstream.connect, config.clients_max)
+        self.announcer = Announcer(self.name)
+        self.advertised = ""
+        """The address to announce, if it is not the listen address."""
+        self.running = ExitStack()
+        """`stop` closes it."""
+
+    @abstractmethod
+    def listen(self) -> str:
+        """Starts the gateway's own parts and its server, and returns the server's address."""
+
+    def sweep(self) -> None:
+        """Frees what has been idle for long. It is called every `sweep_s`."""
+        self.clients.sweep()
+
+    def start(self) -> str:
+        """Starts to serve, and returns the address. A failure stops what has been started.
+
+        Raises Unavailable if it cannot listen, and Unauthenticated for a refused token.
+        """
+        stopped = Event()
+        try:
+            self.running.callback(self.clients.close)
+            self.running.callback(stopped.set)
+            Thread(target=self._sweep, args=(stopped,), name="gateway-sweeper", daemon=True).start()
+            self.run(self.metrics, self.refusals)
+            address = self.listen()
+            if self.config.is_listed and self.upstream.token is not None:
+                client, has_tls = self.connect_as_gateway(DEADLINE_S), self.config.listener.has_tls
+                self.announcer.start(client, self.advertised or address, has_tls)
+                self.running.callback(self.announcer.stop)
+        except BaseException:
+            self.stop()
+            raise
+        return address
+
+    def stop(self) -> None:
+        """Refuses new requests, and cancels those that outlast the grace period."""
+        self.running.close()
+
+    def run(self, *parts: Part) -> None:
+        """Starts parts, which `stop` ends in the reverse order."""
+        for part in parts:
+            part.start()
+            self.running.callback(part.stop)
+
+    def run_server(self, server: SocketServer) -> str:
+        """As `run`, and returns the server's address."""
+        address = server.start(shares_port=self.config.workers > 1)
+        self.running.callback(server.stop)
+        return address
+
+    def connect_as_gateway(self, deadline_s: float) -> GatewayClient:
+        """Returns a client with the gateway's token, which `stop` closes."""
+        if (token := self.upstream.token) is None:
+            raise ConfigInvalid(f"the {self.name} gateway needs a gateway token")
+        client = GatewayClient(self.upstream.address, token, deadline_s, self.upstream.tls)
+        return self.running.enter_context(closing(client))
+
+    def _sweep(self, stopped: Event) -> None:
+        while not stopped.wait(self.sweep_s):
+            self.sweep()
