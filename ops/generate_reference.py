@@ -21,6 +21,7 @@ from typing import get_args
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
+from holdfast.local_cluster.gateway_kinds import GATEWAYS
 from holdfast_datanode import metrics as datanode_metrics
 from holdfast_datanode.config import DataNodeConfig
 from holdfast_gateways.runtime import metrics as gateway_metrics
@@ -128,6 +129,21 @@ def _metrics(metrics: Iterable[Metric], figures: Mapping[str, str]) -> Iterator[
         yield name, cells
 
 
+def _update_chart(chart: Path) -> None:
+    """Writes the table of gateways into the Helm chart, and gives a new gateway its values."""
+    table = "# The chart's copy of holdfast.local_cluster.gateway_kinds. `make fix` writes it.\n"
+    values = (chart / "values.yaml").read_text()
+    for name, kind in GATEWAYS.items():
+        scheme = kind.scheme or '""'
+        table += f"{name}: {{port: {kind.port}, scheme: {scheme}, token: {kind.token}}}\n"
+        if f"\n  {name}: {{replicas" not in values:
+            row = f"  {name}: {{replicas: 0, serviceType: ClusterIP, args: []}}\n"
+            values = values.replace("\ngateways:\n", f"\ngateways:\n{row}")
+    (chart / "files/gateways.yaml").write_text(table)
+    (chart / "values.yaml").write_text(values)
+
+
 if __name__ == "__main__":
+    _update_chart(Path(__file__).with_name("helm") / "holdfast")
     for path in PAGES:
         path.write_text(generate(path.read_text(encoding="utf-8")), encoding="utf-8")

@@ -6,19 +6,11 @@ import os
 from collections.abc import Sequence
 
 from holdfast import Cluster, Volume
-from holdfast.errors import Corrupt, Unavailable
+from holdfast.errors import Unavailable
+from holdfast_gateways.runtime.checks import BLOCK_BYTES, FILE_BYTES, SPACE, expect_equal
 from holdfast_proto import meta_pb2 as pb
 
-BLOCK_BYTES = 4096
-SPACE, VOLUME = "validate", "validate"
-FILE_BYTES = 2 << 20
-"""Too large to be stored inline, so that the file goes to the data nodes."""
-
-
-def expect_equal(what: str, found: object, expected: object) -> None:
-    """Raises Corrupt if something was not read as it was written."""
-    if found != expected:
-        raise Corrupt(f"{what} differs from what was written")
+VOLUME = "validate"
 
 
 def mirrored(nodes: Sequence[pb.NodeInfo]) -> str:

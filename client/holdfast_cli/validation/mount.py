@@ -13,9 +13,9 @@ from holdfast import Volume
 from holdfast.errors import HoldfastError
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.checks.finding import Finding, fine, note
-from holdfast_cli.validation.data_path import FILE_BYTES, expect_equal
 from holdfast_cli.validation.scratch import ScratchTenant
 from holdfast_gateways.fuse import mount_points
+from holdfast_gateways.runtime.checks import FILE_BYTES, expect_equal
 
 _START_S, _STOP_S = 60.0, 10.0
 _TIMEOUT_S_MAX = 600.0

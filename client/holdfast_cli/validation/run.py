@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from importlib import import_module
 from typing import Any
 
 from holdfast import AdminClient, Cluster, Transport, Volume
@@ -17,11 +18,11 @@ from holdfast_cli.deploy.inventory import Inventory
 from holdfast_cli.output.console import counted, inform
 from holdfast_cli.output.node_health import is_responsive
 from holdfast_cli.validation import data_path, health
-from holdfast_cli.validation.gateways import EXERCISES, GatewayTarget
 from holdfast_cli.validation.measurement import NodeMeter
 from holdfast_cli.validation.mount import exercise_mount
 from holdfast_cli.validation.outliers import find_outliers
 from holdfast_cli.validation.scratch import ScratchTenant, new_tenant_name, remove_tenant
+from holdfast_gateways.runtime.checks import GatewayTarget
 from holdfast_kvstore.reasons import Reason
 from holdfast_proto import meta_pb2 as pb
 
@@ -141,13 +142,14 @@ class Validation:
     ) -> None:
         plan = self._plan
         for protocol, addresses in plan.inventory.gateways.items():
+            check = import_module(f"holdfast_gateways.{protocol}.check").check
             for address in addresses:
                 target = GatewayTarget(
                     address, plan.gateway_ca_file, tenant, cluster, volume, self._admin, plan.wait_s
                 )
                 subject = f"{protocol} gateway {address}"
                 with self._reporting(subject, health.log_advice(f"gateway@{protocol}")):
-                    self._add(fine(subject, EXERCISES[protocol](target)))
+                    self._add(fine(subject, check(target)))
 
     def _measure(self, cluster: Cluster, nodes: list[pb.NodeInfo], durable: bool) -> None:
         plan = self._plan

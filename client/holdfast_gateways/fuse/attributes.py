@@ -27,6 +27,8 @@ _UNLIMITED_BYTES, _UNLIMITED_FILES = 1 << 50, 1 << 32
 class Attributes:
     """Answers from the cache unless the change log has cast doubt on it."""
 
+    OPERATIONS = "getattr setattr readlink statfs getxattr listxattr setxattr removexattr"
+
     def __init__(self, mount: MountedVolume, files: Files) -> None:
         self._mount = mount
         self._files = files

@@ -27,7 +27,12 @@ _LOGGED = (errno.EIO, errno.EACCES, errno.EDQUOT, errno.ENOSPC)
 
 
 class FileSystem:
-    """A handler gets the request, its node and its other arguments, and returns the reply."""
+    """A handler gets the request, its node and its other arguments, and returns the reply.
+
+    Each part of the mount names its handlers in `OPERATIONS`.
+    """
+
+    OPERATIONS = "flush release"
 
     def __init__(
         self, mount: MountedVolume, lock_lease_s: float, metrics: GatewayMetrics | None
@@ -39,16 +44,9 @@ class FileSystem:
         self._locks = Locks(mount, files, lock_lease_s, self._answer)
         attributes = Attributes(mount, files)
         names = Names(mount, files, attributes)
-        operations: list[tuple[object, str]] = [
-            (names, "lookup create mknod mkdir symlink link unlink rmdir rename"),
-            (attributes, "getattr setattr readlink statfs getxattr listxattr setxattr removexattr"),
-            (Listings(mount, attributes), "opendir readdirplus fsyncdir releasedir"),
-            (files, "open read write fallocate lseek fsync"),
-            (self._locks, "getlk setlk flock"),
-            (self, "flush release"),
-        ]
+        parts = (names, attributes, Listings(mount, attributes), files, self._locks, self)
         self._handlers: dict[str, Callable[..., object]] = {
-            name: getattr(part, name) for part, listed in operations for name in listed.split()
+            name: getattr(part, name) for part in parts for name in part.OPERATIONS.split()
         }
 
     def dispatch(

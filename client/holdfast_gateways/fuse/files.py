@@ -39,6 +39,8 @@ class _Handle:
 class Files:
     """The open files of a mount, and their handles."""
 
+    OPERATIONS = "open read write fallocate lseek fsync"
+
     def __init__(self, mount: MountedVolume) -> None:
         self._mount = mount
         self._lock = Lock()

@@ -34,6 +34,8 @@ class _Listing:
 class Listings:
     """The open directories of a mount. The kernel serializes the calls on one handle."""
 
+    OPERATIONS = "opendir readdirplus fsyncdir releasedir"
+
     def __init__(self, mount: MountedVolume, attributes: Attributes) -> None:
         self._mount = mount
         self._attributes = attributes

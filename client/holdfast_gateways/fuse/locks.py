@@ -57,6 +57,8 @@ class Locks:
     the programs have released what they believe to hold.
     """
 
+    OPERATIONS = "getlk setlk flock"
+
     def __init__(self, mount: MountedVolume, files: Files, lease_s: float, answer: Answer) -> None:
         self._mount = mount
         self._files = files

@@ -28,6 +28,8 @@ _ACCESS = {os.O_RDONLY: os.R_OK, os.O_WRONLY: os.W_OK}
 class Names:
     """Every one of these is one call to the cluster, which decides races between mounts."""
 
+    OPERATIONS = "lookup create mknod mkdir symlink link unlink rmdir rename"
+
     def __init__(self, mount: MountedVolume, files: Files, attributes: Attributes) -> None:
         self._mount = mount
         self._tree = mount.tree

@@ -67,7 +67,8 @@ class IcebergGateway(HttpGateway):
 
     def listen(self) -> str:
         """See `Gateway.listen`."""
-        self.run(self._maintainer, self._workers)
+        self.run_job(self._maintainer, 10)
+        self.run(self._workers)
         return super().listen()
 
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:

@@ -47,10 +47,10 @@ class Peers(Announcer):
         self._view = _View()
         self._introduced_s = math.inf
 
-    def start(self, client: GatewayClient, address: str, tls: bool) -> None:
-        """Announces the gateway now and from now on. Raises if the cluster refuses its token."""
+    def begin(self, client: GatewayClient, address: str, tls: bool) -> None:
+        """Announces the gateway for the first time. Raises if the cluster refuses its token."""
         self._view = _View({self._me.instance: address})
-        super().start(client, address, tls)
+        super().begin(client, address, tls)
         is_alone = self.addresses() == [address]
         self._introduced_s = self._monotonic_s() + (0 if is_alone else _INTRODUCTION_S)
 
@@ -97,11 +97,11 @@ class Peers(Announcer):
         """Whether the other gateways agree with this one about its groups."""
         view = self._view
         is_valid = view.valid_from_s <= self._monotonic_s() < view.valid_until_s
-        return is_valid and not self._stopping.is_set()
+        return is_valid and not self.is_stopping
 
     def awaits_lease(self) -> bool:
         """Whether this gateway has no lease, and is trying to get one."""
-        return not self.has_lease() and not self._stopping.is_set()
+        return not self.has_lease() and not self.is_stopping
 
 
 def _winner(view: _View, tenant: str, group: str) -> str:

@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
-from threading import Event, Lock, Thread
+from threading import Lock
 
 from holdfast import Cluster
 from holdfast.errors import HoldfastError, Unauthenticated
@@ -19,7 +19,7 @@ from holdfast_kvstore.runtime.waiting import current_loop, in_thread, on_loop
 
 IDLE_S_MAX = 300.0
 """A client that no call has used for this long is closed."""
-_SWEEP_S = 5.0
+SWEEP_S = 5.0
 
 
 @dataclass(eq=False, slots=True)
@@ -56,7 +56,6 @@ class ClientCache:
         self._entries: OrderedDict[tuple[str, str], _Entry] = OrderedDict()
         """The clients that have authenticated, the least recently used one first."""
         self._connecting: dict[tuple[str, str], _Entry] = {}
-        self._closed = Event()
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -98,18 +97,8 @@ class ClientCache:
         oldest_s = self._monotonic_s() - IDLE_S_MAX
         self._close_unused(lambda entry: entry.used_at_s < oldest_s or _has_failed(entry))
 
-    def sweep_in_background(self) -> None:
-        """Calls `sweep` every few seconds until `close`."""
-
-        def run() -> None:
-            while not self._closed.wait(_SWEEP_S):
-                self.sweep()
-
-        Thread(target=run, name="gateway-sweeper", daemon=True).start()
-
     def close(self) -> None:
         """Closes every client: at once, or when its last call ends."""
-        self._closed.set()
         with self._lock:
             self._clients_max = 0
         self._close_unused(lambda entry: True)

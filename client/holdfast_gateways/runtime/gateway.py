@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from contextlib import ExitStack, closing
-from threading import Event, Thread
 from typing import ClassVar, Protocol
 
 from holdfast import GatewayClient
 from holdfast.errors import ConfigInvalid
 from holdfast_gateways.runtime.announcer import DEADLINE_S, Announcer
-from holdfast_gateways.runtime.client_cache import ClientCache
+from holdfast_gateways.runtime.client_cache import SWEEP_S, ClientCache
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.runtime.refusals import RefusalReporter
+from holdfast_kvstore.runtime.jobs import Job, Jobs
 from holdfast_kvstore.runtime.sockets import ConnectionLimits, SocketServer
 
 ADMISSION_S = 10.0
@@ -38,7 +38,7 @@ class Gateway(ABC):
 
     name: ClassVar[str]
     """In logs, metrics and audit records."""
-    sweep_s: ClassVar[float] = 5.0
+    sweep_s: ClassVar[float] = SWEEP_S
 
     def __init__(self, config: GatewayConfig, connections_max: int = 1024) -> None:
         self.config = config
@@ -46,11 +46,12 @@ class Gateway(ABC):
         self.upstream.check()
         self.limits = ConnectionLimits(connections_max, config.stall_s, config.grace_s)
         self.metrics = GatewayMetrics(self.name, config.metrics)
-        self.refusals = RefusalReporter(self.upstream)
+        self.refusals = RefusalReporter(self.name)
         self.clients = ClientCache(self.upstream.connect, config.clients_max)
         self.announcer = Announcer(self.name)
         self.advertised = ""
         """The address to announce, if it is not the listen address."""
+        self.jobs = Jobs()
         self.running = ExitStack()
         """`stop` closes it."""
 
@@ -67,17 +68,16 @@ class Gateway(ABC):
 
         Raises Unavailable if it cannot listen, and Unauthenticated for a refused token.
         """
-        stopped = Event()
         try:
             self.running.callback(self.clients.close)
-            self.running.callback(stopped.set)
-            Thread(target=self._sweep, args=(stopped,), name="gateway-sweeper", daemon=True).start()
-            self.run(self.metrics, self.refusals)
+            self.running.callback(self.jobs.every("sweep", self.sweep, self.sweep_s).stop, 0)
+            self.run(self.metrics)
+            if has_token := self.upstream.token is not None:
+                self.refusals.client = self.connect_as_gateway(self.upstream.metadata_s)
+                self.run_job(self.refusals)
             address = self.listen()
-            if self.config.is_listed and self.upstream.token is not None:
-                client, has_tls = self.connect_as_gateway(DEADLINE_S), self.config.listener.has_tls
-                self.announcer.start(client, self.advertised or address, has_tls)
-                self.running.callback(self.announcer.stop)
+            if has_token and self.config.is_listed:
+                self._announce(self.advertised or address)
         except BaseException:
             self.stop()
             raise
@@ -87,11 +87,14 @@ class Gateway(ABC):
         """Refuses new requests, and cancels those that outlast the grace period."""
         self.running.close()
 
-    def run(self, *parts: Part) -> None:
-        """Starts parts, which `stop` ends in the reverse order."""
-        for part in parts:
-            part.start()
-            self.running.callback(part.stop)
+    def run(self, part: Part) -> None:
+        """Starts a part. `stop` ends the parts in the reverse order."""
+        part.start()
+        self.running.callback(part.stop)
+
+    def run_job(self, job: Job, stop_s: float = 1.0) -> None:
+        """As `run`, for a background job. `stop` waits for up to `stop_s` for its end."""
+        self.running.callback(self.jobs.start(job).stop, stop_s)
 
     def run_server(self, server: SocketServer) -> str:
         """As `run`, and returns the server's address."""
@@ -106,6 +109,8 @@ class Gateway(ABC):
         client = GatewayClient(self.upstream.address, token, deadline_s, self.upstream.tls)
         return self.running.enter_context(closing(client))
 
-    def _sweep(self, stopped: Event) -> None:
-        while not stopped.wait(self.sweep_s):
-            self.sweep()
+    def _announce(self, address: str) -> None:
+        announcer, client = self.announcer, self.connect_as_gateway(DEADLINE_S)
+        announcer.jobs = self.jobs
+        announcer.begin(client, address, self.config.listener.has_tls)
+        self.run_job(announcer, 2 * DEADLINE_S if announcer.is_required else 1.0)

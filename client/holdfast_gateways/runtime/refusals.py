@@ -4,23 +4,20 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import suppress
-from threading import Event, Lock, Thread
+from threading import Lock
 from typing import Any, NamedTuple
-
-import structlog
 
 from holdfast import GatewayClient
 from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast_gateways.runtime.claims import loggable_tenant
-from holdfast_gateways.runtime.config import Upstream
 from holdfast_kvstore.objects.access import KEY_ID
+from holdfast_kvstore.runtime.jobs import Job
 from holdfast_kvstore.security.audit import REPORTED_MAX
 from holdfast_proto import audit_pb2 as pb
 
 _INTERVAL_S = 0.5
 _DETAILED_MAX = 64
 _TEXT_BYTES_MAX = 1024
-_LOG = structlog.get_logger("gateway")
 
 
 class Refusal(NamedTuple):
@@ -36,15 +33,19 @@ class Refusal(NamedTuple):
     path: str = ""
 
 
-class RefusalReporter:
-    """Counts refusals in bounded memory. Without a gateway token it does nothing. Thread-safe."""
+class RefusalReporter(Job):
+    """Counts refusals in bounded memory. Thread-safe."""
 
-    def __init__(self, upstream: Upstream) -> None:
-        self._upstream = upstream
+    name, retry_s = "report-refusals", _INTERVAL_S
+
+    def __init__(self, protocol: str) -> None:
+        super().__init__()
+        self.client: GatewayClient
+        """It is set before the job starts."""
+        self._protocol = protocol
         self._lock = Lock()
         self._counts: Counter[Refusal] = Counter()
-        self._stopping = Event()
-        self._thread = Thread(target=self._run, name="gateway-refusals", daemon=True)
+        self._report: list[pb.Refusal] = []
 
     def add(self, refusal: Refusal) -> None:
         """Counts one refusal. In a flood, it keeps less and less of it."""
@@ -60,32 +61,18 @@ class RefusalReporter:
                 refusal = Refusal(reason="too many different refusals to list")
             self._counts[refusal] += 1
 
-    def start(self) -> None:
-        """Starts to report."""
-        self._thread.start()
+    def work(self) -> float:
+        """Sends the refusals so far, or those that the last step has failed to send."""
+        if report := self._report or self._take():
+            self._report = report
+            self.client.report_refusals(report)
+            self._report = []
+        return _INTERVAL_S
 
-    def stop(self) -> None:
-        """Waits briefly for the last report."""
-        self._stopping.set()
-        if self._thread.is_alive():
-            self._thread.join(2 * _INTERVAL_S)
-
-    def _run(self) -> None:
-        upstream = self._upstream
-        if upstream.token is None:
-            return
-        client = GatewayClient(upstream.address, upstream.token, upstream.metadata_s, upstream.tls)
-        report: list[pb.Refusal] = []
-        is_last = False
-        while not is_last:
-            is_last = self._stopping.wait(_INTERVAL_S)
-            if report := report or self._take():
-                try:
-                    client.report_refusals(report)
-                    report = []
-                except HoldfastError as error:
-                    _LOG.warning("cannot report refusals to the audit log", reason=error.message)
-        client.close()
+    def finish(self) -> None:
+        """Tries to send the last refusals."""
+        with suppress(HoldfastError):
+            self.work()
 
     def _take(self) -> list[pb.Refusal]:
         with self._lock:
@@ -93,7 +80,7 @@ class RefusalReporter:
         return [
             pb.Refusal(
                 count=count,
-                protocol=self._upstream.protocol,
+                protocol=self._protocol,
                 **{name: _bounded(value) for name, value in refusal._asdict().items()},
             )
             for refusal, count in counts.items()

@@ -24,11 +24,12 @@ from holdfast import Cluster, on_behalf_of
 from holdfast.errors import HoldfastError, Internal, OutcomeUnknown
 from holdfast_gateways.runtime import process
 from holdfast_gateways.runtime.client import Client
-from holdfast_gateways.runtime.client_cache import ClientCache
+from holdfast_gateways.runtime.client_cache import SWEEP_S, ClientCache
 from holdfast_gateways.runtime.config import GatewayConfig, Upstream
 from holdfast_kvstore.errors import from_wire
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.http import Disconnected, Response
+from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_kvstore.text import shortened
 
 Facts = dict[str, Any]
@@ -293,7 +294,7 @@ def _work(
 ) -> None:
     process.become_worker()
     server = CallServer(handler, upstream, clients_max)
-    server.clients.sweep_in_background()
+    Jobs().every("sweep", server.clients.sweep, SWEEP_S)
     threads = ThreadPoolExecutor(calls_max, "gateway-call")
     control.setblocking(True)
     while descriptors := socket.recv_fds(control, 1, 1)[1]:

@@ -77,7 +77,8 @@ class SqlGateway(RpcGateway):
 
     def listen(self) -> str:
         """See `Gateway.listen`."""
-        self.run(self._maintainer, self._pool)
+        self.run_job(self._maintainer, 10)
+        self.run(self._pool)
         return super().listen()
 
     def _reply(self, method: str, call: Call, bodies: Iterator[bytes]) -> bytes:

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import asdict, dataclass, field, replace
 from multiprocessing.connection import Connection
-from threading import Condition, Thread
+from threading import Lock
 from typing import Any
 
 import structlog
@@ -27,6 +27,7 @@ from holdfast_gateways.runtime.config import Upstream
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_gateways.runtime.process import become_worker, private_memory_bytes
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.jobs import Job
 from holdfast_kvstore.runtime.request_metrics import OK
 
 TablePath = tuple[str, ...]
@@ -77,36 +78,29 @@ class _Task:
     failures: int = 0
 
 
-class Maintainer:
-    """Remembers the tables that need a pass, and takes the tenants in turn. Thread-safe."""
+class Maintainer(Job):
+    """Remembers the tables that need a pass, and takes the tenants in turn. Thread-safe.
+
+    Stopping kills a pass in progress, which leaves at most some orphaned files.
+    """
+
+    name = "maintain-tables"
 
     def __init__(
         self, upstream: Upstream, metrics: GatewayMetrics, limits: MaintenanceLimits
     ) -> None:
+        super().__init__()
         self._upstream, self._metrics, self._limits = replace(upstream, token=None), metrics, limits
-        self._changed = Condition()
+        self._lock = Lock()
         self._tasks: dict[str, dict[TablePath, _Task]] = {}
         """By tenant. The one that has waited longest is first."""
-        self._is_stopping = False
         self._worker: _Worker | None = None
-        self._thread = Thread(target=self._run, name="table-maintainer", daemon=True)
-
-    def start(self) -> None:
-        """Starts to run passes."""
-        self._thread.start()
-
-    def stop(self) -> None:
-        """Kills a pass in progress, which leaves at most some orphaned files."""
-        with self._changed:
-            self._is_stopping = True
-            self._changed.notify()
-        if self._thread.is_alive():
-            self._thread.join()
+        self._idle_end_s = 0.0
 
     def note(self, tenant: str, key: str, table: TablePath) -> None:
         """Schedules a pass over a table to which `key` has committed."""
         due_s = time.monotonic() + self._limits.delay_s
-        with self._changed:
+        with self._lock:
             tasks = self._tasks.setdefault(tenant, {})
             if table not in tasks and len(tasks) >= _TABLES_PER_TENANT_MAX:
                 del tasks[dropped := max(tasks, key=lambda it: tasks[it].due_s)]
@@ -115,50 +109,48 @@ class Maintainer:
             task.key = key
             if due_s < task.due_s:
                 task.due_s = due_s
-                self._changed.notify()
+                self.wake()
 
-    def _run(self) -> None:
-        while due := self._next():
-            tenant, table, task = due
-            started_s = time.monotonic()
-            outcome = self._pass(tenant, task.key, table)
-            if self._is_stopping:
-                break
+    def work(self) -> float:
+        """Runs the pass that is due next, or returns how long there is none."""
+        with self._lock:
+            now_s, wait_s = time.monotonic(), _IDLE_S_MAX
+            for tenant, tasks in self._tasks.items():  # noqa: B007
+                start_s, table = min((max(it.due_s, it.rested_s), at) for at, it in tasks.items())
+                if (wait_s := min(wait_s, start_s - now_s)) <= 0:
+                    task = tasks[table]
+                    task.due_s = math.inf
+                    break
+        if wait_s > 0:
+            if now_s >= self._idle_end_s:
+                self._close_worker()
+            return wait_s
+        outcome = self._pass(tenant, task.key, table)
+        if not self.is_stopping:
             self._record(tenant, table, outcome)
-            now_s, delay_s = time.monotonic(), self._limits.delay_s
-            with self._changed:
-                task.failures = task.failures + 1 if "error" in outcome else 0
-                if 0 < task.failures <= _RETRIES_MAX and outcome["error"] != "Unauthenticated":
-                    outcome["due_in_s"] = delay_s * 4**task.failures
-                task.due_s = min(task.due_s, now_s + outcome.get("due_in_s", math.inf))
-                task.rested_s = now_s + max(
-                    delay_s, _REST_FACTOR * outcome.get("took_s", now_s - started_s)
-                )
-                tasks = self._tasks.pop(tenant)
-                if task.due_s == math.inf:
-                    tasks.pop(table, None)
-                if tasks:
-                    self._tasks[tenant] = tasks
+            self._reschedule(tenant, table, task, {"took_s": time.monotonic() - now_s} | outcome)
+        return 0
+
+    def finish(self) -> None:
+        """Ends the process that runs the passes."""
         self._close_worker()
 
-    def _next(self) -> tuple[str, TablePath, _Task] | None:
-        """Waits until a task is due. Returns None when the gateway stops."""
-        idle_end_s = time.monotonic() + _IDLE_S_MAX
-        with self._changed:
-            while not self._is_stopping:
-                now_s, wait_s = time.monotonic(), _IDLE_S_MAX
-                for tenant, tasks in self._tasks.items():
-                    start_s, table = min(
-                        (max(it.due_s, it.rested_s), at) for at, it in tasks.items()
-                    )
-                    if start_s <= now_s:
-                        tasks[table].due_s = math.inf
-                        return tenant, table, tasks[table]
-                    wait_s = min(wait_s, start_s - now_s)
-                if now_s >= idle_end_s:
-                    self._close_worker()
-                self._changed.wait(wait_s)
-        return None
+    def _reschedule(
+        self, tenant: str, table: TablePath, task: _Task, outcome: dict[str, Any]
+    ) -> None:
+        now_s, delay_s = time.monotonic(), self._limits.delay_s
+        self._idle_end_s = now_s + _IDLE_S_MAX
+        with self._lock:
+            task.failures = task.failures + 1 if "error" in outcome else 0
+            if 0 < task.failures <= _RETRIES_MAX and outcome["error"] != "Unauthenticated":
+                outcome["due_in_s"] = delay_s * 4**task.failures
+            task.due_s = min(task.due_s, now_s + outcome.get("due_in_s", math.inf))
+            task.rested_s = now_s + max(delay_s, _REST_FACTOR * outcome["took_s"])
+            tasks = self._tasks.pop(tenant)
+            if task.due_s == math.inf:
+                tasks.pop(table, None)
+            if tasks:
+                self._tasks[tenant] = tasks
 
     def _pass(self, tenant: str, key: str, table: TablePath) -> dict[str, Any]:
         limits, outcome = self._limits, None
@@ -171,7 +163,7 @@ class Maintainer:
             worker.connection.send_bytes(json.dumps([key, table]).encode())
             end_s = time.monotonic() + limits.time_s
             while outcome is None and not worker.connection.poll(_WATCH_S):
-                if self._is_stopping or time.monotonic() > end_s:
+                if self.is_stopping or time.monotonic() > end_s:
                     outcome = _failure("DeadlineExceeded", f"it took over {limits.time_s:g} s")
                 elif private_memory_bytes(worker.process.pid) > limits.memory_bytes:
                     outcome = _failure(

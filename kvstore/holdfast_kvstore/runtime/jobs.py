@@ -84,8 +84,12 @@ class Job(ABC):
 
     name: str
     """As metrics, logs and `holdfast status` show it."""
+    retry_s: float | None = None
+    """The pause after an error, if it must not grow."""
 
     def __init__(self) -> None:
+        self.is_stopping = False
+        """A long step ends early once this is set."""
         self._woken = threading.Event()
 
     @abstractmethod
@@ -94,6 +98,9 @@ class Job(ABC):
 
         After any exception, the step is tried again with growing pauses.
         """
+
+    def finish(self) -> None:  # noqa: B027
+        """Runs on the job's thread after the last step."""
 
     def status(self) -> dict[str, int]:
         """Returns its progress counters by name."""
@@ -126,7 +133,6 @@ class JobThread:
         self._job = job
         self._status = JobStatus(job.name)
         self._thread = threading.Thread(target=self._run, name=f"job-{job.name}", daemon=True)
-        self._stopping = threading.Event()
         self._paused = threading.Event()
 
     def start(self) -> None:
@@ -145,7 +151,7 @@ class JobThread:
 
     def stop(self, timeout_s: float) -> bool:
         """Lets the step in progress end. Returns whether it has ended in time."""
-        self._stopping.set()
+        self._job.is_stopping = True
         self._job.wake()
         if self._thread.is_alive():
             self._thread.join(timeout_s)
@@ -157,7 +163,7 @@ class JobThread:
 
     def _run(self) -> None:
         status = self._status
-        while not self._stopping.is_set():
+        while not self._job.is_stopping:
             if self._paused.is_set():
                 status.state = JobState.PAUSED
                 self._job.wait(None)
@@ -167,10 +173,11 @@ class JobThread:
                 pause_s = self._job.work()
                 status.end_step()
             except BaseException as error:  # A panic of native code is not an Exception.
-                pause_s = _BACKOFF.pause_s(status.failures)
+                pause_s = self._job.retry_s or _BACKOFF.pause_s(status.failures)
                 status.end_step(error)
-            if pause_s != 0 and not self._stopping.is_set():
+            if pause_s != 0 and not self._job.is_stopping:
                 self._job.wait(pause_s)
+        self._job.finish()
         status.state = JobState.STOPPED
 
 

@@ -1,6 +1,7 @@
 """The table of gateways, and what must agree with it."""
 
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,6 @@ import yaml
 import holdfast
 from holdfast.errors import InvalidArgument
 from holdfast.local_cluster.gateway_kinds import GATEWAYS, left_out
-from holdfast_cli.validation.gateways import EXERCISES
 from tests.client.command_runner import run_with
 
 CHART = Path(__file__).parents[3] / "ops/helm/holdfast"
@@ -21,7 +21,8 @@ def test_the_chart_and_validate_know_every_gateway():
         for name, kind in GATEWAYS.items()
     }
     assert set(yaml.safe_load((CHART / "values.yaml").read_text())["gateways"]) == set(GATEWAYS)
-    assert set(EXERCISES) == set(GATEWAYS)
+    for name in GATEWAYS:
+        assert callable(import_module(f"holdfast_gateways.{name}.check").check)
 
 
 def test_without_extras_all_leaves_gateways_out_and_naming_one_fails(monkeypatch, tmp_path):

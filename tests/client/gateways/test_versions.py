@@ -48,8 +48,10 @@ def test_nodes_show_their_versions_and_a_stopped_gateway_leaves_the_list(tmp_pat
 def test_a_refused_token_stops_only_a_gateway_that_must_be_listed(served):
     with closing(holdfast.GatewayClient(served.address, lambda: "wrong")) as client:
         with pytest.raises(holdfast.Unauthenticated):
-            Announcer("sql", is_required=True).start(client, "127.0.0.1:1", tls=False)
+            Announcer("sql", is_required=True).begin(client, "127.0.0.1:1", tls=False)
         announcer = Announcer("s3")
-        announcer.start(client, "127.0.0.1:1", tls=False)
-        announcer.stop()
+        announcer.begin(client, "127.0.0.1:1", tls=False)
+        with pytest.raises(holdfast.Unauthenticated):
+            announcer.work()
+        assert announcer.retry_s == 60
     assert "127.0.0.1:1" not in [it.gateway.address for it in served.admin.status().gateways]

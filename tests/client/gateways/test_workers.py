@@ -15,6 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.runtime.config import default_workers
+from tests.client.command_runner import runner
 from tests.client.gateways.processes import WAIT_S, gateway_processes
 
 pytestmark = pytest.mark.process
@@ -87,3 +88,17 @@ def test_a_second_gateway_cannot_join_the_port(served, tmp_path):
 def test_a_limit_that_is_set_bounds_the_whole_gateway(served, tmp_path, options, workers):
     with gateway_processes(served, tmp_path, s3=options) as gateways:
         assert len(children(gateways["s3"].pid)) + 1 == workers
+
+
+def test_status_lists_the_jobs_of_each_gateway(served, tmp_path):
+    run = runner(served, tmp_path / "context.toml")
+
+    def are_listed():
+        rows = run("status", "--jobs").stdout.splitlines()
+        return all(
+            any(served.gateway_address(name) in row and job in row for row in rows)
+            for name in served.gateways
+            for job in ("sweep", "announce", "report-refusals")
+        )
+
+    wait_for("the gateways' jobs", are_listed, WAIT_S)

@@ -11,6 +11,7 @@ import typer
 from holdfast import Context, Tls
 from holdfast.errors import InvalidArgument
 from holdfast.local_cluster.daemon_configs import loopback
+from holdfast.local_cluster.gateway_kinds import GATEWAYS
 from holdfast_cli.connection import ConnectionOptions, connection_of
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.options import AsJson, home_expanded
@@ -121,7 +122,6 @@ def validate(
 
 def _inventory(connection: ConnectionOptions, further_gateways: list[str]) -> Inventory:
     from holdfast_cli.deploy.inventory import INVENTORY_FILE, Inventory, read_inventory
-    from holdfast_cli.validation.gateways import EXERCISES
 
     inventory = Inventory()
     pairs: list[tuple[str, str]] = []
@@ -138,9 +138,9 @@ def _inventory(connection: ConnectionOptions, further_gateways: list[str]) -> In
     pairs += [(text.partition("=")[0], text.partition("=")[2]) for text in further_gateways]
     gateways: dict[str, tuple[str, ...]] = {}
     for name, address in dict.fromkeys(pairs):
-        if name not in EXERCISES:
+        if name not in GATEWAYS:
             raise InvalidArgument(
-                f"{name!r} is not a gateway: write NAME=HOST:PORT, with {', '.join(EXERCISES)}"
+                f"{name!r} is not a gateway: write NAME=HOST:PORT, with {', '.join(GATEWAYS)}"
             )
         try:
             if "/" in split_address(address)[0]:

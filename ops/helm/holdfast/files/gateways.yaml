@@ -1,4 +1,4 @@
-# The chart's copy of holdfast.local_cluster.gateway_kinds. A test keeps the two equal.
+# The chart's copy of holdfast.local_cluster.gateway_kinds. `make fix` writes it.
 grpc: {port: 7310, scheme: "", token: optional}
 s3: {port: 7320, scheme: http, token: required}
 iceberg: {port: 7350, scheme: http, token: optional}

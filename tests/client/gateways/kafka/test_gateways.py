@@ -29,11 +29,10 @@ from tests.metanode.member_processes import wait_until
 from tests.rounds import draw_seed
 
 
-def test_a_group_never_has_two_coordinators(monkeypatch):
+def test_a_group_never_has_two_coordinators():
     print(f"HOLDFAST_SEED={(seed := draw_seed())}")
     generator = random.Random(seed)
     world = SimpleNamespace(now_ms=0, registry=GatewayRegistry(), since_ms=0, loses_reply=False)
-    monkeypatch.setattr("threading.Thread.start", lambda _: None)
 
     def announce(announcement):
         world.registry.announce(announcement, world.now_ms)
@@ -43,7 +42,7 @@ def test_a_group_never_has_two_coordinators(monkeypatch):
 
     def start():
         peers = Peers(lambda: world.now_ms / 1000)
-        peers.start(SimpleNamespace(announce=announce), "127.0.0.1:1", tls=False)
+        peers.begin(SimpleNamespace(announce=announce), "127.0.0.1:1", tls=False)
         return peers
 
     gateways, cut_off, served = [start(), start(), start()], set(), 0

@@ -5,7 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from holdfast_cli.validation.gateways import GatewayTarget, exercise_vectors
+from holdfast_gateways.runtime.checks import GatewayTarget
+from holdfast_gateways.vectors.check import check as exercise_vectors
 from tests.chaos.certificate import write_self_signed
 from tests.client.gateways.s3.clients import fails, send
 from tests.client.gateways.vectors.clients import Index, boto, own_gateway

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from holdfast.errors import ConfigInvalid, Unavailable
-from holdfast_cli.validation.data_path import expect_equal
-
-if TYPE_CHECKING:
-    from holdfast_cli.validation.gateways import GatewayTarget
+from holdfast_gateways.runtime.checks import GatewayTarget, expect_equal
 
 
-def exercise_kafka(target: GatewayTarget) -> str:
+def check(target: GatewayTarget) -> str:
     """Produces a record, and consumes it in a group, through the addresses that are advertised."""
     try:
         import confluent_kafka as kafka

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from holdfast_cli.validation.data_path import expect_equal
+from holdfast_gateways.runtime.checks import GatewayTarget, expect_equal
 from holdfast_kvstore.sql.flight import url_of
 
-if TYPE_CHECKING:
-    from holdfast_cli.validation.gateways import GatewayTarget
 
-
-def exercise_sql(target: GatewayTarget) -> str:
+def check(target: GatewayTarget) -> str:
     """Creates a table from a CSV file, and queries it."""
     url, volume = url_of(target.address, bool(target.ca_file)), target.volume
     if volume is None:

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import socket
 import ssl
-from typing import TYPE_CHECKING
 
 from holdfast.errors import DeadlineExceeded, Unavailable
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_gateways.runtime.checks import GatewayTarget
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_proto import sites_pb2 as pb
 
-if TYPE_CHECKING:
-    from holdfast_cli.validation.gateways import GatewayTarget
 
-
-def exercise_site(target: GatewayTarget) -> str:
+def check(target: GatewayTarget) -> str:
     """Only sites may call the gateway, so this asks the metadata nodes for its links.
 
     A link is up while the other site's metadata nodes answer this gateway's calls.
