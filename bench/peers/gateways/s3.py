@@ -32,10 +32,11 @@ LARGE_BYTES, LARGE_CONNECTIONS = 64 << 20, 4
 LARGE_ROUNDS_MAX = 7
 """Each round leaves one more large object per connection in every store."""
 BOUNDS = {
-    "put_small": Bound(1.0, 2),
-    "get_small": Bound(0.7, 1.5),
+    "put_small": Bound(1.5, 3),
+    "get_small": Bound(1.1, 2),
     "put_large": Bound(1.0, 1.5),
     "get_large": Bound(1.0, 2),
+    "get_large_scoped": Bound(1.0, 1.5),
 }
 SCOPED = "holdfast-scoped"
 ALL_STORES = {**STORES, SCOPED: ScopedHoldfast}
@@ -126,7 +127,7 @@ def sample(names: Sequence[str], rounds: int, groups: Sequence[str] = GROUPS) ->
 
 
 def measure(rounds: int) -> list[Figure]:
-    """Returns the four figures with bounds, and one more for each load that has none."""
+    """Returns two figures for each load."""
     figures = []
     for load, samples in sample(list(ALL_STORES), rounds).items():
         is_put, is_bytes = load.startswith("put"), load.endswith("large")
@@ -135,6 +136,6 @@ def measure(rounds: int) -> list[Figure]:
         if is_put:
             figures.append(compare(f"s3_{load}_vs_unsynced", samples, [UNSYNCED], None, is_bytes))
         else:
-            name = f"s3_{load}_scoped_vs_best_peer"
-            figures.append(compare(name, samples, peers, None, is_bytes, ours=SCOPED))
+            name, bound = f"s3_{load}_scoped_vs_best_peer", BOUNDS.get(f"{load}_scoped")
+            figures.append(compare(name, samples, peers, bound, is_bytes, ours=SCOPED))
     return figures

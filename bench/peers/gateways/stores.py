@@ -59,7 +59,11 @@ class Holdfast(MountableStore):
 
     def pids(self) -> dict[str, int]:
         daemons = (*self._local.members, *self._local.data_nodes, *self._local.gateways.values())
-        return {daemon.name: daemon.pid for daemon in daemons} | super().pids()
+        pids = {daemon.name: daemon.pid for daemon in daemons}
+        for gateway in self._local.gateways.values():
+            workers = Path(f"/proc/{gateway.pid}/task/{gateway.pid}/children").read_text().split()
+            pids |= {f"{gateway.name}-{at}": int(pid) for at, pid in enumerate(workers, 2)}
+        return pids | super().pids()
 
     def _start(self, *gateways: str) -> None:
         layout = holdfast.LocalLayout(arena_mib=1024, durable_flash=True, serve=gateways)
