@@ -34,7 +34,7 @@ from holdfast._streams.topic import Topic
 from holdfast._vectors.indexes import VectorIndexes
 from holdfast._volumes.access_keys import AccessKeys
 from holdfast._volumes.namespace import Namespace, set_audit_level, volume_request
-from holdfast._volumes.sites.sharing import Sharing
+from holdfast._volumes.sharing import Sharing
 from holdfast._volumes.values import VolumeInfo, info_of
 from holdfast._volumes.volume import Volume
 from holdfast.errors import (

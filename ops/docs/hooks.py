@@ -73,7 +73,10 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
 
 
 def documented_names() -> dict[str, list[str]]:
-    """Returns the names of `holdfast.__all__` by section, without importing the package."""
+    """Returns the names of `holdfast.__all__` by section, without importing the package.
+
+    Those that are added to it with `+=` exist for the gateways, and are left out.
+    """
     tree = ast.parse((ROOT / "client" / "holdfast" / "__init__.py").read_text())
     imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)]
     module_of = {it.asname or it.name: node.module or "" for node in imports for it in node.names}

@@ -30,7 +30,7 @@ plugins:
             allow_inspection: false
             # One entry may describe several parameters, or a key of `**filters`.
             docstring_options: {warn_unknown_params: false, warn_missing_types: false}
-            filters: ["!^_"]
+            filters: ["!^_", "!^posix$"]
             heading_level: 2
             inherited_members: true
             members_order: source

@@ -41,7 +41,11 @@ def test_the_table_of_ports_has_every_daemon_with_its_default() -> None:
     }
 
 
-def test_the_api_reference_has_every_exported_name_once() -> None:
+def test_the_api_reference_has_every_exported_name_once_except_those_for_gateways() -> None:
     sections = documented_names()
     assert all(sections.values())
-    assert sorted(name for names in sections.values() for name in names) == sorted(holdfast.__all__)
+    documented = [name for names in sections.values() for name in names]
+    for_gateways = holdfast.__all__[holdfast.__all__.index("CopySource") :]
+    assert sorted(documented + for_gateways) == sorted(holdfast.__all__)
+    assert {"Entry", "Upload"} <= set(documented)
+    assert {"FileStat", "ObjectInfo", "ObjectUploads", "Posix"} <= set(for_gateways)

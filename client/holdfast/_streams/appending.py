@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from holdfast._meta import metadata_methods as methods
 from holdfast._streams.values import Appended, error_of
 from holdfast._volumes.data.memory import Memory
-from holdfast._volumes.data.spares import Shape
 from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import RENEW_AT, Lease, now_s
 from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.spares import Shape
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import slices

@@ -9,7 +9,7 @@ from holdfast._volumes.batcher import Outcome
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Reader, release_all
 from holdfast._volumes.data.writing import Writer
-from holdfast._volumes.operations import Attributes, checked_paths, write_operation
+from holdfast._volumes.operations import Attributes, checked_paths, converted, write_operation
 from holdfast._volumes.values import Entry, entry_of
 from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast_kvstore.checks import check_integer
@@ -107,8 +107,7 @@ class VolumeBatch:
             for path in checked_paths(paths)
         ]
         outcomes = self._namespace.write_all(operations)
-        errors = [each if isinstance(each, HoldfastError) else None for each in outcomes]
-        return _finished(errors, return_exceptions)
+        return _finished(converted(outcomes, lambda _: None), return_exceptions)
 
     def _get_together(self, files: Sequence[Layout | HoldfastError]) -> list[bytes | HoldfastError]:
         wanted = [(file, 0, file.size) for file in files if isinstance(file, Layout)]
@@ -154,7 +153,7 @@ def _groups(sizes: Sequence[int]) -> Iterator[slice]:
 
 
 def _entries(outcomes: list[Outcome]) -> list[Entry | HoldfastError]:
-    return [each if isinstance(each, HoldfastError) else entry_of(each.entry) for each in outcomes]
+    return converted(outcomes, lambda result: entry_of(result.entry))
 
 
 def _finished(outcomes: list[Any], return_exceptions: bool) -> list[Any]:

@@ -7,14 +7,10 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Sequence
 from threading import Event, Lock, Thread
-from typing import TYPE_CHECKING
 
 from holdfast._volumes.batcher import Outcome
 from holdfast.errors import Expired, HoldfastError
 from holdfast_proto import namespace_pb2 as ns
-
-if TYPE_CHECKING:
-    from holdfast._volumes.sites.home import Home
 
 _LOG = logging.getLogger("holdfast")
 _RENEWED_AT_ONCE = 4096
@@ -37,12 +33,8 @@ class Lease:
     def __init__(self, leases: Leases, slices: Iterable[bytes], since_s: float) -> None:
         self.slices = list(slices)
         self.renewed_at_s = since_s
-        self._leases = leases
-
-    @property
-    def home(self) -> Home | None:
-        """Where the slices are, if their volume has been found at another site."""
-        return self._leases.home
+        self.renewer = leases
+        """It says at which site the slices are."""
 
     def release(self) -> None:
         """Leaves the slices that nothing refers to to garbage collection."""
@@ -50,9 +42,9 @@ class Lease:
 
     def check(self) -> None:
         """Raises Expired if the slices may have been collected."""
-        if now_s() - self.renewed_at_s > self._leases.grace_s:
+        if now_s() - self.renewed_at_s > self.renewer.grace_s:
             raise Expired(
-                f"the lease on the file's data could not be renewed for {self._leases.grace_s:g} "
+                f"the lease on the file's data could not be renewed for {self.renewer.grace_s:g} "
                 "s, because this process was paused or the metadata cluster was unreachable: start "
                 "again"
             )
@@ -63,21 +55,16 @@ class Lease:
         A chunk that is put after its slice was collected stays for ever. An uncommitted slice is
         collected one grace period after the end of its lease.
         """
-        left_s = self.renewed_at_s + 2 * self._leases.grace_s - now_s()
+        left_s = self.renewed_at_s + 2 * self.renewer.grace_s - now_s()
         self.check()
-        return max(left_s, self._leases.grace_s)
+        return max(left_s, self.renewer.grace_s)
 
 
 class Leases:
     """Renews the leases of one client, on a thread that runs only while there are any."""
 
-    def __init__(
-        self,
-        write: Callable[[Sequence[ns.WriteOperation]], list[Outcome]],
-        home: Home | None = None,
-    ) -> None:
+    def __init__(self, write: Callable[[Sequence[ns.WriteOperation]], list[Outcome]]) -> None:
         self._write = write
-        self.home = home
         self._lock = Lock()
         self._held: weakref.WeakSet[Lease] = weakref.WeakSet()
         self._is_running = False
@@ -90,10 +77,10 @@ class Leases:
 
     def take(self, lease: Lease) -> Lease:
         """Renews a lease from now on. If it comes from another site, it must have no slices."""
-        if (former := lease._leases) is not self:
+        if (former := lease.renewer) is not self:
             with former._lock:
                 former._held.discard(lease)
-            lease._leases = self
+            lease.renewer = self
         with self._lock:
             self._held.add(lease)
             if not self._is_running:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
 from math import ceil
 from threading import BoundedSemaphore
 from time import monotonic
@@ -15,60 +14,41 @@ from holdfast._kv.space import Space
 from holdfast._meta import metadata_methods as methods
 from holdfast._meta.audit.origin import CLIENT_ADDRESS, CLIENT_HOPS
 from holdfast._session import Session
-from holdfast._volumes.batcher import Batcher, Operation, Outcome, checked, outcome_of, route_of
-from holdfast._volumes.data.spares import Spares
+from holdfast._volumes.batcher import Operation, Outcome, checked, outcome_of, route_of
 from holdfast._volumes.leases import Lease, Leases
+from holdfast._volumes.sites.local import LocalSite
 from holdfast._volumes.sites.router import VOLUME_CALLS, Router
+from holdfast._volumes.spares import Spares
 from holdfast._volumes.values import POLL_S
-from holdfast.errors import HoldfastError, OutcomeUnknown, Unsupported, VersionSkew
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.metadata.calls import Method, Reply
-from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.waiting import Slots, interruptible, sleep
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
-from holdfast_proto.sites_pb2 import SharingRequest
-from holdfast_proto.streams_pb2 import TopicRequest
-from holdfast_proto.triggers_pb2 import TriggerRequest
 
-_Change = (
-    SharingRequest
-    | ns.WriteBatch
-    | ns.VolumeRequest
-    | ns.AccessKeyRequest
-    | TopicRequest
-    | TriggerRequest
-)
 _WAIT_S_MAX = 20.0
 """Of one read that waits. A longer wait takes several, so that a member that hangs is noticed."""
 _WAITING_READS_MAX = 256
 """Each has a connection. Further followers poll, and share batches."""
 
 
-class Namespace:
+class Namespace(LocalSite):
     """Shared by all volumes of one cluster object. Thread-safe."""
 
     hops: ClassVar[int] = 0
     """The hop count of every change by this process. Only the process of a function sets it."""
 
     def __init__(self, session: Session) -> None:
-        self.session = session
-        wait_s = 2 * session.timeouts.metadata_s
-        self._writes = Batcher(self._send_writes, wait_s)
-        self._reads = Batcher(self._send_reads, wait_s)
+        super().__init__(session)
         self._spaces: dict[int, Space] = {}
-        self.leases = Leases(self._writes.run)
         self.spares = Spares()
-        self.router = Router(self, self._writes, self._reads)
-        self._can_wait = False
-        """Whether the member that served the last read knows `wait_ms`."""
+        self.router = Router(self)
         self._waiting_reads = BoundedSemaphore(_WAITING_READS_MAX)
         self.running_calls = Slots(1024)
         """For the asyncio calls of a loop: enough to fill the batches in flight."""
         self.large_transfers = Slots(64)
         """For those that move much data: together they stay within the default `Limits`."""
-        self._single_calls = Slots(64)
         self._opening = Slots(4)
 
     # ------------------------------------------------------------------------ files
@@ -104,6 +84,14 @@ class Namespace:
         """Returns the result of one read, or raises its error."""
         return checked(self.read_all([operation])[0])
 
+    def pages(self, query: ns.ReadOperation) -> Iterator[ns.OperationResult]:
+        """Yields the results of a read that continues at a cursor."""
+        while True:
+            yield (result := self.read(query))
+            if not result.HasField("cursor"):
+                return
+            query.cursor = result.cursor
+
     def read_changes(self, query: ns.ReadOperation, wait_s: float) -> ns.OperationResult:
         """Reads a change log, and waits for up to `wait_s` while it has nothing to return."""
         end_s = monotonic() + wait_s
@@ -129,23 +117,6 @@ class Namespace:
             self._waiting_reads.release()
         return self.read(query) if route_of(outcome) else checked(outcome)
 
-    def _send_writes(self, operations: list[ns.WriteOperation]) -> ns.BatchResults:
-        reply = self.change(
-            methods.WRITE_FILES, ns.WriteBatch(operations=operations, is_only_open=True)
-        )
-        self.leases.grace_s = reply.grace_ms / 1000
-        return reply
-
-    def _send_reads(self, operations: list[ns.ReadOperation]) -> ns.BatchResults:
-        return self.read_here(ns.ReadBatch(operations=operations))
-
-    def read_here(self, batch: ns.ReadBatch) -> ns.BatchResults:
-        """Sends a batch of reads to this site."""
-        reply = self.call(methods.READ_FILES, batch)
-        self._can_wait = reply.can_wait
-        self.leases.grace_s = reply.grace_ms / 1000
-        return reply
-
     def space(self, number: int) -> Space:
         """Returns one of the hidden spaces that hold the chunks of files."""
         if number not in self._spaces:
@@ -160,35 +131,8 @@ class Namespace:
     def call(self, method: Method[Reply], request: Message) -> Reply:
         """Makes one call to the metadata cluster, or for a shared volume, to its home."""
         if method.path in VOLUME_CALLS:
-            return self.router.call_on_volume(method, request, self._call_here)
-        return self._call_here(method, request)
-
-    def _call_here(self, method: Method[Reply], request: Message) -> Reply:
-        session = self.session
-        session.check_usable()
-        try:
-            if method.is_read or method is methods.WRITE_FILES:
-                return session.metadata.call(method, request, session.timeouts.metadata_s)
-            with self._single_calls.taken():
-                return session.metadata.call(method, request, session.timeouts.metadata_s)
-        except Unsupported:
-            raise VersionSkew("volumes on the metadata nodes", "level 8", "an older one") from None
-
-    def change(self, method: Method[Reply], request: _Change) -> Reply:
-        """Makes a call that is applied only once, however often it is retried."""
-        with self.changing(request):
-            return self.call(method, request)
-
-    @contextmanager
-    def changing(self, request: _Change) -> Iterator[None]:
-        """Numbers a request. If it gets no response in this context, its outcome is unknown."""
-        try:
-            with self.session.metadata.numbered(request):
-                yield
-        except HoldfastError as error:
-            if not error.retryable or error.reason is Reason.NOT_APPLIED:
-                raise
-            raise OutcomeUnknown(f"the change may or may not have been applied: {error}") from error
+            return self.router.call_on_volume(method, request)
+        return self.call_here(method, request)
 
     def volume_records(self, snapshots_of: str = "") -> Iterator[ns.VolumeRecord]:
         """Yields the tenant's volumes, or the snapshots of one volume, by name."""

@@ -1,11 +1,11 @@
-"""Checks callers' arguments, and turns them into operations of the namespace."""
+"""Turns callers' arguments into operations of the namespace, and outcomes into results."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import TypedDict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TypedDict, TypeVar
 
-from holdfast.errors import InvalidArgument
+from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.objects.limits import ETAG_CHARACTERS_MAX, FILE_BYTES_MAX, XATTR_BYTES_MAX
 from holdfast_kvstore.objects.names import check_metadata, encode_path
@@ -19,6 +19,10 @@ _RANGES = {
     "atime_ns": (-(2**63), 2**63 - 1),
 }
 _ATTRIBUTE_NAMES = {"metadata", "tags", "xattrs", *_RANGES}
+_Item = TypeVar("_Item")
+_Request = TypeVar("_Request")
+_Reply = TypeVar("_Reply")
+_Value = TypeVar("_Value")
 
 
 class Attributes(TypedDict, total=False):
@@ -131,3 +135,36 @@ def clamped_range(size: int, offset: int, length: int | None) -> tuple[int, int]
         check_integer("length", length, 0, 2**63 - 1)
     start = min(int(offset), size)
     return start, size if length is None else min(size, start + int(length))
+
+
+def send_each(
+    items: Iterable[_Item],
+    prepare: Callable[[_Item], _Request],
+    send: Callable[[list[_Request]], Sequence[_Reply | HoldfastError]],
+    convert: Callable[[_Reply], _Value],
+) -> list[_Value | HoldfastError]:
+    """Sends the requests of the valid items together, and returns the outcome of every item."""
+    refused: list[HoldfastError | None] = []
+    requests = []
+    for item in items:
+        try:
+            requests.append(prepare(item))
+            refused.append(None)
+        except HoldfastError as error:
+            refused.append(error)
+    replies = iter(send(requests))
+    return converted([error or next(replies) for error in refused], convert)
+
+
+def converted(
+    outcomes: Iterable[_Reply | HoldfastError], convert: Callable[[_Reply], _Value]
+) -> list[_Value | HoldfastError]:
+    """Converts the replies, and keeps each error in its place."""
+    return [each if isinstance(each, HoldfastError) else convert(each) for each in outcomes]
+
+
+def only(outcomes: Sequence[_Value | HoldfastError]) -> _Value:
+    """Returns the value of a batch of one, or raises its error."""
+    if isinstance(outcome := outcomes[0], HoldfastError):
+        raise outcome
+    return outcome

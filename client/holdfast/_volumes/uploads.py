@@ -42,9 +42,7 @@ class Upload:
             number: From 1 to 10,000. The numbers need not be consecutive.
             data: As for `Volume.put`, of any size.
         """
-        check_integer("the part number", number, 1, PARTS_MAX)
-        operation = self._operation(ns.WriteOperation.PUT_PART)
-        operation.part = number
+        operation = on_part(self._operation(ns.WriteOperation.PUT_PART), number)
         return _part(self._writer.commit(operation, data).entry)
 
     def parts(self) -> list[Part]:
@@ -85,8 +83,7 @@ class Upload:
         if_match: str | None = None,
     ) -> ns.WriteOperation:
         operation = write_operation(kind, self._writer.volume.id, self.path, if_absent, if_match)
-        operation.upload = self.id
-        return operation
+        return on_upload(operation, self.id)
 
     def __repr__(self) -> str:
         return f"<Upload {self.id} of {self.path!r}>"
@@ -94,6 +91,20 @@ class Upload:
 
 def _part(entry: ns.NamedInode) -> Part:
     return Part(entry.number, entry.inode.size, entry.inode.etag)
+
+
+def on_upload(operation: ns.WriteOperation, upload: str) -> ns.WriteOperation:
+    """Names the upload of `operation`, and returns that. Raises InvalidArgument."""
+    check_lookup_name("upload id", upload)
+    operation.upload = upload
+    return operation
+
+
+def on_part(operation: ns.WriteOperation, number: int) -> ns.WriteOperation:
+    """Names the part that `operation` stores, and returns that. Raises InvalidArgument."""
+    check_integer("the part number", number, 1, PARTS_MAX)
+    operation.part = number
+    return operation
 
 
 def add_parts(operation: ns.WriteOperation, parts: Iterable[tuple[int, str]]) -> None:
@@ -112,6 +123,7 @@ def read_parts(
     namespace: Namespace, volume: int, path: str, upload: str, after: int = 0
 ) -> tuple[ns.UploadRecord, list[ns.NamedInode]]:
     """Returns an upload, and its parts behind the number `after`."""
+    check_lookup_name("upload id", upload)
     kind = ns.ReadOperation.PARTS
     query = ns.ReadOperation(kind=kind, volume=volume, path=path, upload=upload, position=after)
     parts: list[ns.NamedInode] = []
@@ -126,9 +138,4 @@ def read_parts(
 def scan_uploads(namespace: Namespace, volume: int, prefix: str) -> Iterator[ns.UploadRecord]:
     """Yields the unfinished uploads whose paths start with `prefix`, by id."""
     query = ns.ReadOperation(kind=ns.ReadOperation.UPLOADS, volume=volume, path=prefix)
-    while True:
-        result = namespace.read(query)
-        yield from result.uploads
-        if not result.HasField("cursor"):
-            return
-        query.cursor = result.cursor
+    return (upload for page in namespace.pages(query) for upload in page.uploads)

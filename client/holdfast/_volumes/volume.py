@@ -20,7 +20,7 @@ from holdfast._volumes.objects.listing import archived_versions
 from holdfast._volumes.objects.objects import Objects
 from holdfast._volumes.operations import Attributes, write_operation
 from holdfast._volumes.posix.posix import Posix
-from holdfast._volumes.sites.prefetch import Prefetch, PrefetchReport
+from holdfast._volumes.prefetch import Prefetch, PrefetchReport
 from holdfast._volumes.undelete import undelete, unix_ns, wait_for_sweep
 from holdfast._volumes.uploads import Upload, scan_uploads
 from holdfast._volumes.values import (
@@ -96,7 +96,7 @@ class Volume(Files):
 
     @cached_property
     def objects(self) -> Objects:
-        """The same files as S3 sees them: any key, versions, tags and lifecycle rules."""
+        """The same files as S3 sees them. Programs need it for versions and lifecycle rules."""
         return Objects(self._reader, self._writer)
 
     @cached_property

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 import holdfast
-from holdfast._volumes.data import spares
+from holdfast._volumes import spares
 from tests.patience import PATIENT
 
 pytestmark = pytest.mark.process

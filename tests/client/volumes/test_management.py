@@ -8,12 +8,13 @@ import pytest
 import holdfast
 from holdfast_kvstore.objects.limits import LAYERS_MAX, UPLOAD_LIFE_MS
 from holdfast_kvstore.objects.slices import slice_id_of
-from holdfast_metanode.commands.files import batch, operations
+from holdfast_metanode.commands.files import batch
 from holdfast_metanode.state import tables
 from holdfast_metanode.store import LmdbStore
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.namespace_pb2 import WriteOperation
 from tests.client.volumes.in_process import GRACE_MS, InProcess
 from tests.rounds import rounds
 
@@ -186,8 +187,8 @@ def test_a_bug_in_an_operation_undoes_its_batch_and_spares_the_member(
 ):
     cluster = InProcess(LmdbStore(tmp_path, 64 << 20))
     volume = cluster.volume("v", create=True)
-    broken = replace(batch.FILE_OPERATIONS[operations.Mkdir], handler=lambda *_: 1 / 0)
-    monkeypatch.setitem(batch.FILE_OPERATIONS, operations.Mkdir, broken)
+    broken = replace(batch.FILE_OPERATIONS[WriteOperation.MKDIR], handler=lambda *_: 1 / 0)
+    monkeypatch.setitem(batch.FILE_OPERATIONS, WriteOperation.MKDIR, broken)
     with pytest.raises(holdfast.Internal, match="nothing was changed"):
         cluster.apply_batch(
             [Kind(kind=k, volume=volume._id, path="a") for k in (Kind.PUT, Kind.MKDIR)]

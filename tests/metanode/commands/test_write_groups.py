@@ -7,7 +7,7 @@ from itertools import groupby
 
 import pytest
 
-from holdfast_metanode.commands.files import batch, operations
+from holdfast_metanode.commands.files import batch
 from holdfast_metanode.commands.machine import CHANGE_LOG, Applied, StateMachine
 from holdfast_metanode.commands.registry import level_of
 from holdfast_metanode.state import levels, tables
@@ -17,6 +17,7 @@ from holdfast_metanode.store import LmdbStore, MemoryStore
 from holdfast_metanode.store.applied import APPLIED
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.namespace_pb2 import WriteOperation
 from tests.metanode.accounts import check_accounts
 from tests.metanode.commands.random_log import RandomLog
 from tests.rounds import draw_seed, rounds
@@ -136,8 +137,8 @@ def test_a_bug_in_one_part_undoes_only_that_part(monkeypatch):
         raise ZeroDivisionError
 
     log = RandomLog(0, levels.RECOVERY)
-    broken = replace(batch.FILE_OPERATIONS[operations.Mkdir], handler=fail_late)
-    monkeypatch.setitem(batch.FILE_OPERATIONS, operations.Mkdir, broken)
+    broken = replace(batch.FILE_OPERATIONS[WriteOperation.MKDIR], handler=fail_late)
+    monkeypatch.setitem(batch.FILE_OPERATIONS, WriteOperation.MKDIR, broken)
     before = list(log.commands)
     kinds = {b"a": Kind.PUT, b"b": Kind.MKDIR, b"c": Kind.PUT}
     parts = [part(log, kind, name.decode(), name) for name, kind in kinds.items()]

@@ -11,7 +11,7 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.objects.extents import layout_digest
 from holdfast_kvstore.objects.slices import slice_id_of
 from holdfast_kvstore.streams.batches import SUMMARY, summarize
-from holdfast_metanode.commands.files.translation import KINDS
+from holdfast_metanode.commands.files.batch import FILE_OPERATIONS
 from holdfast_metanode.services.registry import SERVICES
 from holdfast_proto.namespace_pb2 import ReadOperation, WriteOperation
 from tests.security.matrix import given
@@ -467,7 +467,7 @@ NATIVE = Protocol(
     "native",
     [
         *(it for it in _METHODS if it.partition(".")[0] in _FOR_TENANTS and it not in _BATCHES),
-        *(f"Write.{WriteOperation.Kind.Name(kind)}" for kind in KINDS),
+        *(f"Write.{WriteOperation.Kind.Name(kind)}" for kind in FILE_OPERATIONS),
         *(f"Read.{name}" for name, kind in ReadOperation.Kind.items() if kind),
     ],
     {

@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from holdfast._volumes.data.memory import Memory
-from holdfast._volumes.data.spares import SPARE_BYTES_MAX, Shape
 from holdfast._volumes.data.transfer import Transfer
+from holdfast._volumes.spares import SPARE_BYTES_MAX, Shape
 from holdfast_kvstore.objects.slices import (
     CHUNK_BYTES,
     SLICE_CHUNKS_MAX,

@@ -15,7 +15,7 @@ from holdfast._kv.status import Status
 from holdfast._memory.region import Region
 from holdfast._volumes.leases import Lease
 from holdfast._volumes.namespace import Namespace
-from holdfast._volumes.sites.home import Home
+from holdfast._volumes.sites.home import Home, home_of
 from holdfast.errors import Busy, Corrupt, HoldfastError, QuotaExceeded, StorageFull, Unavailable
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_kvstore.runtime.backoff import Backoff
@@ -85,7 +85,7 @@ class Transfer:
 
         Gets take the keys of the chunks, and puts their write keys.
         """
-        spaces = self._spaces if self._lease.home is None else self._lease.home.location.spaces
+        spaces = home.location.spaces if (home := home_of(self._lease)) else self._spaces
         space, chunk_bytes = self._namespace.space(spaces[size_class]), CHUNK_BYTES[size_class]
         if len(keys) * chunk_bytes >= _LARGE_BYTES:
             with nullcontext() if self._calls else interruptible():
@@ -130,7 +130,7 @@ class Transfer:
         call = self._calls[0]
         progressed_at_s, pauses = monotonic(), _BACKOFF.pauses()
         while True:
-            raw, home = call.statuses(), self._lease.home
+            raw, home = call.statuses(), home_of(self._lease)
             if home is not None and not home.location.is_local:
                 raw = self._push(home, call) if self._is_put else self._fetch(home, call)
             if not raw.strip(_DONE):

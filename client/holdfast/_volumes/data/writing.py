@@ -8,10 +8,10 @@ from typing import Any
 from holdfast._volumes.batcher import Outcome, checked
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.slicing import Slicing
-from holdfast._volumes.data.spares import refill
 from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import RENEW_AT, Lease, now_s
 from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.spares import refill
 from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX, INLINE_BYTES_MAX
 from holdfast_kvstore.objects.slices import slice_id_of, write_key

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from holdfast._volumes.data.pinned import PinnedFile
 from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer
-from holdfast._volumes.objects.values import checked_key, version_number
+from holdfast._volumes.objects.values import ObjectInfo, checked_key, version_number
 from holdfast.errors import ConditionFailed, InvalidArgument, Unsupported
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
-
-if TYPE_CHECKING:
-    from holdfast._volumes.objects.objects import Objects
 
 _REWRITES = {
     ns.WriteOperation.COPY: ns.WriteOperation.PUT,
@@ -21,12 +19,18 @@ _REWRITES = {
 }
 
 
+class _Objects(Protocol):
+    _writer: Writer
+
+    def open(self, key: str, version: str | None = None) -> PinnedFile[ObjectInfo]: ...
+
+
 @dataclass(frozen=True, slots=True)
 class CopySource:
     """What a copy reads."""
 
-    objects: Objects
-    """Of a volume or snapshot of the same tenant."""
+    objects: _Objects
+    """The `objects` of a volume or snapshot of the same tenant."""
     key: str
     version: str | None = None
     etag: str = ""

@@ -69,9 +69,4 @@ def archived_versions(
 ) -> Iterator[ns.NamedInode]:
     """Yields all versions that are not in the tree, and all delete markers."""
     query = ns.ReadOperation(kind=ns.ReadOperation.VERSIONS, volume=volume, path=prefix)
-    while True:
-        result = namespace.read(query)
-        yield from (entry for entry in result.entries if entry.inode.archived_at_ms)
-        if not result.HasField("cursor"):
-            return
-        query.cursor = result.cursor
+    return (it for page in namespace.pages(query) for it in page.entries if it.inode.archived_at_ms)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
-from typing import Any, TypeVar, Unpack
+from typing import Any, Unpack
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.data.pinned import PinnedFile
@@ -28,7 +28,14 @@ from holdfast._volumes.objects.values import (
     version_number,
 )
 from holdfast._volumes.objects.writer import ObjectWriter, object_operation
-from holdfast._volumes.operations import Attributes, checked_offset, clamped_range, configured
+from holdfast._volumes.operations import (
+    Attributes,
+    checked_offset,
+    clamped_range,
+    configured,
+    only,
+    send_each,
+)
 from holdfast._volumes.values import info_of
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.checks import check_integer
@@ -39,10 +46,6 @@ from holdfast_proto import namespace_pb2 as ns
 _AFTER_BYTES_MAX = 64 << 10
 """A mount, or the rename of a directory, can make paths that are longer than a key."""
 _Kind = ns.WriteOperation
-_Item = TypeVar("_Item")
-_Request = TypeVar("_Request")
-_Reply = TypeVar("_Reply")
-_Value = TypeVar("_Value")
 ObjectName = tuple[str, str | None]
 """A key, and a version id or None for the current version."""
 
@@ -77,11 +80,11 @@ class Objects:
 
     def stat(self, key: str, version: str | None = None) -> ObjectInfo:
         """Returns the attributes of an object."""
-        return _only(self.stat_many([(key, version)]))
+        return only(self.stat_many([(key, version)]))
 
     def stat_many(self, names: Iterable[ObjectName]) -> list[ObjectInfo | HoldfastError]:
         """As `stat`, for each (key, version)."""
-        return _each(
+        return send_each(
             names,
             lambda name: self._query(ns.ReadOperation.STAT, *name),
             self._namespace.read_all,
@@ -90,13 +93,13 @@ class Objects:
 
     def open(self, key: str, version: str | None = None) -> PinnedFile[ObjectInfo]:
         """Returns one version of an object for reading. The caller must close it."""
-        return _only(self.open_many([(key, version)]))
+        return only(self.open_many([(key, version)]))
 
     def open_many(
         self, names: Iterable[ObjectName]
     ) -> list[PinnedFile[ObjectInfo] | HoldfastError]:
         """As `open`, for each (key, version)."""
-        return _each(
+        return send_each(
             names,
             lambda name: self._query(ns.ReadOperation.OPEN, *name),
             self._reader.open_each,
@@ -171,7 +174,7 @@ class Objects:
         `if_match="*"` requires that the object exists. `details["etag"]` of ConditionFailed is
         empty if it does not.
         """
-        return _only(self.put_many([ObjectPut(key, data, etag, if_absent, if_match, attributes)]))
+        return only(self.put_many([ObjectPut(key, data, etag, if_absent, if_match, attributes)]))
 
     def put_many(self, puts: Iterable[ObjectPut]) -> list[ObjectInfo | HoldfastError]:
         """As `put`, in order."""
@@ -180,7 +183,9 @@ class Objects:
             operation = object_operation(_Kind.PUT, self._id, put.key, put.etag)
             return configured(operation, put.if_absent, put.if_match, put.attributes), put.data
 
-        return _each(puts, prepare, self._writer.commit_all, lambda result: object_of(result.entry))
+        return send_each(
+            puts, prepare, self._writer.commit_all, lambda result: object_of(result.entry)
+        )
 
     def writer(
         self, key: str, *, size: int = 0, if_absent: bool = False, if_match: str | None = None
@@ -221,7 +226,7 @@ class Objects:
 
         Returns the delete marker that was added, or the version that was deleted, if any.
         """
-        return _only(self.delete_many([ObjectDelete(key, version)]))
+        return only(self.delete_many([ObjectDelete(key, version)]))
 
     def delete_many(
         self, deletes: Iterable[ObjectDelete]
@@ -239,7 +244,7 @@ class Objects:
                 operation.if_mtime_s = delete.if_mtime_s
             return configured(operation, if_match=delete.if_match)
 
-        return _each(
+        return send_each(
             deletes,
             prepare,
             self._namespace.write_all,
@@ -272,29 +277,3 @@ class Objects:
 
     def _request(self) -> ns.VolumeRequest:
         return ns.VolumeRequest(name=info_of(self._writer.volume).name, id=self._id)
-
-
-def _each(
-    items: Iterable[_Item],
-    prepare: Callable[[_Item], _Request],
-    send: Callable[[list[_Request]], Sequence[_Reply | HoldfastError]],
-    convert: Callable[[_Reply], _Value],
-) -> list[_Value | HoldfastError]:
-    """Sends the requests of the valid items together, and returns the outcome of every item."""
-    refused: list[HoldfastError | None] = []
-    requests = []
-    for item in items:
-        try:
-            requests.append(prepare(item))
-            refused.append(None)
-        except HoldfastError as error:
-            refused.append(error)
-    replies = iter(send(requests))
-    outcomes = [error or next(replies) for error in refused]
-    return [each if isinstance(each, HoldfastError) else convert(each) for each in outcomes]
-
-
-def _only(outcomes: list[_Value | HoldfastError]) -> _Value:
-    if isinstance(outcomes[0], HoldfastError):
-        raise outcomes[0]
-    return outcomes[0]

@@ -16,8 +16,7 @@ from holdfast._volumes.objects.values import (
 )
 from holdfast._volumes.objects.writer import ObjectWriter, object_operation
 from holdfast._volumes.operations import Attributes, checked_offset, configured
-from holdfast._volumes.uploads import add_parts, read_parts, scan_uploads
-from holdfast_kvstore.checks import check_integer, check_lookup_name
+from holdfast._volumes.uploads import add_parts, on_part, on_upload, read_parts, scan_uploads
 from holdfast_kvstore.objects.limits import PARTS_MAX, PATH_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_proto import namespace_pb2 as ns
@@ -51,7 +50,6 @@ class ObjectUploads:
         self, key: str, upload: str, *, parts: bool = True
     ) -> tuple[UploadInfo, list[PartInfo]]:
         """Returns an upload, and unless `parts` is false, its parts by number."""
-        check_lookup_name("upload id", upload)
         after = 0 if parts else PARTS_MAX
         record, found = read_parts(self._namespace, self._id, checked_key(key), upload, after)
         return _upload_of(record), [_part_of(each) for each in found]
@@ -60,9 +58,8 @@ class ObjectUploads:
         self, key: str, upload: str, number: int, *, size: int = 0
     ) -> ObjectWriter[PartInfo]:
         """Returns a writer for a part, which replaces any of the same number. `size` is a hint."""
-        return ObjectWriter(
-            self._writer, self._on_part(_Kind.PUT_PART, key, upload, number), _part_of, size
-        )
+        operation = on_part(self._on_upload(_Kind.PUT_PART, key, upload), number)
+        return ObjectWriter(self._writer, operation, _part_of, size)
 
     def copy_part(
         self,
@@ -77,7 +74,7 @@ class ObjectUploads:
         xattrs: Mapping[str, bytes] | None = None,
     ) -> PartInfo:
         """Makes a range of another object a part."""
-        operation = self._on_part(_Kind.COPY_PART, key, upload, number, etag)
+        operation = on_part(self._on_upload(_Kind.COPY_PART, key, upload, etag), number)
         operation.offset = checked_offset("offset", offset)
         operation.size = checked_offset("length", length)
         configured(operation, attributes={"xattrs": xattrs})
@@ -110,18 +107,7 @@ class ObjectUploads:
     def _on_upload(
         self, kind: _Kind.Kind.ValueType, key: str, upload: str, etag: str = ""
     ) -> ns.WriteOperation:
-        check_lookup_name("upload id", upload)
-        operation = object_operation(kind, self._id, key, etag)
-        operation.upload = upload
-        return operation
-
-    def _on_part(
-        self, kind: _Kind.Kind.ValueType, key: str, upload: str, number: int, etag: str = ""
-    ) -> ns.WriteOperation:
-        check_integer("the part number", number, 1, PARTS_MAX)
-        operation = self._on_upload(kind, key, upload, etag)
-        operation.part = number
-        return operation
+        return on_upload(object_operation(kind, self._id, key, etag), upload)
 
 
 def _upload_of(record: ns.UploadRecord) -> UploadInfo:

@@ -12,7 +12,7 @@ from holdfast._volumes.data.pinned import PinnedFile
 from holdfast._volumes.data.reading import Layout, Reader
 from holdfast._volumes.data.writing import Writer
 from holdfast._volumes.leases import now_s
-from holdfast._volumes.operations import Attributes, checked_offset, configured
+from holdfast._volumes.operations import Attributes, checked_offset, configured, only
 from holdfast._volumes.posix.locks import LockSession
 from holdfast._volumes.posix.values import (
     FileRef,
@@ -22,7 +22,7 @@ from holdfast._volumes.posix.values import (
     StagedData,
     stat_of,
 )
-from holdfast.errors import HoldfastError, InvalidArgument, NotFound
+from holdfast.errors import InvalidArgument, NotFound
 from holdfast_kvstore.objects.limits import INLINE_BYTES_MAX, RETURNED_EXTENTS_MAX, TARGET_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_proto import namespace_pb2 as ns
@@ -57,10 +57,9 @@ class Posix:
 
     def open(self, file: FileRef | NameRef) -> PinnedFile[FileStat]:
         """As `stat`, with the present content for reading. The caller must close it."""
-        found = self._reader.open_each([self._query(ns.ReadOperation.OPEN, file)])[0]
-        if isinstance(found, HoldfastError):
-            raise found
-        return self._pinned(found)
+        return self._pinned(
+            only(self._reader.open_each([self._query(ns.ReadOperation.OPEN, file)]))
+        )
 
     def list_page(
         self, directory: FileRef, cursor: bytes = b""

@@ -5,20 +5,28 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from time import monotonic
-from typing import TYPE_CHECKING
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.batcher import Batcher
-from holdfast._volumes.leases import Leases
+from holdfast._volumes.leases import Lease, Leases
+from holdfast._volumes.sites.local import LocalSite
 from holdfast.errors import DeadlineExceeded
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 
-if TYPE_CHECKING:
-    from holdfast._volumes.namespace import Namespace
-
 _JOB_STALLS_MAX = 10
 """A transfer between sites may take this many times `Timeouts.file_s`."""
+
+
+class _LeasesAtHome(Leases):
+    def __init__(self, home: Home) -> None:
+        super().__init__(home.writes.run)
+        self.home = home
+
+
+def home_of(lease: Lease) -> Home | None:
+    """Returns where a lease's slices are, if their volume has been found at another site."""
+    return lease.renewer.home if isinstance(lease.renewer, _LeasesAtHome) else None
 
 
 class Home:
@@ -28,20 +36,20 @@ class Home:
     Open files and running uploads keep the home that they began with, through their lease.
     """
 
-    def __init__(self, namespace: Namespace, location: pb.Location) -> None:
+    def __init__(self, local: LocalSite, location: pb.Location) -> None:
         self.location = location
         self.located_at_s = monotonic()
-        self._namespace = namespace
-        wait_s = 2 * namespace.session.timeouts.metadata_s
+        self._local = local
+        wait_s = 2 * local.session.timeouts.metadata_s
         self.writes = Batcher(self._send_writes, wait_s)
         self.reads = Batcher(self._send_reads, wait_s)
-        self.leases = Leases(self.writes.run, self)
-        self.leases.grace_s = namespace.leases.grace_s
+        self.leases: Leases = _LeasesAtHome(self)
+        self.leases.grace_s = local.leases.grace_s
 
     def forward(self, call: pb.SiteCall) -> pb.SiteReply:
         """Makes one call at the home. Every retry goes to the same site."""
         call.site, call.volume = self.location.site, self.location.volume
-        return self._namespace.call(methods.FORWARD, call)
+        return self._local.call(methods.FORWARD, call)
 
     def start(self, transfer: pb.SiteCall) -> Callable[[], int]:
         """Starts a transfer. The result waits for its end, and returns the bytes that crossed."""
@@ -50,7 +58,7 @@ class Home:
 
         def finish() -> int:
             transfer.wait = True
-            limit_s = _JOB_STALLS_MAX * self._namespace.session.timeouts.file_s
+            limit_s = _JOB_STALLS_MAX * self._local.session.timeouts.file_s
             end_s = monotonic() + limit_s
             while (reply := self.forward(transfer)).is_pending:
                 if monotonic() > end_s:
@@ -64,14 +72,14 @@ class Home:
     def _send_writes(self, operations: list[ns.WriteOperation]) -> ns.BatchResults:
         batch = ns.WriteBatch(operations=operations)
         if self.location.is_local:
-            return self._noted(self._namespace.change(methods.WRITE_FILES, batch))
-        with self._namespace.changing(batch):
+            return self._noted(self._local.change(methods.WRITE_FILES, batch))
+        with self._local.changing(batch):
             return self._noted(self.forward(pb.SiteCall(write=batch)).batch)
 
     def _send_reads(self, operations: list[ns.ReadOperation]) -> ns.BatchResults:
         batch = ns.ReadBatch(operations=operations)
         if self.location.is_local:
-            return self._noted(self._namespace.read_here(batch))
+            return self._noted(self._local.read_here(batch))
         return self._noted(self.forward(pb.SiteCall(read=batch)).batch)
 
     def _noted(self, reply: ns.BatchResults) -> ns.BatchResults:

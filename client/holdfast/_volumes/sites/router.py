@@ -6,14 +6,15 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from threading import Lock
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from google.protobuf.message import Message
 
 from holdfast._meta import metadata_methods as methods
-from holdfast._volumes.batcher import Batcher, Operation, Outcome, route_of
+from holdfast._volumes.batcher import Operation, Outcome, route_of
 from holdfast._volumes.leases import Lease
-from holdfast._volumes.sites.home import Home
+from holdfast._volumes.sites.home import Home, home_of
+from holdfast._volumes.sites.local import LocalSite
 from holdfast.errors import Expired, HoldfastError, Unavailable, Unsupported, VersionSkew
 from holdfast_kvstore.cluster.sites import LEASE_MS
 from holdfast_kvstore.metadata.calls import Method, Reply
@@ -22,9 +23,6 @@ from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.runtime.waiting import current_loop, sleep
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
-
-if TYPE_CHECKING:
-    from holdfast._volumes.namespace import Namespace
 
 VOLUME_CALLS = {
     methods.CREATE_VOLUME.path: "describe",
@@ -59,14 +57,8 @@ class _Patience:
 class Router:
     """A volume has no `Home` here until it turns out to be elsewhere. Thread-safe."""
 
-    def __init__(
-        self,
-        namespace: Namespace,
-        writes: Batcher[ns.WriteOperation],
-        reads: Batcher[ns.ReadOperation],
-    ) -> None:
-        self._namespace = namespace
-        self._writes, self._reads = writes, reads
+    def __init__(self, local: LocalSite) -> None:
+        self._local = local
         self._lock = Lock()
         self._homes: dict[int, Home] = {}
         self._owners: dict[int, int] = {}
@@ -80,9 +72,7 @@ class Router:
 
     def read_all(self, operations: Sequence[ns.ReadOperation]) -> list[Outcome]:
         """Runs reads of one volume."""
-        return self._run(
-            operations, lambda home, some: (home.reads if home else self._reads).run(some), 0
-        )
+        return self._run(operations, lambda home, some: (home or self._local).reads.run(some), 0)
 
     def write_all(self, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
         """Runs changes of one volume, in order."""
@@ -94,9 +84,9 @@ class Router:
 
         def send(home: Home | None, some: Sequence[ns.WriteOperation]) -> list[Outcome]:
             nonlocal is_bound
-            if not is_bound and home is not lease.home:
-                (home.leases if home else self._namespace.leases).take(lease)
-            outcomes = (lease.home.writes if lease.home else self._writes).run(some)
+            if not is_bound and home is not home_of(lease):
+                (home or self._local).leases.take(lease)
+            outcomes = (home_of(lease) or self._local).writes.run(some)
             is_bound |= not all(isinstance(each, HoldfastError) for each in outcomes)
             gone = Expired("the volume's home has moved twice during this write: start again")
             return [
@@ -110,7 +100,7 @@ class Router:
         if source.name != target.name:
             with suppress(VersionSkew):  # Metadata nodes of an earlier release cannot tell.
                 check = pb.CopyCheck(source=source.name, target=target.name)
-                self._namespace.call(methods.CHECK_COPY, check)
+                self._local.call(methods.CHECK_COPY, check)
 
     def _send_writes(
         self, home: Home | None, operations: Sequence[ns.WriteOperation]
@@ -118,7 +108,7 @@ class Router:
         source = operations[0].source_volume if len(operations) == 1 else 0
         if source and self.home_of(source) is not home:
             return [Unsupported("volumes at different sites cannot share data")]
-        return (home.writes if home else self._writes).run(operations)
+        return (home or self._local).writes.run(operations)
 
     def _run(
         self,
@@ -136,7 +126,7 @@ class Router:
         outcomes = send(home, operations)
         if not any(map(route_of, outcomes)):
             return outcomes
-        patience = _Patience(max(self._namespace.session.timeouts.metadata_s, wait_s_min))
+        patience = _Patience(max(self._local.session.timeouts.metadata_s, wait_s_min))
         adopted: set[int] = set()
         while left := [index for index, each in enumerate(outcomes) if route_of(each)]:
             first = outcomes[left[0]]
@@ -166,25 +156,20 @@ class Router:
 
     # ------------------------------------------------------------------------ volumes
 
-    def call_on_volume(
-        self,
-        method: Method[Reply],
-        request: Any,
-        call_here: Callable[[Method[Reply], Message], Reply],
-    ) -> Reply:
+    def call_on_volume(self, method: Method[Reply], request: Any) -> Reply:
         """Makes one of the `VOLUME_CALLS`, at first at this site."""
         kind, home, patience = VOLUME_CALLS[method.path], None, None
         while True:
             try:
                 if home is None or home.location.is_local:
-                    return call_here(method, request)
+                    return self._local.call_here(method, request)
                 return self._call_elsewhere(home, kind, request)  # type: ignore[no-any-return]
             except HoldfastError as error:
                 stays = not kind or (kind == "delete_snapshot" and "@" not in request.name)
                 if not route_of(error) or (route_of(error) is Reason.MOVED and stays):
                     raise
                 is_change = kind not in ("describe", "snapshots")
-                metadata_s = self._namespace.session.timeouts.metadata_s
+                metadata_s = self._local.session.timeouts.metadata_s
                 patience = patience or _Patience(max(metadata_s, is_change * _CHANGE_WAIT_S))
                 home = self._follow(error, 0, home, patience)
                 if getattr(request, "sequence", 0):
@@ -224,11 +209,11 @@ class Router:
         return home
 
     def _locate(self, owner: int, number: int) -> Home:
-        location = self._namespace.call(methods.LOCATE, ns.VolumeRequest(id=owner))
+        location = self._local.call(methods.LOCATE, ns.VolumeRequest(id=owner))
         with self._lock:
             home = self._homes.get(owner)
             if home is None or home.location != location:
-                home = self._homes[owner] = Home(self._namespace, location)
+                home = self._homes[owner] = Home(self._local, location)
             home.located_at_s = monotonic()
             self._owners[owner] = self._owners[number or owner] = owner
         return home

@@ -2,31 +2,20 @@
 
 from __future__ import annotations
 
+import importlib
+import pkgutil
 import struct
 
 import structlog
 
 from holdfast_kvstore.cluster.sites import not_now
-from holdfast_kvstore.errors import HoldfastError, Internal, to_wire
+from holdfast_kvstore.errors import HoldfastError, Internal, InvalidArgument, to_wire
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal
-from holdfast_metanode.commands.files import (
-    copy,
-    delete,
-    leases,
-    link,
-    locks,
-    mkdir,
-    multipart,
-    permissions,
-    put,
-    rename,
-    set_attributes,
-    streams,
-    write,
-)
+from holdfast_metanode.commands import files
+from holdfast_metanode.commands.files import permissions
 from holdfast_metanode.commands.files.audit import BatchAudit
-from holdfast_metanode.commands.files.context import Batch, FileOperation
+from holdfast_metanode.commands.files.context import FILE_OPERATIONS, Batch, FileOperation
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.files.operations import Operation
 from holdfast_metanode.commands.files.sharing import SharingGate
@@ -35,7 +24,6 @@ from holdfast_metanode.commands.files.translation import (
     copy_paths_back,
     small_puts,
     translate,
-    unknown_kind,
 )
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
@@ -50,41 +38,10 @@ _SHORT_PATH_TRIES = 16
 """Puts that the short path may decline, before the rest of a batch does not try it any more."""
 BUGS = (ArithmeticError, AssertionError, LookupError, TypeError, ValueError, struct.error)
 """Tenants choose this input. A bug that it provokes must not stop every member, at every start."""
-FILE_OPERATIONS = {
-    declared.kind: declared
-    for declared in (
-        leases.allocate,
-        leases.renew,
-        put.put,
-        put.create,
-        write.update,
-        write.write,
-        write.append,
-        write.truncate,
-        write.compact,
-        set_attributes.set_attributes,
-        mkdir.mkdir,
-        link.symlink,
-        link.link,
-        rename.rename,
-        copy.copy,
-        delete.delete,
-        delete.undelete,
-        multipart.create_upload,
-        multipart.put_part,
-        multipart.complete_upload,
-        multipart.abort_upload,
-        multipart.copy_part,
-        locks.open_session,
-        locks.renew_session,
-        locks.lock,
-        streams.allocate,
-        streams.append,
-        streams.new_producer,
-        streams.commit_offset,
-        streams.store_membership,
-    )
-}
+
+# Importing a module of this package declares its operations.
+for _module in pkgutil.iter_modules(files.__path__):
+    importlib.import_module(f"{files.__name__}.{_module.name}")
 
 
 @declare("write_files", level=levels.VOLUMES)
@@ -127,10 +84,10 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
             tries -= 1
         message, result = messages[done], results.add()
         try:
-            operation = translate(message)
-            declared = FILE_OPERATIONS[type(operation)]
-            if declared is delete.undelete and batch.change.hot.level < levels.RECOVERY:
-                raise unknown_kind(message)
+            declared = FILE_OPERATIONS.get(message.kind)
+            if declared is None or (declared.level and batch.change.hot.level < declared.level):
+                raise InvalidArgument(f"file operation {message.kind} is not known")
+            operation = translate(message, declared.read)
             _apply_one(batch, gate, declared, operation, result)
         except HoldfastError as error:
             if gate is not None:

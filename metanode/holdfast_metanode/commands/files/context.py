@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
@@ -12,6 +13,7 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
+from holdfast_metanode.commands.files.translation import Read
 from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
 from holdfast_metanode.state.audit.files import audit_level
@@ -185,7 +187,7 @@ Handler = Callable[[Batch, _Operation, ns.OperationResult], None]
 class FileOperation:
     """The declaration of one kind of operation."""
 
-    kind: type[ops.Operation]
+    read: Read[ops.Operation]
     needs: tuple[Action, ...]
     """What an access key must permit on the path of the operation's target."""
     source_needs: tuple[Action, ...]
@@ -194,16 +196,38 @@ class FileOperation:
     """Whether it is refused while the metadata store is full."""
     is_audited: bool
     """Whether it is a change that an audited volume records."""
+    makes_version: bool
+    """Whether it can give a path a new version, and so replace an archived null version."""
+    level: int
+    """The feature level below which the kind is unknown, if that is later than volumes."""
     handler: Handler[Any]
+
+
+FILE_OPERATIONS: dict[int, FileOperation] = {}
+"""By the kind of `WriteOperation`. It is complete once `batch` has been imported."""
 
 
 def declare(
     kind: type[_Operation],
+    read: Read[_Operation],
     *,
     needs: tuple[Action, ...],
     source_needs: tuple[Action, ...] = (),
     grows: bool = True,
     audited: bool = True,
-) -> Callable[[Handler[_Operation]], FileOperation]:
-    """Turns the decorated handler into a `FileOperation`. `needs` has no default on purpose."""
-    return lambda handler: FileOperation(kind, needs, source_needs, grows, audited, handler)
+    makes_version: bool = False,
+    level: int = 0,
+) -> Callable[[Handler[_Operation]], None]:
+    """Makes the decorated function the handler of a kind: `PutPart` is that of `PUT_PART`.
+
+    The other arguments are the fields of `FileOperation`. `needs` has no default on purpose.
+    """
+    number = ns.WriteOperation.Kind.Value(re.sub(r"\B([A-Z])", r"_\1", kind.__name__).upper())
+
+    def add(handler: Handler[_Operation]) -> None:
+        assert number not in FILE_OPERATIONS, "a kind has one handler"
+        FILE_OPERATIONS[number] = FileOperation(
+            read, needs, source_needs, grows, audited, makes_version, level, handler
+        )
+
+    return add

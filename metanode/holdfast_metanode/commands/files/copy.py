@@ -10,6 +10,9 @@ from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
+from holdfast_metanode.commands.files.translation import (
+    copied_source,
+)
 from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.objects import as_file
@@ -19,7 +22,13 @@ from holdfast_metanode.state.sites.residency import check_copy
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ops.Copy, needs=(Action.CREATE,), source_needs=(Action.READ,))
+@declare(
+    ops.Copy,
+    lambda m, t, c: ops.Copy(t, c, copied_source(m, t), m.attributes, m.etag),
+    needs=(Action.CREATE,),
+    source_needs=(Action.READ,),
+    makes_version=True,
+)
 def copy(batch: Batch, operation: ops.Copy, result: ns.OperationResult) -> None:
     """The copy of an object has only the attributes that the operation gives it."""
     editor, source = batch.editor(operation.target.volume), find_source(batch, operation)

@@ -9,6 +9,7 @@ from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace import links, objects, orphans, versions
 from holdfast_metanode.state.namespace.editor import Editor, bytes_freed
 from holdfast_metanode.state.namespace.tree import DIRECTORY, SYMLINK, Node
@@ -17,7 +18,21 @@ from holdfast_proto import namespace_pb2 as ns
 _SWEPT_AT_ONCE = 1000
 
 
-@declare(ops.Delete, needs=(Action.DELETE_CURRENT,), grows=False)
+def _read_delete(
+    message: ns.WriteOperation, target: ops.Target, context: ops.Context
+) -> ops.Delete:
+    return ops.Delete(
+        target,
+        context,
+        message.recursive,
+        message.if_size if message.HasField("if_size") else None,
+        message.if_mtime_s if message.HasField("if_mtime_s") else None,
+        message.if_ctime_ns,
+        message.if_noncurrent,
+    )
+
+
+@declare(ops.Delete, _read_delete, needs=(Action.DELETE_CURRENT,), grows=False, makes_version=True)
 def delete(batch: Batch, operation: ops.Delete, result: ns.OperationResult) -> None:
     """A tree disappears at once. Garbage collection then removes or archives a large one."""
     editor, path = batch.editor(operation.target.volume), encode_literal(operation.target.path)
@@ -56,7 +71,9 @@ def delete(batch: Batch, operation: ops.Delete, result: ns.OperationResult) -> N
         batch.other_work += orphans.sweep_orphans(editor, _SWEPT_AT_ONCE)
 
 
-@declare(ops.Undelete, needs=(Action.CREATE,))
+@declare(
+    ops.Undelete, lambda _, t, c: ops.Undelete(t, c), needs=(Action.CREATE,), level=levels.RECOVERY
+)
 def undelete(batch: Batch, operation: ops.Undelete, result: ns.OperationResult) -> None:
     """Removes a key's current delete marker, and makes the version below it current again."""
     editor, key = batch.editor(operation.target.volume), encode_literal(operation.target.path)

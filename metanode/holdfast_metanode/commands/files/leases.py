@@ -19,7 +19,12 @@ ALLOCATED_MAX = 16_385
 _RENEWED_MAX = 4096
 
 
-@declare(ops.Allocate, needs=(Action.CREATE,), audited=False)
+@declare(
+    ops.Allocate,
+    lambda m, t, c: ops.Allocate(t, c, m.shapes, m.size),
+    needs=(Action.CREATE,),
+    audited=False,
+)
 def allocate(batch: Batch, operation: ops.Allocate, result: ns.OperationResult) -> None:
     """Leases new slices, and returns their write secrets.
 
@@ -57,7 +62,7 @@ def lease_slices(
     catalog.count_in_pool(batch.writer, owner.tenant_number, owner.redundancy, slices=len(shapes))
 
 
-@declare(ops.Renew, needs=(), grows=False, audited=False)
+@declare(ops.Renew, lambda m, t, c: ops.Renew(t, c, m.slices), needs=(), grows=False, audited=False)
 def renew(batch: Batch, operation: ops.Renew, result: ns.OperationResult) -> None:
     """Keeps slices for another grace period, and returns those that have expired.
 

@@ -11,6 +11,9 @@ from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import creator_of, link_limit
+from holdfast_metanode.commands.files.translation import (
+    moved_source,
+)
 from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.tree import SYMLINK, Node
@@ -18,7 +21,12 @@ from holdfast_proto import namespace_pb2 as ns
 
 
 # The new name can be read and written, so the key must be allowed both at the old one.
-@declare(ops.Link, needs=(Action.CREATE,), source_needs=(Action.READ, Action.WRITE))
+@declare(
+    ops.Link,
+    lambda m, t, c: ops.Link(t, c, moved_source(m)),
+    needs=(Action.CREATE,),
+    source_needs=(Action.READ, Action.WRITE),
+)
 def link(batch: Batch, operation: ops.Link, result: ns.OperationResult) -> None:
     """Gives a file another name."""
     editor = batch.editor(operation.target.volume)
@@ -45,7 +53,12 @@ def link(batch: Batch, operation: ops.Link, result: ns.OperationResult) -> None:
     editor.log.append("put", node)
 
 
-@declare(ops.Symlink, needs=(Action.CREATE,))
+@declare(
+    ops.Symlink,
+    lambda m, t, c: ops.Symlink(t, c, m.source, m.attributes, m.etag),
+    needs=(Action.CREATE,),
+    makes_version=True,
+)
 def symlink(batch: Batch, operation: ops.Symlink, result: ns.OperationResult) -> None:
     """The target is only text. Whoever follows the link needs access to it, as its maker does."""
     editor = batch.editor(operation.target.volume)

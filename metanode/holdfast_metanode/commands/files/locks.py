@@ -14,7 +14,12 @@ from holdfast_proto import namespace_pb2 as ns
 _LEASE_MS_MAX = 600_000
 
 
-@declare(ops.OpenSession, needs=(Action.READ,), audited=False)
+@declare(
+    ops.OpenSession,
+    lambda m, t, c: ops.OpenSession(t, c, m.lease_ms),
+    needs=(Action.READ,),
+    audited=False,
+)
 def open_session(batch: Batch, operation: ops.OpenSession, result: ns.OperationResult) -> None:
     """Starts a session, and returns its id."""
     locks, lease_ms = batch.locks(operation.target.volume), _checked(operation.lease_ms)
@@ -22,7 +27,13 @@ def open_session(batch: Batch, operation: ops.OpenSession, result: ns.OperationR
     locks.open_session(result.session, lease_ms)
 
 
-@declare(ops.RenewSession, needs=(), grows=False, audited=False)
+@declare(
+    ops.RenewSession,
+    lambda m, t, c: ops.RenewSession(t, c, m.lease_ms),
+    needs=(),
+    grows=False,
+    audited=False,
+)
 def renew_session(batch: Batch, operation: ops.RenewSession, result: ns.OperationResult) -> None:
     """A lease of 0 ends the session."""
     locks = batch.locks(operation.target.volume)
@@ -32,7 +43,13 @@ def renew_session(batch: Batch, operation: ops.RenewSession, result: ns.Operatio
         locks.end_session(operation.context.session)
 
 
-@declare(ops.Lock, needs=(Action.READ,), grows=False, audited=False)
+@declare(
+    ops.Lock,
+    lambda m, t, c: ops.Lock(t, c, m.lock),
+    needs=(Action.READ,),
+    grows=False,
+    audited=False,
+)
 def lock(batch: Batch, operation: ops.Lock, result: ns.OperationResult) -> None:
     """Takes, tests or releases a lock without waiting. A deleted file can be locked too."""
     locks, wanted = batch.locks(operation.target.volume), ns.FileLock()

@@ -14,7 +14,7 @@ from holdfast_metanode.state.namespace.tree import DIRECTORY, is_directory_path,
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ops.Mkdir, needs=(Action.CREATE,))
+@declare(ops.Mkdir, lambda m, t, c: ops.Mkdir(t, c, m.attributes), needs=(Action.CREATE,))
 def mkdir(batch: Batch, operation: ops.Mkdir, result: ns.OperationResult) -> None:
     """Without `if_absent`, an existing directory is accepted, and stops being implicit.
 

@@ -13,6 +13,10 @@ from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.copy import find_source
 from holdfast_metanode.commands.files.permissions import creator_of
+from holdfast_metanode.commands.files.translation import (
+    copied_source,
+    part_of,
+)
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.extent_pages import flattened, is_paged
 from holdfast_metanode.state.namespace.extent_tree import check_extent_count, count_extents
@@ -24,7 +28,9 @@ _UPLOAD_BYTES_MAX = 48 << 10
 _PART_XATTR_BYTES_MAX = 512
 
 
-@declare(ops.CreateUpload, needs=(Action.CREATE,))
+@declare(
+    ops.CreateUpload, lambda m, t, c: ops.CreateUpload(t, c, m.attributes), needs=(Action.CREATE,)
+)
 def create_upload(batch: Batch, operation: ops.CreateUpload, result: ns.OperationResult) -> None:
     """Starts an upload, and notes the attributes of the future file."""
     uploads = batch.uploads(operation.target.volume)
@@ -48,7 +54,11 @@ def create_upload(batch: Batch, operation: ops.CreateUpload, result: ns.Operatio
     result.uploads.append(upload)
 
 
-@declare(ops.PutPart, needs=(Action.CREATE,))
+@declare(
+    ops.PutPart,
+    lambda m, t, c: ops.PutPart(t, c, m.upload, part_of(m), m.pieces),
+    needs=(Action.CREATE,),
+)
 def put_part(batch: Batch, operation: ops.PutPart, result: ns.OperationResult) -> None:
     """Adds a part, or replaces the one of the same number."""
     batch.uploads(operation.target.volume).get(operation.upload, operation.target.path)
@@ -56,7 +66,12 @@ def put_part(batch: Batch, operation: ops.PutPart, result: ns.OperationResult) -
     _store_part(batch, operation, extents, extents[-1].end if extents else 0, result)
 
 
-@declare(ops.CopyPart, needs=(Action.CREATE,), source_needs=(Action.READ,))
+@declare(
+    ops.CopyPart,
+    lambda m, t, c: ops.CopyPart(t, c, copied_source(m, t), m.upload, part_of(m), m.offset, m.size),
+    needs=(Action.CREATE,),
+    source_needs=(Action.READ,),
+)
 def copy_part(batch: Batch, operation: ops.CopyPart, result: ns.OperationResult) -> None:
     """As `put_part`, with a range of another file, whose data is shared."""
     source, start = find_source(batch, operation), operation.offset
@@ -97,7 +112,12 @@ def _store_part(
     Node(upload.path.encode(), number, part).describe(result.entry)
 
 
-@declare(ops.CompleteUpload, needs=(Action.CREATE,))
+@declare(
+    ops.CompleteUpload,
+    lambda m, t, c: ops.CompleteUpload(t, c, m.upload, m.parts, m.attributes, m.etag),
+    needs=(Action.CREATE,),
+    makes_version=True,
+)
 def complete_upload(
     batch: Batch, operation: ops.CompleteUpload, result: ns.OperationResult
 ) -> None:
@@ -137,7 +157,12 @@ def _chosen(operation: ops.CompleteUpload, stored: dict[int, ns.Inode]) -> list[
     return [stored[wanted.number] for wanted in operation.parts] or list(stored.values())
 
 
-@declare(ops.AbortUpload, needs=(Action.CREATE,), grows=False)
+@declare(
+    ops.AbortUpload,
+    lambda m, t, c: ops.AbortUpload(t, c, m.upload),
+    needs=(Action.CREATE,),
+    grows=False,
+)
 def abort_upload(batch: Batch, operation: ops.AbortUpload, result: ns.OperationResult) -> None:
     """Drops an upload and its parts."""
     uploads = batch.uploads(operation.target.volume)

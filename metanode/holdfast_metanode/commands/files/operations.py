@@ -1,4 +1,6 @@
-"""The operations on files and topics, one type for each kind. `translation` makes them."""
+"""The operations on files and topics, one type for each kind. The handlers declare how they
+are read from the wire.
+"""
 
 from __future__ import annotations
 

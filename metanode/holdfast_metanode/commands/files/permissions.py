@@ -18,9 +18,6 @@ _FOR_CREATORS = {ops.Update, ops.SetAttributes}
 _NEVER_REPLACING = {ops.Create, ops.Mkdir, ops.Symlink, ops.Link}
 _NEVER_REPLACING |= {ops.PutPart, ops.CopyPart, ops.AbortUpload}
 _OnUpload = ops.PutPart | ops.CopyPart | ops.AbortUpload | ops.CompleteUpload
-_NEW_VERSIONS = {ops.Put, ops.Create, ops.Symlink, ops.Copy, ops.CompleteUpload}
-_NEW_VERSIONS |= {ops.Write, ops.Append, ops.Truncate, ops.Update}
-_NEW_VERSIONS |= {ops.Rename, ops.Delete}
 
 
 def rights_of(batch: Batch, volume_id: int) -> VolumeRights:
@@ -66,7 +63,7 @@ def check_effects(batch: Batch, declared: FileOperation, operation: ops.Operatio
     if isinstance(operation, ops.Rename):
         _check_not_revealed(rights, tree, operation)
     is_suspended = tree.volume.versioning == ns.VERSIONING_SUSPENDED
-    if is_suspended and type(operation) in _NEW_VERSIONS and rights.must_keep_history(path):
+    if is_suspended and declared.makes_version and rights.must_keep_history(path):
         for key in {path, path.removesuffix("/") + "/"}:
             null = versions.find_archived(tree, encode_literal(key), 0)
             if null is not None and not null.node.inode.delete_marker:

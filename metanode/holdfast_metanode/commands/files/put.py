@@ -15,7 +15,14 @@ from holdfast_metanode.state.namespace.tree import FILE
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ops.Put, needs=(Action.CREATE,))
+def _read_put(message: ns.WriteOperation, target: ops.Target, context: ops.Context) -> ops.Put:
+    attributes = message.attributes if message.HasField("attributes") else None
+    return ops.Put(
+        target, context, ops.Data(message.inline, message.pieces), attributes, message.etag
+    )
+
+
+@declare(ops.Put, _read_put, needs=(Action.CREATE,), makes_version=True)
 def put(batch: Batch, operation: ops.Put, result: ns.OperationResult) -> None:
     """The file gets a new inode, so other hard links keep the old content."""
     target, data = operation.target, operation.data
@@ -33,7 +40,12 @@ def put(batch: Batch, operation: ops.Put, result: ns.OperationResult) -> None:
     rules.store_file(editor, target, operation.etag, inode, replaced, result)
 
 
-@declare(ops.Create, needs=(Action.CREATE,))
+@declare(
+    ops.Create,
+    lambda m, t, c: ops.Create(t, c, m.attributes, m.etag, m.special, m.device),
+    needs=(Action.CREATE,),
+    makes_version=True,
+)
 def create(batch: Batch, operation: ops.Create, result: ns.OperationResult) -> None:
     """Creates an empty or special file, unless a file or directory has its name."""
     editor = batch.editor(operation.target.volume)

@@ -9,6 +9,9 @@ from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
+from holdfast_metanode.commands.files.translation import (
+    moved_source,
+)
 from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.editor import bytes_freed
 from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, Node, Tree
@@ -16,7 +19,13 @@ from holdfast_metanode.state.namespace.versions import begin_version
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ops.Rename, needs=(Action.CREATE,), source_needs=(Action.DELETE_CURRENT,))
+@declare(
+    ops.Rename,
+    lambda m, t, c: ops.Rename(t, c, moved_source(m)),
+    needs=(Action.CREATE,),
+    source_needs=(Action.DELETE_CURRENT,),
+    makes_version=True,
+)
 def rename(batch: Batch, operation: ops.Rename, result: ns.OperationResult) -> None:
     """A file replaces a file, and a directory replaces an empty directory."""
     editor = batch.editor(operation.target.volume)

@@ -9,7 +9,9 @@ from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ops.SetAttributes, needs=(Action.WRITE,))
+@declare(
+    ops.SetAttributes, lambda m, t, c: ops.SetAttributes(t, c, m.attributes), needs=(Action.WRITE,)
+)
 def set_attributes(batch: Batch, operation: ops.SetAttributes, result: ns.OperationResult) -> None:
     """The ETag stays, because it identifies the content."""
     editor = batch.editor(operation.target.volume)

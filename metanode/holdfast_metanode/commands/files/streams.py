@@ -20,6 +20,9 @@ from holdfast_kvstore.streams.batches import SUMMARY, Summary, holds_records
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.leases import check_shapes, lease_slices
+from holdfast_metanode.commands.files.translation import (
+    data_of,
+)
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.streams import memberships, offsets, producers, topics
 from holdfast_metanode.state.streams.log import TopicLog
@@ -30,7 +33,12 @@ _WORK_PER_BATCH = 4
 _SHAPES_MAX = 16
 
 
-@declare(ops.AllocateRecords, needs=(), audited=False)
+@declare(
+    ops.AllocateRecords,
+    lambda m, t, c: ops.AllocateRecords(t, c, m.topic, m.shapes, m.size),
+    needs=(),
+    audited=False,
+)
 def allocate(batch: Batch, operation: ops.AllocateRecords, result: ns.OperationResult) -> None:
     """Leases slices that only this topic can commit, and returns their write secrets."""
     log = _open_log(batch, operation)
@@ -39,7 +47,11 @@ def allocate(batch: Batch, operation: ops.AllocateRecords, result: ns.OperationR
     lease_slices(batch, log.topic, operation.shapes, result)
 
 
-@declare(ops.AppendRecords, needs=())
+@declare(
+    ops.AppendRecords,
+    lambda m, t, c: ops.AppendRecords(t, c, m.topic, data_of(m), m.batches),
+    needs=(),
+)
 def append(batch: Batch, operation: ops.AppendRecords, result: ns.OperationResult) -> None:
     """Gives offsets to record batches that lie end to end, inline or in one new slice.
 
@@ -65,13 +77,22 @@ def append(batch: Batch, operation: ops.AppendRecords, result: ns.OperationResul
     batch.other_work += _WORK_PER_BATCH * len(summaries)
 
 
-@declare(ops.NewProducer, needs=(), grows=False, audited=False)
+@declare(
+    ops.NewProducer, lambda _, t, c: ops.NewProducer(t, c), needs=(), grows=False, audited=False
+)
 def new_producer(batch: Batch, operation: ops.NewProducer, result: ns.OperationResult) -> None:
     """Returns a new producer id. It has no state until it appends."""
     result.position = producers.new_producer_id(batch.writer, batch.now_ms)
 
 
-@declare(ops.CommitOffset, needs=(), audited=False)
+@declare(
+    ops.CommitOffset,
+    lambda m, t, c: ops.CommitOffset(
+        t, c, m.topic, m.group, m.partition, m.offset, m.offset_metadata
+    ),
+    needs=(),
+    audited=False,
+)
 def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.OperationResult) -> None:
     """Stores a group's position in one partition."""
     batch.caller.require_group(operation.group)
@@ -83,7 +104,12 @@ def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.Operatio
     batch.other_work += _WORK_PER_BATCH
 
 
-@declare(ops.StoreMembership, needs=(), audited=False)
+@declare(
+    ops.StoreMembership,
+    lambda m, t, c: ops.StoreMembership(t, c, m.group, m.inline),
+    needs=(),
+    audited=False,
+)
 def store_membership(
     batch: Batch, operation: ops.StoreMembership, result: ns.OperationResult
 ) -> None:

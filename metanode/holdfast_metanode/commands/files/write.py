@@ -10,6 +10,9 @@ from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.content import set_extents, store_content
 from holdfast_metanode.commands.files.context import Batch, declare
+from holdfast_metanode.commands.files.translation import (
+    data_of,
+)
 from holdfast_metanode.state.namespace.extent_pages import END, flattened
 from holdfast_metanode.state.namespace.extent_tree import ExtentTree, check_extent_count
 from holdfast_metanode.state.namespace.slices import check_file_size
@@ -17,14 +20,24 @@ from holdfast_metanode.state.namespace.tree import Node
 from holdfast_proto import namespace_pb2 as ns
 
 
-@declare(ops.Write, needs=(Action.WRITE,))
+@declare(
+    ops.Write,
+    lambda m, t, c: ops.Write(t, c, data_of(m), m.offset),
+    needs=(Action.WRITE,),
+    makes_version=True,
+)
 def write(batch: Batch, operation: ops.Write, result: ns.OperationResult) -> None:
     """Overwrites a range. A gap before it reads as zeros."""
     node = rules.find_regular_file(batch.editor(operation.target.volume), operation.target)
     _write_at(batch, operation, node, operation.offset, result)
 
 
-@declare(ops.Append, needs=(Action.WRITE,))
+@declare(
+    ops.Append,
+    lambda m, t, c: ops.Append(t, c, data_of(m)),
+    needs=(Action.WRITE,),
+    makes_version=True,
+)
 def append(batch: Batch, operation: ops.Append, result: ns.OperationResult) -> None:
     """Writes at the end that the file has when the command is applied."""
     node = rules.find_regular_file(batch.editor(operation.target.volume), operation.target)
@@ -68,7 +81,23 @@ def _cut(inode: ns.Inode, extents: ExtentTree, size: int) -> None:
     extents.splice(size, END)
 
 
-@declare(ops.Update, needs=(Action.WRITE,))
+def _read_update(
+    message: ns.WriteOperation, target: ops.Target, context: ops.Context
+) -> ops.Update:
+    return ops.Update(
+        target,
+        context,
+        data_of(message),
+        message.offset,
+        message.ranges,
+        message.kept_bytes if message.HasField("kept_bytes") else None,
+        message.new_size if message.HasField("new_size") else None,
+        message.size_min,
+        message.attributes,
+    )
+
+
+@declare(ops.Update, _read_update, needs=(Action.WRITE,), makes_version=True)
 def update(batch: Batch, operation: ops.Update, result: ns.OperationResult) -> None:
     """Cuts the file, writes ranges in order, and sets its size and attributes, all at once.
 
@@ -126,7 +155,13 @@ def _write_ranges(
     return size
 
 
-@declare(ops.Truncate, needs=(Action.WRITE,), grows=False)
+@declare(
+    ops.Truncate,
+    lambda m, t, c: ops.Truncate(t, c, m.size),
+    needs=(Action.WRITE,),
+    grows=False,
+    makes_version=True,
+)
 def truncate(batch: Batch, operation: ops.Truncate, result: ns.OperationResult) -> None:
     """Sets the size. What is added reads as zeros."""
     editor = batch.editor(operation.target.volume)
@@ -137,7 +172,11 @@ def truncate(batch: Batch, operation: ops.Truncate, result: ns.OperationResult) 
     store_content(editor, node, extents, operation.size, result, None, not operation.size)
 
 
-@declare(ops.Compact, needs=(Action.WRITE, Action.READ))
+@declare(
+    ops.Compact,
+    lambda m, t, c: ops.Compact(t, c, m.pieces, m.offset, m.layout_digest),
+    needs=(Action.WRITE, Action.READ),
+)
 def compact(batch: Batch, operation: ops.Compact, result: ns.OperationResult) -> None:
     """Replaces a range by a contiguous copy of it, unless it has changed since it was read.
 

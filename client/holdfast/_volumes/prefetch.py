@@ -11,7 +11,7 @@ from time import monotonic
 
 from holdfast._volumes.data.reading import Layout, Reader, release_all
 from holdfast._volumes.namespace import Namespace
-from holdfast._volumes.sites.home import Home
+from holdfast._volumes.sites.home import Home, home_of
 from holdfast._volumes.values import Entry
 from holdfast.errors import HoldfastError, NotFound
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key, chunks_for
@@ -87,7 +87,7 @@ class Prefetch:
 
     def _fetch(self, files: list[Layout]) -> None:
         self._page_bytes, size = 0, sum(file.size for file in files)
-        home = next((file.lease.home for file in files if file.lease), None)
+        home = next((home_of(file.lease) for file in files if file.lease), None)
         if home is not None and not home.location.is_local:
             for chunks in _groups(files, self._job_bytes):
                 self._start(home, chunks, size)
