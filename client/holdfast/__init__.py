@@ -54,8 +54,8 @@ from holdfast._meta.audit.values import (
     AuditSettings,
     AuditUsage,
 )
-from holdfast._meta.fault_tolerance import FaultTolerance, Survival
 from holdfast._meta.gateway_client import GatewayClient, GatewayInfo
+from holdfast._meta.space_binding import FaultTolerance, Survival
 from holdfast._meta.tls import Tls
 from holdfast._session import Transport
 from holdfast._sql import SqlStats

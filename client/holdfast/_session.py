@@ -17,9 +17,8 @@ from holdfast._completions import Completions
 from holdfast._limits import Limits, Timeouts
 from holdfast._map_watch import MapWatch
 from holdfast._meta.credentials import TenantCredential
-from holdfast._meta.fault_tolerance import FaultTolerance
 from holdfast._meta.metadata_methods import AUTHENTICATE, GET_MAP, OPEN_SPACE
-from holdfast._meta.space_binding import SpaceBinding
+from holdfast._meta.space_binding import FaultTolerance, SpaceBinding
 from holdfast._meta.tls import Tls, pems_of
 from holdfast._native_errors import translated
 from holdfast._rdma import RdmaDriver, Verbs, find_verbs

@@ -6,7 +6,7 @@ from typing import Any
 
 from typer.core import TyperGroup
 
-from holdfast_kvstore.settings.config_aliases import both_names_given
+from holdfast_kvstore.settings.config_section import both_names_given
 
 CONNECTION_PANEL = "Connection options (before or after the command)"
 

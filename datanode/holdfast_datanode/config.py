@@ -23,8 +23,7 @@ from holdfast_kvstore.security.secret import reference_beside
 from holdfast_kvstore.settings.addresses import is_loopback, split_address
 from holdfast_kvstore.settings.config_faults import config_faults
 from holdfast_kvstore.settings.config_file import read_toml, resolve_moved_path, resolve_path
-from holdfast_kvstore.settings.config_section import ConfigSection, LogLevel
-from holdfast_kvstore.settings.port_choice import PortChoice
+from holdfast_kvstore.settings.config_section import ConfigSection, LogLevel, PortChoice
 
 MIB = 1 << 20
 _FLASH_MIB_MIN = 64

@@ -12,7 +12,7 @@ import grpc
 import msgpack
 
 from holdfast_kvstore.errors import HoldfastError, NotLeader, Unavailable, from_wire
-from holdfast_kvstore.runtime.reconnect import drive_reconnect
+from holdfast_kvstore.metadata.channels import drive_reconnect
 from holdfast_kvstore.security.secret import Secret, body_digest, sign
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import AdminStub, MembershipStub, RaftStub, TenancyStub

@@ -22,8 +22,7 @@ from holdfast._kv.results import (
 from holdfast._memory.device_arrays import is_device_array
 from holdfast._memory.region import Region
 from holdfast._memory.segments import BlockMemory, Segments
-from holdfast._meta.fault_tolerance import FaultTolerance
-from holdfast._meta.space_binding import SpaceBinding
+from holdfast._meta.space_binding import FaultTolerance, SpaceBinding
 from holdfast._session import Session
 
 

@@ -10,10 +10,9 @@ from google.protobuf.message import Message
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._meta.audit.log import AuditLog
-from holdfast._meta.backup_admin import BackupAdmin
+from holdfast._meta.backup_admin import BackupAdmin, ScanReport, scan
 from holdfast._meta.credentials import ClusterCredential, TokenCredential
 from holdfast._meta.policy_admin import PolicyAdmin
-from holdfast._meta.scan_report import ScanReport, scan
 from holdfast._meta.site_admin import SiteAdmin
 from holdfast._meta.tls import Tls, pems_of
 from holdfast.errors import FailedPrecondition, InvalidArgument, Unauthenticated

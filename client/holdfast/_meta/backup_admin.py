@@ -1,9 +1,11 @@
-"""The operators' calls on backups and on recovery mode."""
+"""The operators' calls on backups, on recovery mode, and on the scan for lost chunks."""
 
 from __future__ import annotations
 
 import os
+import time
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
@@ -11,7 +13,7 @@ from google.protobuf.message import Message
 
 from holdfast._meta import metadata_methods as methods
 from holdfast_kvstore import backup_file
-from holdfast_kvstore.errors import AlreadyExists, HoldfastError, InvalidArgument
+from holdfast_kvstore.errors import AlreadyExists, DeadlineExceeded, HoldfastError, InvalidArgument
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_proto import recovery_pb2 as pb
 
@@ -79,3 +81,31 @@ class BackupAdmin:
             if not request.offset:
                 file.write(backup_file.header_of(piece.manifest))
             request.offset += file.write(piece.content)
+
+
+@dataclass(frozen=True, slots=True)
+class ScanReport:
+    """What `AdminClient.scan` returns."""
+
+    summary: pb.ScanSummary
+    lost: list[pb.LostFile]
+    """At most 1,048,576. `summary.lost_files` counts all."""
+
+
+def scan(call: Call, timeout_s: float, *, accepts_last: bool) -> ScanReport:
+    """Waits for a scan, and reads its findings. Raises DeadlineExceeded or FailedPrecondition."""
+    request, end_s = pb.ScanRequest(accepts_last=accepts_last), time.monotonic() + timeout_s
+    lost: list[pb.LostFile] = []
+    while True:
+        reply = call(methods.SCAN, request)
+        if (reply.term, reply.number) != (request.term, request.number):
+            lost.clear()
+        lost += reply.lost
+        if reply.HasField("summary") and not reply.has_more:
+            return ScanReport(reply.summary, lost)
+        if time.monotonic() >= end_s:
+            raise DeadlineExceeded(
+                f"the scan did not end within {timeout_s:g} s; it goes on, and "
+                "`holdfast scan --last` will show its result"
+            )
+        request.term, request.number, request.offset = reply.term, reply.number, len(lost)

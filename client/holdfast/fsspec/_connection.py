@@ -1,16 +1,50 @@
-"""The connection of one file system object in one process."""
+"""The connection of one file system object in one process, and its errors as OSErrors."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
+import errno
+from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from holdfast import Cluster, NotFound, Volume
-from holdfast.fsspec._errors import os_errors
+from holdfast import Cluster, NotFound, Volume, errors
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.lru import LruCache
 
 _Result = TypeVar("_Result")
 _VOLUMES_MAX = 1024
+_NUMBERS: dict[type, int] = {
+    errors.NotFound: errno.ENOENT,
+    errors.AlreadyExists: errno.EEXIST,
+    errors.PermissionDenied: errno.EACCES,
+    errors.Unauthenticated: errno.EACCES,
+    errors.IsADirectory: errno.EISDIR,
+    errors.NotADirectory: errno.ENOTDIR,
+    errors.NotEmpty: errno.ENOTEMPTY,
+    errors.ConditionFailed: errno.ESTALE,
+    errors.Expired: errno.ESTALE,
+    errors.FailedPrecondition: errno.EPERM,
+    errors.QuotaExceeded: errno.EDQUOT,
+    errors.StorageFull: errno.ENOSPC,
+    errors.InvalidArgument: errno.EINVAL,
+    errors.DeadlineExceeded: errno.ETIMEDOUT,
+    errors.HoldfastError: errno.EIO,
+}
+
+
+def os_error(error: errors.HoldfastError, path: str) -> OSError:
+    """Returns the subclass of OSError that belongs to the error's number."""
+    number = next(_NUMBERS[kind] for kind in type(error).__mro__ if kind in _NUMBERS)
+    return OSError(number, error.message, path)
+
+
+@contextlib.contextmanager
+def os_errors(path: str) -> Iterator[None]:
+    """Raises the block's HoldfastError as an OSError, whose `__cause__` it becomes."""
+    try:
+        yield
+    except errors.HoldfastError as error:
+        raise os_error(error, path) from error
 
 
 class Connection:
@@ -18,15 +52,12 @@ class Connection:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self._volumes: dict[str, Volume] = {}
+        self._volumes: LruCache[str, Volume] = LruCache(_VOLUMES_MAX)
 
     def volume(self, name: str) -> Volume:
         """Opens a volume or snapshot, unless it is open."""
-        volume = self._volumes.get(name)
-        if volume is None:
-            if len(self._volumes) >= _VOLUMES_MAX:
-                self._volumes.clear()
-            volume = self._volumes[name] = self.cluster.volume(name)
+        if (volume := self._volumes.get(name)) is None:
+            self._volumes.put(name, volume := self.cluster.volume(name))
         return volume
 
     def call(self, path: str, action: Callable[[Volume, str], _Result]) -> _Result:

@@ -10,7 +10,7 @@ from typing import IO, Any, cast
 from fsspec.spec import AbstractBufferedFile
 
 from holdfast import ReadableFile, WritableFile
-from holdfast.fsspec._errors import os_errors
+from holdfast.fsspec._connection import os_errors
 
 
 class HoldfastFile(AbstractBufferedFile):

@@ -18,8 +18,7 @@ from fsspec.callbacks import DEFAULT_CALLBACK
 
 from holdfast import Timeouts, Tls, Transport, Volume, connect
 from holdfast.errors import HoldfastError, IsADirectory, NotFound
-from holdfast.fsspec._connection import Connection
-from holdfast.fsspec._errors import os_error, os_errors
+from holdfast.fsspec._connection import Connection, os_error, os_errors
 from holdfast.fsspec._file import HoldfastFile
 from holdfast.fsspec._info import Info, directory_info, entry_info, list_directory, list_tree
 from holdfast_kvstore.reasons import Reason

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from holdfast_cli.output.console import counted, human_bytes, human_time, say, table
-from holdfast_kvstore.cluster.data_health import data_health
+from holdfast_kvstore.cluster.survival import data_health
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto.recovery_pb2 import LostFile, ScanSummary
 

@@ -6,17 +6,21 @@ was evicted.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from typing import Literal
 
 import numpy as np
 import numpy.typing as npt
 
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, Node, absent
 from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_proto import meta_pb2
+from holdfast_proto.recovery_pb2 import ScanSummary
 
 _Int64Array = npt.NDArray[np.int64]
 _CELLS_AT_ONCE = 1 << 22
+Health = Literal["healthy", "degraded", "lost"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,3 +95,13 @@ def _least(domains: _Int64Array, data: int) -> int:
     spare = present.sum(axis=1) - data
     tolerated = (np.cumsum(losses, axis=1) <= spare[:, None]) & (losses > 0)
     return int(tolerated.sum(axis=1).min())
+
+
+def data_health(survivals: Iterable[meta_pb2.Survival], scan: ScanSummary) -> Health:
+    """The placement shows an absent node at once. Only a scan shows what is really stored."""
+    if scan.lost_files:
+        return "lost"
+    is_short = any(
+        it.hosts_now < it.hosts or it.groups_lost or it.placed < it.owners for it in survivals
+    )
+    return "degraded" if is_short or scan.degraded_chunks or scan.unavailable_chunks else "healthy"

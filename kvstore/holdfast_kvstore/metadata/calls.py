@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import ssl
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -12,7 +11,7 @@ from typing import Generic, Protocol, TypeVar
 import grpc
 from google.protobuf.message import Message
 
-from holdfast_kvstore.security.tls_files import each_certificate
+from holdfast_kvstore.security.tls_files import each_certificate, load_key_pair
 
 Reply = TypeVar("Reply", bound=Message)
 Reply_co = TypeVar("Reply_co", bound=Message, covariant=True)
@@ -84,10 +83,7 @@ class TlsPems:
             with suppress(ssl.SSLError):  # System bundles contain malformed ones.
                 context.load_verify_locations(cadata=certificate.decode("ascii", "ignore"))
         if self.private_key and self.certificate:
-            # The ssl module reads keys only from files, and this one exists only in memory.
-            with os.fdopen(os.memfd_create("holdfast-tls"), "wb", buffering=0) as file:
-                file.write(self.private_key + b"\n" + self.certificate)
-                context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+            load_key_pair(context, self.private_key, self.certificate)
         return context
 
 

@@ -32,7 +32,6 @@ from holdfast_kvstore.metadata.calls import (
 )
 from holdfast_kvstore.metadata.fork_gate import GATE
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.runtime.reconnect import drive_reconnect
 
 _OPTIONS = (
     ("grpc.enable_http_proxy", 0),
@@ -53,6 +52,19 @@ _BY_STATUS: dict[grpc.StatusCode, type[HoldfastError]] = {
     grpc.StatusCode.UNIMPLEMENTED: Unsupported,
     grpc.StatusCode.CANCELLED: Closed,
 }
+_PROBE = "/grpc.health.v1.Health/Check"
+
+
+def drive_reconnect(channel: grpc.Channel, timeout_s: float) -> None:
+    """Returns when `channel` is connected or closed, or after `timeout_s`.
+
+    In grpcio 1.78 a blocking channel makes progress only while a call waits on it, and calls on a
+    disconnected channel fail without waiting. Retrying alone therefore takes seconds to reconnect,
+    and never completes a TLS handshake. This makes a call that waits; its result is ignored.
+    """
+    with contextlib.suppress(grpc.RpcError, ValueError):  # ValueError: the channel is closed
+        probe: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(_PROBE)
+        probe(b"", timeout=timeout_s, wait_for_ready=True)
 
 
 class Channels:

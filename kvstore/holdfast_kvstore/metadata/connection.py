@@ -33,14 +33,6 @@ _MAY_END_CONNECTION = {
 """The errors after which a member may take no further call on the connection."""
 _RECEIVE_BYTES = 64 << 10
 """More than a TLS record, so that no received bytes wait where `poll` does not see them."""
-_SOCKET_OPTIONS = (
-    (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
-    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 5),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
-)
-"""A call that waits notices within 8 s that its member's host is gone."""
 
 
 class OnlyGrpcError(Exception):
@@ -154,8 +146,8 @@ class Connection:
                 self.drop()
                 self._socket, self._is_open = socket.socket(family), True
             self._socket.setblocking(False)
-            for option in _SOCKET_OPTIONS:
-                self._socket.setsockopt(*option)
+            # A call that waits notices within 8 s that its member's host is gone.
+            keep_alive(self._socket, idle_s=5, probe_s=1, probes=3)
             self._socket.connect_ex(target)
             left = len(targets) - index
             self._wait(monotonic() + (end_s - monotonic()) / left, to_write=True)
@@ -239,3 +231,12 @@ class Connection:
             f"the connection to metadata node {self.address} failed: {cause}",
             reason=Reason.UNREACHED,
         )
+
+
+def keep_alive(connection: socket.socket, *, idle_s: int, probe_s: int, probes: int) -> None:
+    """Sends small writes at once, and has the kernel end an idle connection whose peer is gone."""
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, probe_s)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes)

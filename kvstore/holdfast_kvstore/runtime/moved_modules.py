@@ -11,12 +11,10 @@ from types import ModuleType
 
 _GROUPS = {
     "holdfast_kvstore.cluster": "cluster_map map_codec map_delta native_map redundancy survival "
-    "spaces data_health sites",
+    "spaces sites",
     "holdfast_kvstore.security": "audit bearer master_keys reloading secret tickets tls_files",
-    "holdfast_kvstore.settings": "addresses config_aliases config_faults config_file "
-    "config_section config_size port_choice units",
-    "holdfast_kvstore.runtime": "memory_room metrics metrics_server randomness reconnect "
-    "request_metrics",
+    "holdfast_kvstore.settings": "addresses config_faults config_file config_section units",
+    "holdfast_kvstore.runtime": "memory_room metrics metrics_server randomness request_metrics",
     "holdfast_kvstore.sql": "flight sql_values",
     "holdfast_cli.commands.running": "up local env init daemons completion",
     "holdfast_cli.commands.cluster": "status top doctor scan validate node drain member backup "
@@ -37,6 +35,11 @@ _GROUPS = {
 MOVED = {
     "holdfast.cli": "holdfast_cli",
     "holdfast.gateways": "holdfast_gateways",
+    "holdfast_kvstore.config_aliases": "holdfast_kvstore.settings.config_section",
+    "holdfast_kvstore.config_size": "holdfast_kvstore.settings.config_file",
+    "holdfast_kvstore.port_choice": "holdfast_kvstore.settings.config_section",
+    "holdfast_kvstore.reconnect": "holdfast_kvstore.metadata.channels",
+    "holdfast_kvstore.data_health": "holdfast_kvstore.cluster.survival",
     "holdfast_kvstore.refusal_lines": "holdfast_kvstore.runtime.logs",
     "holdfast_datanode.workers.worker": "holdfast_kvstore.runtime.jobs",
     "holdfast_datanode.workers.worker_thread": "holdfast_kvstore.runtime.jobs",

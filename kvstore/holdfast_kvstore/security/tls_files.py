@@ -120,11 +120,15 @@ def server_context(alpn: tuple[str, ...], key: bytes, chain: bytes) -> ssl.SSLCo
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if alpn:
         context.set_alpn_protocols(alpn)
-    # `ssl` reads only files, and this is the text that was validated.
-    with os.fdopen(os.memfd_create("tls"), "wb", buffering=0) as file:
-        file.write(key + b"\n" + chain)
-        try:
-            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
-        except ssl.SSLError as error:
-            raise ConfigInvalid(f"the certificate file cannot be used: {error}") from None
+    try:
+        load_key_pair(context, key, chain)
+    except ssl.SSLError as error:
+        raise ConfigInvalid(f"the certificate file cannot be used: {error}") from None
     return context
+
+
+def load_key_pair(context: ssl.SSLContext, key: bytes, chain: bytes) -> None:
+    """Gives `context` a PEM key and chain from memory, although `ssl` reads only files."""
+    with os.fdopen(os.memfd_create("holdfast-tls"), "wb", buffering=0) as file:
+        file.write(key + b"\n" + chain)
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

@@ -9,10 +9,23 @@ from pathlib import Path
 from typing import Any
 
 from holdfast_kvstore.errors import ConfigInvalid
-from holdfast_kvstore.settings.config_size import check_config_size
 from holdfast_kvstore.text import as_utf8, printable
 
 _LOG = logging.getLogger("holdfast")
+CONFIG_BYTES_MAX = 1 << 20
+
+
+def check_config_size(path: Path) -> None:
+    """Raises ConfigInvalid unless `path` is a regular file of at most `CONFIG_BYTES_MAX` bytes:
+    others, such as devices, may never end. Raises OSError if there is no such file."""
+    size = path.stat().st_size
+    if not path.is_file():
+        raise ConfigInvalid(f"configuration {path} is not a regular file")
+    if size > CONFIG_BYTES_MAX:
+        raise ConfigInvalid(
+            f"configuration {path} is too large: it has {size} bytes, and the limit is "
+            f"{CONFIG_BYTES_MAX}"
+        )
 
 
 def read_toml(path: Path, what: str = "configuration") -> dict[str, Any]:

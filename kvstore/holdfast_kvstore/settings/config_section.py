@@ -1,13 +1,42 @@
-"""The base of the daemons' configuration models: units in values, and log levels in any case."""
+"""The bases of configuration models: settings with two names, units in values, and log levels."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated, Literal
 
-from pydantic import BeforeValidator, ConfigDict, ValidationInfo, field_validator
+from pydantic import (
+    AfterValidator,
+    AliasChoices,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    ValidationInfo,
+    field_validator,
+    model_validator,
+)
 
-from holdfast_kvstore.settings.config_aliases import AliasedModel
 from holdfast_kvstore.settings.units import parse_size, parse_whole_duration
+from holdfast_native import rdma_devices
+
+
+class AliasedModel(BaseModel):
+    """A model whose fields may have `AliasChoices`. Giving more than one of them is an error."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _refuse_both_names(cls, values: object) -> object:
+        for field in cls.model_fields.values():
+            if isinstance(values, Mapping) and isinstance(field.validation_alias, AliasChoices):
+                given = [str(name) for name in field.validation_alias.choices if name in values]
+                if len(given) > 1:
+                    raise ValueError(both_names_given(*given))
+        return values
+
+
+def both_names_given(name: str, old_name: str) -> str:
+    """Returns the error message for a setting that was given under both of its names."""
+    return f"{name} and {old_name} are two names for the same setting: use only {name}"
 
 
 def _level_name(value: object) -> object:
@@ -40,3 +69,12 @@ class ConfigSection(AliasedModel):
         if words[-1] in ("us", "ms", "s"):
             return parse_whole_duration(value, words[-1])
         return value
+
+
+def _well_formed(text: str) -> str:
+    rdma_devices(text)
+    return text
+
+
+PortChoice = Annotated[str, AfterValidator(_well_formed)]
+"""`DEVICE[:PORT[:GID_INDEX]]`, several joined by commas; "": whichever a route leads to."""

@@ -20,6 +20,7 @@ import structlog
 from holdfast_kvstore.errors import ConfigInvalid, Corrupt, HoldfastError, Unavailable, from_wire
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.calls import TlsPems, may_grpc_accept
+from holdfast_kvstore.metadata.connection import keep_alive
 from holdfast_kvstore.security.reloading import Reloading
 from holdfast_kvstore.security.secret import (
     NONCE_BYTES,
@@ -65,10 +66,7 @@ _SILENCE_MS_MAX = 30_000
 
 def tune(connection: socket.socket) -> None:
     """Sends small writes at once, and has the kernel end a connection whose peer is gone."""
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _PROBE_S)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _PROBE_S)
+    keep_alive(connection, idle_s=_PROBE_S, probe_s=_PROBE_S, probes=2)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _SILENCE_MS_MAX)
 
 

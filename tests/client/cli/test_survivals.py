@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from holdfast._meta.fault_tolerance import FaultTolerance
+from holdfast._meta.space_binding import FaultTolerance
 from holdfast_cli.checks import Level, check_redundancy
 from holdfast_cli.output.fault_tolerance import fault_tolerance_lines
 from holdfast_proto import meta_pb2 as pb

@@ -10,9 +10,8 @@ from pydantic import AliasChoices, ConfigDict, Field, ValidationError, field_val
 
 from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast_kvstore.cluster.redundancy import Redundancy
-from holdfast_kvstore.settings.config_aliases import AliasedModel
 from holdfast_kvstore.settings.config_faults import config_faults
-from holdfast_kvstore.settings.port_choice import PortChoice
+from holdfast_kvstore.settings.config_section import AliasedModel, PortChoice
 
 Milliseconds = Annotated[int, Field(ge=1, le=600_000)]
 

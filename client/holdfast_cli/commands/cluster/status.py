@@ -45,7 +45,7 @@ from holdfast_cli.output.nodes import (
     version_lines,
 )
 from holdfast_cli.output.scans import data_lines, message_values
-from holdfast_kvstore.cluster.data_health import data_health
+from holdfast_kvstore.cluster.survival import data_health
 from holdfast_proto import meta_pb2 as pb
 
 _ATTEMPTS = 3

@@ -11,7 +11,7 @@ import holdfast
 from holdfast.engines.vllm.loader.tensor_reader import READ_AHEAD_BYTES
 from holdfast.errors import ConfigInvalid
 from holdfast_kvstore.settings.config_faults import config_faults
-from holdfast_kvstore.settings.port_choice import PortChoice
+from holdfast_kvstore.settings.config_section import PortChoice
 
 
 class LoaderSettings(BaseModel):
