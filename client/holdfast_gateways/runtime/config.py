@@ -53,9 +53,9 @@ class Upstream:
     token: Callable[[], str] | None = None
     """Returns the gateway token, with which the audit log believes the callers' addresses."""
 
-    def serving(self, protocol: str) -> Upstream:
+    def serving(self, protocol: str, token: Callable[[], str] | None) -> Upstream:
         """Returns the upstream of one kind of gateway. Raises ConfigInvalid for the token."""
-        return replace(self, protocol=protocol, token=self.token and _CachedToken(self.token))
+        return replace(self, protocol=protocol, token=token and _CachedToken(token))
 
     def connect(self, tenant: str, key: str) -> Cluster:
         """Returns a client for one caller. Nothing is sent until it is first used."""

@@ -42,7 +42,7 @@ class Gateway(ABC):
 
     def __init__(self, config: GatewayConfig, connections_max: int = 1024) -> None:
         self.config = config
-        self.upstream = config.upstream.serving(self.name)
+        self.upstream = config.upstream.serving(self.name, config.upstream.token)
         self.upstream.check()
         self.limits = ConnectionLimits(connections_max, config.stall_s, config.grace_s)
         self.metrics = GatewayMetrics(self.name, config.metrics)
@@ -104,7 +104,7 @@ class Gateway(ABC):
 
     def connect_as_gateway(self, deadline_s: float) -> GatewayClient:
         """Returns a client with the gateway's token, which `stop` closes."""
-        if (token := self.upstream.token) is None:
+        if (token := self.config.upstream.token) is None:
             raise ConfigInvalid(f"the {self.name} gateway needs a gateway token")
         client = GatewayClient(self.upstream.address, token, deadline_s, self.upstream.tls)
         return self.running.enter_context(closing(client))
