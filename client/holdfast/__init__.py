@@ -37,9 +37,9 @@ from holdfast._kv.results import (
     PinResult,
     PutResult,
     StatResult,
+    Status,
 )
 from holdfast._kv.space import Space
-from holdfast._kv.status import Status
 from holdfast._limits import Limits, Timeouts
 from holdfast._memory.region import Region
 from holdfast._memory.segments import GpuReport, Segments

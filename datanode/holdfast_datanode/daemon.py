@@ -19,16 +19,17 @@ from holdfast_datanode.cluster.catch_up import CatchUp
 from holdfast_datanode.cluster.knowledge import store_knowledge
 from holdfast_datanode.cluster.load import load_of
 from holdfast_datanode.cluster.membership import Description, Membership
-from holdfast_datanode.cluster.membership_client import MembershipClient
+from holdfast_datanode.cluster.membership_client import MembershipClient, PeerTickets
 from holdfast_datanode.cluster.old_image import OldImage
-from holdfast_datanode.cluster.peer_tickets import PeerTickets
 from holdfast_datanode.cluster.trust import SyncState, Trust
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import MIB, DataNodeConfig
-from holdfast_datanode.host.machine_limits import check_memory, raise_descriptor_limit
-from holdfast_datanode.host.rdma_report import log_rdma_ports
-from holdfast_datanode.host.readiness import announce, announce_stop, taking_long
-from holdfast_datanode.host.reservation import reserve_address
+from holdfast_datanode.host.machine_limits import (
+    check_memory,
+    log_rdma_ports,
+    raise_descriptor_limit,
+)
+from holdfast_datanode.host.readiness import announce, announce_stop, reserve_address, taking_long
 from holdfast_datanode.identity import DataDirectory, Identity
 from holdfast_datanode.metrics import DataNodeCollector
 from holdfast_datanode.native.factory import native_node

@@ -57,10 +57,8 @@ from holdfast_metanode.qos.scheduler import OperationScheduler
 from holdfast_metanode.raft.channels import Channels, TlsFiles
 from holdfast_metanode.raft.driver import HostDriver
 from holdfast_metanode.raft.host import HostConfig, RaftHost
-from holdfast_metanode.raft.interfaces import TurnReport
-from holdfast_metanode.raft.jobs import ThreadJobs
-from holdfast_metanode.raft.peer_addresses import PeerAddresses
-from holdfast_metanode.raft.peers import PeerNetwork
+from holdfast_metanode.raft.interfaces import ThreadJobs, TurnReport
+from holdfast_metanode.raft.peers import PeerAddresses, PeerNetwork
 from holdfast_metanode.raft.proposer import Proposer
 from holdfast_metanode.raft.requests import Item
 from holdfast_metanode.raft.snapshots import SnapshotLimits

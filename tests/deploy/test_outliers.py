@@ -1,6 +1,6 @@
 """Which measurements make a node an outlier."""
 
-from holdfast_cli.validation.outliers import find_outliers
+from holdfast_cli.validation.measurement import find_outliers
 
 TYPICAL = {
     "put_bytes_per_s": 1 << 30,

@@ -14,7 +14,7 @@ import pytest
 
 import holdfast
 from holdfast import Gpu, Region, Status
-from holdfast._rdma import gpu_memory
+from holdfast._rdma import device as rdma_device
 from holdfast.rdma import open_loopback, usable_ports
 from holdfast_native import crc32c
 from ops.soft_roce.cluster import RigCluster, serving_cluster
@@ -138,7 +138,7 @@ def scenario_rdma_dma_buf_is_tried_first(device: RdmaDevice) -> None:
     exported = contextlib.nullcontext((descriptor, 0))
     with (
         open_loopback(usable_ports(device.name)[0]) as pair,
-        mock.patch.object(gpu_memory, "exported_dma_buf", return_value=exported),
+        mock.patch.object(rdma_device, "exported_dma_buf", return_value=exported),
         pytest.raises(holdfast.Unsupported, match="dma-buf: ibv_reg_dmabuf_mr failed"),
     ):
         pair.device.register_gpu_memory(4096, 4096, readonly=False)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from holdfast_metanode.raft.requests import Proposal
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.hidden_rows import HiddenRowScan
+from holdfast_metanode.state.namespace.layer_sweep import HiddenRowScan
 from holdfast_metanode.state.namespace.slices import due_slices
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records

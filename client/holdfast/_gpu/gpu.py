@@ -12,13 +12,13 @@ from holdfast._gpu.cuda_device import (
     DEVICE_MEMORY,
     INDEX_MAX,
     UNREGISTERED_MEMORY,
+    CudaDevice,
     CudaStream,
     cuda_device,
     load_cupy,
     locate,
 )
 from holdfast._gpu.piece import DirectPath, Route
-from holdfast._gpu.probe import probe_gpu_direct
 from holdfast._gpu.staging import CLOSE_S, Staging
 from holdfast._gpu.transfer import Request, Transfer
 from holdfast._gpu.transfer_queue import TransferQueue
@@ -26,6 +26,8 @@ from holdfast._memory.device_arrays import cuda_index, device_tensor
 from holdfast._memory.dlpack import Tensor
 from holdfast._memory.region import Region
 from holdfast._memory.segments import DeviceSegments
+from holdfast._rdma.loopback import Loopback, loopback, usable_ports
+from holdfast._rdma.verbs import load_verbs
 from holdfast.errors import Closed, InvalidArgument, Unsupported
 from holdfast_kvstore.checks import check_deadline, check_integer
 from holdfast_native import Region as NativeRegion
@@ -33,6 +35,10 @@ from holdfast_native import Region as NativeRegion
 _LOG = logging.getLogger("holdfast")
 _shared: dict[int, Gpu] = {}
 _shared_lock = Lock()
+_SCRATCH_BYTES = 2 << 20
+"""A whole page of the GPU."""
+_PROBE_BYTES = 4096
+_BLOCKED = "check that the IOMMU and PCIe ACS allow peer-to-peer traffic"
 
 
 def _forget_shared_in_child() -> None:
@@ -241,3 +247,39 @@ def array_regions(segments: DeviceSegments) -> list[ArrayRegion]:
             "were registered with the same Gpu object"
         )
     return regions
+
+
+def probe_gpu_direct(device: CudaDevice, rdma_device: str) -> str:
+    """Has every port that `rdma_device` selects read and write scratch memory on the GPU. That a
+    NIC registers memory does not mean that the bus lets it get there.
+
+    Returns how the memory was registered. Raises Unsupported with the cause.
+    """
+    mechanisms = set()
+    for port in usable_ports(rdma_device):
+        try:
+            scratch = device.control.allocate(_SCRATCH_BYTES)
+            with loopback(load_verbs(), port) as pair:
+                mechanisms.add(_probe(pair, device, scratch.ptr))
+        except Exception as error:  # pyverbs and CuPy each have errors of their own.
+            raise Unsupported(
+                f"{port[0]} cannot access the memory of GPU {device.index} ({error}): see "
+                "GPUDirect in docs/operations/rdma.md"
+            ) from error
+    return " and ".join(sorted(mechanisms))
+
+
+def _probe(pair: Loopback, device: CudaDevice, address: int) -> str:
+    first, second = os.urandom(_PROBE_BYTES), os.urandom(_PROBE_BYTES)
+    registered, mechanism = pair.device.register_gpu_memory(address, _SCRATCH_BYTES, readonly=False)
+    with contextlib.closing(registered):
+        # Read first: a NIC that gets somewhere else must not write there.
+        device.control.write(address, first)
+        if pair.read(address, registered.rkey, _PROBE_BYTES) != first:
+            raise Unsupported(f"the NIC read different bytes than the GPU holds; {_BLOCKED}")
+        pair.write(address, registered.rkey, second)
+        by_nic = pair.read(address, registered.rkey, _PROBE_BYTES)
+        device.flush_remote_writes()
+        if {by_nic, device.control.read(address, _PROBE_BYTES)} != {second}:
+            raise Unsupported(f"the GPU does not see the NIC's writes; {_BLOCKED}")
+    return mechanism

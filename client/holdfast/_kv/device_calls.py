@@ -17,8 +17,7 @@ from holdfast._gpu.transfer_queue import KERNEL_S_MAX, TransferQueue
 from holdfast._kv.call import Call
 from holdfast._kv.keys import NativeKeys
 from holdfast._kv.pending import Pending, check_callback, check_timeout, still_in_flight
-from holdfast._kv.results import GetResult
-from holdfast._kv.status import Status
+from holdfast._kv.results import GetResult, Status
 from holdfast._memory.segments import DeviceSegments, Segments
 from holdfast._native_errors import translated
 from holdfast._session import Session

@@ -1,21 +1,33 @@
-"""One RDMA device of this machine: its memory registrations and what it has done."""
+"""One RDMA device of this machine: its registrations of host and GPU memory, and its counters."""
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+from pathlib import Path
 from threading import Lock
 from typing import Any
 
-from holdfast._rdma.gpu_memory import register_gpu_memory
+from holdfast._memory.cuda_driver import exported_dma_buf
 from holdfast._rdma.verbs import Verbs, borrow_domain, open_channel
-from holdfast_native import RdmaRegistration
+from holdfast.errors import Unsupported
+from holdfast_native import RdmaDomain, RdmaRegistration
 
 COMPLETIONS_MAX = 32_767
 """Entries of its completion queue, which all queue pairs share: 682 of them."""
 _BATCH = 64
 _opening = Lock()
 """Held while a channel's descriptor is looked for."""
+PEER_MEMORY_MODULE = Path("/sys/module/nvidia_peermem")
+_NO_SUPPORT = "the kernel (Linux 5.12 or later) or the NIC's driver does not support it"
+_BAR_FULL = "check that the GPU's BAR1 is as large as the memory (`nvidia-smi -q`)"
+_DMA_BUF_CAUSES: dict[int | None, str] = {
+    errno.ENOSYS: "libibverbs is older than rdma-core 34",
+    errno.EOPNOTSUPP: _NO_SUPPORT,
+    errno.EPROTONOSUPPORT: _NO_SUPPORT,
+    errno.ENOMEM: _BAR_FULL,
+}
 
 
 def _free_lock_in_child() -> None:
@@ -90,3 +102,37 @@ class Device:
         """Closes it; registrations that somebody holds go with it."""
         for part in (self._borrowed, self.completions, self._channel, self.domain, self.context):
             part.close()
+
+
+def register_gpu_memory(
+    domain: RdmaDomain, address: int, nbytes: int, *, readonly: bool
+) -> tuple[RdmaRegistration, str]:
+    """Registers GPU memory as a dma-buf, or else through nvidia-peermem.
+
+    Returns the registration and its mechanism. Raises Unsupported with why each has failed.
+    """
+    try:
+        with exported_dma_buf(address, nbytes) as (descriptor, offset):
+            return domain.register_dma_buf(descriptor, offset, address, nbytes, readonly), "dma-buf"
+    except Unsupported as error:
+        dma_buf = str(error)
+    except OSError as error:
+        cause = _DMA_BUF_CAUSES.get(error.errno, "see the kernel's log")
+        dma_buf = f"ibv_reg_dmabuf_mr failed ({error.strerror}): {cause}"
+    try:
+        return domain.register(address, nbytes, readonly), "nvidia-peermem"
+    except OSError as error:
+        raise Unsupported(
+            f"dma-buf: {dma_buf}; nvidia-peermem: {_peer_memory_cause(error)}"
+        ) from error
+
+
+def _peer_memory_cause(error: OSError) -> str:
+    if not PEER_MEMORY_MODULE.exists():
+        return "the module is not loaded, and loads only with MLNX_OFED or DOCA"
+    cause = (
+        "the module cannot pin this memory, which may come from CUDA's virtual memory API"
+        if error.errno == errno.EFAULT
+        else f"raise the locked memory limit (`ulimit -l`), and {_BAR_FULL}"
+    )
+    return f"ibv_reg_mr failed ({error.strerror}): {cause}"

@@ -1,16 +1,17 @@
 """The checks of `holdfast doctor`: one function for each subject, which returns findings."""
 
-from holdfast_cli.checks.capacity import check_durable_capacity
-from holdfast_cli.checks.clock import check_clock
-from holdfast_cli.checks.devices import check_direct_io, check_io_uring
+from holdfast_cli.checks.cluster import check_durable_capacity, check_problems, check_redundancy
+from holdfast_cli.checks.devices import (
+    check_clock,
+    check_direct_io,
+    check_fuse,
+    check_gpu,
+    check_io_uring,
+)
 from holdfast_cli.checks.finding import Finding, Level
-from holdfast_cli.checks.fuse import check_fuse
-from holdfast_cli.checks.gpu import check_gpu
 from holdfast_cli.checks.memory import check_huge_pages, check_limits, check_memory
 from holdfast_cli.checks.network import check_ports, check_reachable
-from holdfast_cli.checks.problems import check_problems
 from holdfast_cli.checks.rdma import check_rdma
-from holdfast_cli.checks.redundancy import check_redundancy
 
 __all__ = [
     "Finding",

@@ -15,8 +15,7 @@ from holdfast import SqlStats
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import counted, human_bytes, inform, out, table
-from holdfast_cli.output.streaming import until_pipe_closes
+from holdfast_cli.output.console import counted, human_bytes, inform, out, table, until_pipe_closes
 from holdfast_kvstore.sql.sql_values import rows_of, spreadsheet_lines, text_of
 from holdfast_kvstore.text import as_utf8, printable
 

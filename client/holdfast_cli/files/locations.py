@@ -8,8 +8,7 @@ from pathlib import Path
 from holdfast import Cluster, Volume
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied
 from holdfast_cli.files.local_store import LocalStore
-from holdfast_cli.files.store import Item, Store
-from holdfast_cli.files.urls import is_url, parse_url, url_of
+from holdfast_cli.files.store import Item, Store, is_url, parse_url, url_of
 from holdfast_cli.files.volume_store import VolumeStore
 
 

@@ -1,19 +1,52 @@
-"""The interface that a local directory and a volume share as the two ends of a copy."""
+"""The two ends of a copy: their URLs, and the interface that a directory and a volume share."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Literal, Protocol
+from typing import Literal, NamedTuple, Protocol
 
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, InvalidArgument
+from holdfast_kvstore.objects.names import encode_path, shortened, split_volume_name
 
+SCHEME = "holdfast://"
+_LIKE_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://|holdfast:")
 CHUNK_BYTES = 8 << 20
 FILE_ERRORS = (HoldfastError, OSError)
 """The errors that fail one file and leave the others alone."""
 FileError = HoldfastError | OSError
 OnError = Callable[[str, FileError], None]
 """Receives the name of a file as the user knows it, and why it failed."""
+
+
+class Url(NamedTuple):
+    """A URL of the form `holdfast://volume[A volume or snapshot, and a path within
+    it.snapshot]/path`. The path is literal.
+    """
+
+    volume: str
+    path: str
+
+
+def is_url(text: str) -> bool:
+    """Returns whether an argument is meant as a URL. A mistyped one must not name a local file."""
+    return _LIKE_URL.match(text) is not None
+
+
+def parse_url(text: str) -> Url:
+    """Raises InvalidArgument unless `text` is a valid URL."""
+    if not text.startswith(SCHEME):
+        raise InvalidArgument(f"{shortened(text)} is not a URL of the form {SCHEME}VOLUME/PATH")
+    volume, _, path = text.removeprefix(SCHEME).partition("/")
+    split_volume_name(volume)
+    encode_path(path)
+    return Url(volume, path)
+
+
+def url_of(volume: str, path: str) -> str:
+    """Returns the URL of a path."""
+    return f"{SCHEME}{volume}/{path}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,8 +15,7 @@ from holdfast.errors import (
     IsADirectory,
     PermissionDenied,
 )
-from holdfast_cli.files.store import CHUNK_BYTES, FileError, Item, OnError
-from holdfast_cli.files.urls import url_of
+from holdfast_cli.files.store import CHUNK_BYTES, FileError, Item, OnError, url_of
 from holdfast_kvstore.objects.names import encode_path
 
 

@@ -1,4 +1,4 @@
-"""Table rows and JSON values for metadata nodes, data nodes and gateways."""
+"""Table rows, JSON values and health of metadata nodes, data nodes and gateways."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from rich.text import Text
 
 from holdfast_cli.output.console import human_bytes, percent, styled
 from holdfast_cli.output.durable_capacity import DURABLE_COLUMNS, durable_cells
+from holdfast_kvstore.policies import TIMES
 from holdfast_proto import meta_pb2 as pb
 
 MEMBER_COLUMNS = ("member", "address", "role", "log index", "reachable", "version")
@@ -162,3 +163,13 @@ def _load_cells(node: pb.NodeInfo) -> tuple[object, ...]:
         percent(load.hits, load.hits + load.misses),
         f"{node.heartbeat_age_ms / 1000:.1f} s ago",
     )
+
+
+def is_responsive(node: pb.NodeInfo) -> bool:
+    """Whether a data node is up, or is draining and has sent a heartbeat recently.
+
+    A draining node is not marked down when its heartbeats stop.
+    """
+    if node.state != pb.NODE_STATE_DRAINING:
+        return node.state == pb.NODE_STATE_UP
+    return node.HasField("load") and node.heartbeat_age_ms < TIMES.down_after_ms

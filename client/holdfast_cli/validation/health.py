@@ -13,7 +13,7 @@ from holdfast_cli.commands.cluster.status import are_members_reachable, confirme
 from holdfast_cli.connection import ConnectionOptions
 from holdfast_cli.deploy.inventory import Inventory
 from holdfast_cli.output.console import counted
-from holdfast_cli.output.node_health import is_responsive
+from holdfast_cli.output.nodes import is_responsive
 from holdfast_cli.validation.scratch import scratch_tenants
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.settings.addresses import split_address

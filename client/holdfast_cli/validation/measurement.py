@@ -1,4 +1,4 @@
-"""Measures each data node by itself, with blocks that only that node holds."""
+"""Measures each data node with blocks that only it holds, and finds those that are much slower."""
 
 from __future__ import annotations
 
@@ -6,13 +6,14 @@ import os
 import statistics
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import TypeVar
 
 from holdfast import Cluster, Space, Status
 from holdfast.errors import Corrupt, HoldfastError, Unavailable
+from holdfast_cli.output.console import human_bytes
 
 _SMALL_BYTES, _LARGE_BYTES = 4096, 1 << 20
 _BATCH = 8
@@ -21,6 +22,14 @@ _SEARCH_ROUNDS = 12
 _SEARCH_BATCH = 64
 _SMALL_GETS = 20
 _T = TypeVar("_T")
+_COMPARED = {
+    "put_bytes_per_s": "put throughput",
+    "get_bytes_per_s": "get throughput",
+    "get_p50_ms": "get latency",
+    "durable_put_p50_ms": "durable put latency",
+}
+_NOISE_MS = 0.25
+"""A smaller difference in latency can come from scheduling alone."""
 
 
 @dataclass(slots=True)
@@ -180,3 +189,30 @@ def _timed(call: Callable[[], _T]) -> tuple[_T, float]:
 
 def _median(values: Sequence[float], scale: float = 1.0) -> float | None:
     return scale * statistics.median(values) if values else None
+
+
+def format_value(metric: str, value: float | None) -> str:
+    """Formats a throughput or a latency with its unit."""
+    if value is None:
+        return "-"
+    return f"{value:.2f} ms" if metric.endswith("_ms") else f"{human_bytes(value)}/s"
+
+
+def find_outliers(
+    summaries: Mapping[int, Mapping[str, float | None]], factor: float
+) -> dict[int, list[str]]:
+    """Returns, by node, each way in which it is `factor` times worse than the others' median."""
+    outliers: dict[int, list[str]] = {}
+    for metric, label in _COMPARED.items():
+        values = {node: it for node, found in summaries.items() if (it := found[metric])}
+        for node, value in values.items() if len(values) > 1 else ():
+            typical = statistics.median(it for other, it in values.items() if other != node)
+            is_slow = (
+                value > max(factor * typical, typical + _NOISE_MS)
+                if metric.endswith("_ms")
+                else value < typical / factor
+            )
+            if is_slow:
+                shown, usual = format_value(metric, value), format_value(metric, typical)
+                outliers.setdefault(node, []).append(f"{label} {shown} (others: {usual})")
+    return outliers

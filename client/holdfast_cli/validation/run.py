@@ -16,11 +16,10 @@ from holdfast_cli.checks.finding import Finding, Level, fine, note, problem
 from holdfast_cli.connection import ConnectionOptions
 from holdfast_cli.deploy.inventory import Inventory
 from holdfast_cli.output.console import counted, inform
-from holdfast_cli.output.node_health import is_responsive
+from holdfast_cli.output.nodes import is_responsive
 from holdfast_cli.validation import data_path, health
-from holdfast_cli.validation.measurement import NodeMeter
+from holdfast_cli.validation.measurement import NodeMeter, find_outliers
 from holdfast_cli.validation.mount import exercise_mount
-from holdfast_cli.validation.outliers import find_outliers
 from holdfast_cli.validation.scratch import ScratchTenant, new_tenant_name, remove_tenant
 from holdfast_gateways.runtime.checks import GatewayTarget
 from holdfast_kvstore.reasons import Reason

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
 import numpy as np
 import numpy.typing as npt
 
-from holdfast_datanode.cluster.backfill_source import predecessor
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Node, NodeState
 from holdfast_kvstore.policies import LIMITS
 
@@ -126,3 +125,24 @@ def _moves(
                     source = Source(map_.nodes[peer].id, owners=count)
                     found.setdefault(source, set()).add(group)
     return {source: frozenset(groups) for source, groups in found.items()}
+
+
+def predecessor(node: int, owners: Sequence[int], previous: Sequence[int]) -> int:
+    """Who left the row for `node`; HOLE for nobody. All are one space's first places of a group.
+
+    A node that was among `previous` has its chunks already.
+
+    Each owner of an erasure-coded block holds a different chunk, so the source must be a node
+    that left the replica set, never one that stays. It is the previous owner at the same replica
+    index. If that node only moved to another index, the search continues there, until it finds a
+    node that left. Two new owners of one group never get the same source.
+    """
+    if node in previous:
+        return HOLE
+    place = owners.index(node)
+    for _ in owners:
+        found = previous[place]
+        if found == HOLE or found not in owners:
+            return found
+        place = owners.index(found)
+    return HOLE

@@ -12,11 +12,10 @@ from typing import Any
 
 import structlog
 
-from holdfast_datanode.cluster.denials import Denial, Denials
 from holdfast_datanode.cluster.knowledge import load_knowledge
 from holdfast_datanode.cluster.load import USAGE_ROWS_PER_HEARTBEAT, space_loads, tenant_loads
 from holdfast_datanode.cluster.membership_client import MembershipClient
-from holdfast_datanode.cluster.traffic import TrafficMeter
+from holdfast_datanode.cluster.traffic import Denial, Denials, TrafficMeter
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.identity import DataDirectory, Identity
 from holdfast_kvstore.errors import HoldfastError, Internal, NotFound, Unavailable, WrongCluster

@@ -23,6 +23,7 @@ from holdfast_kvstore.security.secret import (
     sign,
     verifier_time_s,
 )
+from holdfast_proto import meta_pb2
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto.recovery_pb2 import NodeKnowledge, RecoveryRecord
 
@@ -156,3 +157,29 @@ class MembershipClient:
                 corrections += 1
                 if not self._signer.corrects_clock(error) or corrections > _CORRECTIONS_MAX:
                     raise naming_origin(error, self._signer.secret) from None
+
+
+class PeerTickets:
+    """Keeps the ticket for reading from other data nodes, and renews it at half its lifetime.
+
+    It is used by one thread.
+    """
+
+    def __init__(
+        self,
+        fetch: Callable[[], meta_pb2.Ticket],
+        monotonic_s: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._fetch = fetch
+        self._monotonic_s = monotonic_s
+        self._ticket = b""
+        self._renew_at_s = 0.0
+
+    def current(self) -> bytes:
+        """A ticket that is good for half of its life at least. Raises HoldfastError."""
+        now_s = self._monotonic_s()
+        if not self._ticket or now_s >= self._renew_at_s:
+            fetched = self._fetch()
+            self._ticket = fetched.bytes
+            self._renew_at_s = now_s + fetched.lifetime_ms / 2000
+        return self._ticket

@@ -1,14 +1,15 @@
-"""Turns the native node's counters into the rates that heartbeats carry."""
+"""Turns the native node's counters into the rates and the denials that heartbeats carry."""
 
 from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import zip_longest
 from typing import Any
 
 from holdfast_proto import activity_pb2 as pb
+from holdfast_proto import audit_pb2
 
 WINDOW_S = 5.0
 """Rates are averages over about this long."""
@@ -16,6 +17,8 @@ TENANTS_REPORTED_MAX = 256
 _RATES = tuple(field.name for field in pb.Rates.DESCRIPTOR.fields)
 _Counters = Mapping[str, Any]
 """The counters behind `Rates` by its field names, and two latency histograms."""
+Denial = tuple[int, bool, str, str, str, int]
+"""(tenant number, whether the ticket was valid, address, kind of request, reason, count)."""
 
 
 class TrafficMeter:
@@ -69,3 +72,37 @@ def _traffic(tenant_number: int, now: _Counters, then: _Counters, seconds: float
         read_latency=latency("read_latency_us_log2"),
         write_latency=latency("write_latency_us_log2"),
     )
+
+
+class Denials:
+    """Keeps one report of denied requests, for the audit log, until a heartbeat has delivered it.
+
+    The native node counts on meanwhile.
+    """
+
+    def __init__(self, take: Callable[[], list[Denial]]) -> None:
+        self._take = take
+        self._denied = 0
+        self._report: list[audit_pb2.Refusal] = []
+
+    def report(self, stats: Mapping[str, Any]) -> list[audit_pb2.Refusal]:
+        """Returns what the next heartbeat carries."""
+        if not self._report and stats.get("access_denied", 0) != self._denied:
+            self._denied = stats["access_denied"]
+            self._report = [
+                audit_pb2.Refusal(
+                    tenant_number=tenant,
+                    is_authenticated=is_authenticated,
+                    protocol="block",
+                    address=address or ("local" if kind else ""),
+                    action=kind,
+                    reason=reason or "too many different refusals to list",
+                    count=count,
+                )
+                for tenant, is_authenticated, address, kind, reason, count in self._take()
+            ]
+        return self._report
+
+    def delivered(self) -> None:
+        """Notes that the cluster has taken the last report."""
+        self._report = []

@@ -1,9 +1,13 @@
-"""Checks that the machine has enough memory and file descriptors for the configured node."""
+"""Checks at startup what the machine offers: memory, file descriptors and RDMA ports."""
 
 from __future__ import annotations
 
 import resource
+from collections.abc import Sequence
+from ipaddress import ip_address
 from pathlib import Path
+
+import structlog
 
 from holdfast_datanode.config import MIB, DataNodeConfig
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition
@@ -14,9 +18,12 @@ from holdfast_kvstore.runtime.memory_room import (
     group_rooms,
     meminfo,
 )
+from holdfast_native import rdma_ports
 
 _DESCRIPTORS_BESIDE = 256
 """Files, sockets and event descriptors of the daemon itself."""
+_log = structlog.get_logger(__name__)
+_NO_PORT = "no active port with an address matches rdma.device yet; `holdfast doctor` lists them"
 
 
 def descriptors_needed(config: DataNodeConfig) -> int:
@@ -59,3 +66,34 @@ def check_memory(
             f"arena_mib is {config.arena_mib}, this {whose} has "
             f"{available_bytes // MIB} MiB available: lower it, or free memory"
         )
+
+
+def log_rdma_ports(devices: Sequence[tuple[str, str | None]], choice: str, host: str) -> None:
+    """Logs which RDMA devices and ports the node can use.
+
+    devices: each with why it could not be opened, if so. choice: `rdma.device`. host: of
+    `listen`.
+    """
+    if not devices:
+        return
+    address = None if choice else _one_address(host)
+    try:
+        usable = rdma_ports(choice, address)
+    except OSError as error:
+        _log.warning("RDMA is unavailable", why=str(error))
+        return
+    for device, why in sorted(devices):
+        ports = [f"{name}:{port}:{index}" for name, port, index, _ in usable if name == device]
+        if ports and why is None:
+            _log.info("RDMA is available", ports=ports)
+        elif why or address is None:
+            _log.warning("RDMA is unavailable", device=device, why=why or _NO_PORT)
+
+
+def _one_address(host: str) -> str | None:
+    """Without its IPv6 zone, which GIDs lack; None for a name, and for all addresses."""
+    host = host.partition("%")[0]
+    try:
+        return None if ip_address(host).is_unspecified else host
+    except ValueError:
+        return None

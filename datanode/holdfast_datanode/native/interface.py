@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Protocol
+from typing import Protocol
 
 SpaceTerms = tuple[int, int, int, int, int, bool]
 """Of a space: tenant, bytes that a node stores of a block, ttl_s, priority, owners of a block,
@@ -100,13 +100,3 @@ class Rebuilder(Protocol):
 
     def catch_up(self, peer_address: str, peer_node: int, ticket: bytes, deadline_ms: int) -> int:
         """Drops what a peer was told to delete and this node was not; returns how many blocks."""
-
-
-class HasStats(Protocol):
-    """Counters and gauges by name."""
-
-    def take_denials(self) -> list[tuple[int, bool, str, str, str, int]]:
-        """The denials since the last call, as `cluster.denials.Denial`."""
-
-    def stats(self) -> dict[str, Any]:
-        """Counters since start and gauges now; `tenants` maps numbers to bytes used."""

@@ -31,6 +31,49 @@ _GROUPS = {
     "holdfast_metanode.services.nodes": "clocks membership raft",
 }
 """The modules that have moved from a package into a folder of it."""
+_MERGED = {
+    "holdfast.engines.lmcache.batch": "completion_queue",
+    "holdfast.engines.lmcache.shard_shapes": "hash_start",
+    "holdfast.engines.lmcache.span": "object_size pool",
+    "holdfast.engines.sglang.backend": "weight_tracker",
+    "holdfast.engines.sglang.page_store": "speeds",
+    "holdfast.engines.vllm.model.heads": "shard",
+    "holdfast.engines.vllm.scheduler.cost_model": "latency_estimator",
+    "holdfast.engines.vllm.scheduler.holds": "known_keys",
+    "holdfast.engines.vllm.scheduler.record": "lookup",
+    "holdfast.engines.vllm.worker.kv_memory": "pages",
+    "holdfast.engines.vllm.worker.retried": "deferred",
+    "holdfast.engines.vllm_tier.rows": "identity",
+    "holdfast.engines.vllm_tier.tier": "settings",
+    "holdfast_cli.checks.cluster": "capacity problems redundancy",
+    "holdfast_cli.checks.devices": "clock fuse gpu",
+    "holdfast_cli.files.store": "urls",
+    "holdfast_cli.output.console": "streaming",
+    "holdfast_cli.output.nodes": "node_health",
+    "holdfast_cli.validation.measurement": "outliers",
+    "holdfast_datanode.cluster.assignment": "backfill_source",
+    "holdfast_datanode.cluster.membership_client": "peer_tickets",
+    "holdfast_datanode.cluster.traffic": "denials",
+    "holdfast_datanode.host.machine_limits": "rdma_report",
+    "holdfast_datanode.host.readiness": "reservation",
+    "holdfast_metanode.commands.write_group": "workspace",
+    "holdfast_metanode.controller.placement_plan": "one_by_one",
+    "holdfast_metanode.raft.inbox": "write_groups",
+    "holdfast_metanode.raft.interfaces": "jobs",
+    "holdfast_metanode.raft.peers": "peer_addresses",
+    "holdfast_metanode.server.framed": "eager",
+    "holdfast_metanode.services.operators.node_info": "node_checks",
+    "holdfast_metanode.services.sites.volume_calls": "admission",
+    "holdfast_metanode.services.tenants.new_space": "placement_wait",
+    "holdfast_metanode.state.audit.files": "topics",
+    "holdfast_metanode.state.hot_records": "decoded_rows",
+    "holdfast_metanode.state.namespace.catalog": "settings",
+    "holdfast_metanode.state.namespace.layer_sweep": "hidden_rows",
+    "holdfast_metanode.state.topology.moving": "ownership_history",
+    "holdfast_metanode.store.interface": "applied savepoint",
+    "holdfast_metanode.store.lmdb_store": "live",
+}
+"""The modules that have become a part of another module of their package."""
 
 MOVED = {
     "holdfast.cli": "holdfast_cli",
@@ -54,19 +97,26 @@ MOVED = {
     "holdfast_gateways.runtime.tables": "holdfast_gateways.tables",
     "holdfast_gateways.runtime.maintainer": "holdfast_gateways.tables.maintainer",
     "holdfast_gateways.sql.announcer": "holdfast_gateways.runtime.announcer",
+    "holdfast_metanode.audit.segments": "holdfast_metanode.cluster.segment_files",
+    "holdfast_metanode.services.node_versions": "holdfast_metanode.services.tenants.new_space",
 } | {
     f"{group.rpartition('.')[0]}.{name}": f"{group}.{name}"
     for group, names in _GROUPS.items()
     for name in names.split()
 }
 """The new name for each old one. The modules of a package move with it."""
+MOVED |= {
+    f"{module.rpartition('.')[0]}.{name}": module
+    for module, names in _MERGED.items()
+    for name in names.split()
+}
 
 
 def current_name(name: str) -> str:
     """Returns the name that a module has in this release."""
     package, _, last = name.rpartition(".")
     name = f"{current_name(package)}.{last}" if package else name
-    return MOVED.get(name, name)
+    return current_name(MOVED[name]) if name in MOVED else name
 
 
 class _Aliases(MetaPathFinder, InspectLoader):

@@ -24,7 +24,7 @@ from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.qos.scheduler import OperationScheduler
 from holdfast_metanode.raft.host import RaftHost
-from holdfast_metanode.raft.peer_addresses import PeerAddresses
+from holdfast_metanode.raft.peers import PeerAddresses
 from holdfast_metanode.raft.proposer import Proposer
 from holdfast_metanode.state.accounting.limits import default_share
 from holdfast_metanode.store.interface import Store

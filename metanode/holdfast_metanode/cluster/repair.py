@@ -24,8 +24,8 @@ from holdfast_metanode.raft.channels import Channels, error_of
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.view import MapCache, StateView
 from holdfast_metanode.store import LmdbStore, Reader
-from holdfast_metanode.store.applied import read_applied
 from holdfast_metanode.store.copies import sync
+from holdfast_metanode.store.interface import read_applied
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import recovery_pb2

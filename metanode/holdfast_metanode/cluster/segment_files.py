@@ -1,12 +1,19 @@
-"""Reads and writes the segments of the audit archive on the data nodes."""
+"""Encodes the segments of the audit archive, and reads and writes them on the data nodes.
+
+Its key lies in the metadata store. So records are as secret on flash as they were there, also on a
+data node without encryption, and nobody can change them without changing the store too.
+"""
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterable, Sequence
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from holdfast_kvstore.errors import Corrupt, Unavailable
 from holdfast_kvstore.objects.slices import chunk_key, chunks_for
-from holdfast_metanode.audit.segments import decode
 from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.namespace import catalog
@@ -14,6 +21,11 @@ from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.view import ARCHIVE_TENANT, StateView
 from holdfast_native import NativeError
 from holdfast_proto import audit_pb2 as audit
+
+KEY_BYTES = 32
+_NONCE = bytes(12)
+"""A key encrypts only one message."""
+_VERSION = b"holdfast audit segment 1"
 
 
 class SegmentFiles:
@@ -71,3 +83,17 @@ class SegmentFiles:
 def _keys(segment: audit.AuditSegment) -> list[bytes]:
     count = chunks_for(segment.length, segment.size_class)
     return [chunk_key(segment.slice, index) for index in range(count)]
+
+
+def encode(content: audit.AuditSegmentContent, key: bytes) -> bytes:
+    """Compresses and encrypts records."""
+    return AESGCM(key).encrypt(_NONCE, zlib.compress(content.SerializeToString()), _VERSION)
+
+
+def decode(data: bytes, key: bytes) -> audit.AuditSegmentContent:
+    """Raises Corrupt unless `data` is what `encode` has returned."""
+    try:
+        compressed = AESGCM(key).decrypt(_NONCE, data, _VERSION)
+    except (InvalidTag, ValueError):
+        raise Corrupt("was changed") from None
+    return audit.AuditSegmentContent.FromString(zlib.decompress(compressed))

@@ -13,7 +13,7 @@ from holdfast_kvstore.cluster.map_delta import diff_maps
 from holdfast_kvstore.cluster.spaces import DURABLE, SpaceSpec
 from holdfast_kvstore.security.tickets import key_id
 from holdfast_metanode.state import tables
-from holdfast_metanode.state.decoded_rows import DecodedRows
+from holdfast_metanode.state.hot_records import DecodedRows
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import StateView, served_space, tenant_qos
 from holdfast_proto import command_pb2 as records

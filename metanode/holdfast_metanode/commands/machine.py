@@ -17,8 +17,7 @@ from holdfast_kvstore.errors import (
 from holdfast_metanode.commands.limited import is_held_to_limits, keeps_accounts, within_limits
 from holdfast_metanode.commands.operation import failure_of
 from holdfast_metanode.commands.registry import OPERATIONS, check_level
-from holdfast_metanode.commands.workspace import Workspace
-from holdfast_metanode.commands.write_group import SharedParts, UndoneError
+from holdfast_metanode.commands.write_group import SharedParts, UndoneError, Workspace, recall
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.accounting import census
 from holdfast_metanode.state.accounting.ledger import Ledger
@@ -27,8 +26,7 @@ from holdfast_metanode.state.audit.logs import AuditLogs
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.sessions import charge_of
 from holdfast_metanode.state.view import MapCache, OpenView, StateView
-from holdfast_metanode.store.applied import APPLIED, read_applied
-from holdfast_metanode.store.interface import Checkpoint, Store, Writer
+from holdfast_metanode.store.interface import APPLIED, Checkpoint, Store, Writer, read_applied
 from holdfast_proto import command_pb2 as records
 
 CHANGE_LOG = -1
@@ -218,10 +216,7 @@ class StateMachine:
     def _apply_once(self, workspace: Workspace, name: str, command: records.Command) -> bytes:
         """Applies a command, unless its session has its result."""
         writer, ledger, sessions = workspace.writer, workspace.ledger, workspace.sessions
-        try:
-            session = sessions.recall(command) if command.client_id else None
-        except HoldfastError as error:
-            return failure_of(error).SerializeToString()
+        session = recall(sessions, command)
         if isinstance(session, bytes):
             return session
         stored_counters = writer.get(tables.COUNTERS)

@@ -15,20 +15,46 @@ from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.operation import declare, failure_of
 from holdfast_metanode.commands.small_put_run import SmallPutRun
-from holdfast_metanode.commands.workspace import Workspace
 from holdfast_metanode.state import levels
+from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.hot_records import HotRecords
+from holdfast_metanode.state.sessions import Sessions
+from holdfast_metanode.state.view import MapCache, StateView
+from holdfast_metanode.store.interface import Writer
 from holdfast_proto import command_pb2 as records
 
 _MARGIN_BYTES = 256 << 10
 """How near to its limit a tenant may come."""
 
 
+class Workspace:
+    """What consecutive commands on files share, also across transactions.
+
+    It only saves work: a new one gives the same results and rows.
+    """
+
+    def __init__(self, writer: Writer, maps: MapCache) -> None:
+        self.writer = writer
+        self.maps = maps
+        self.ledger = Ledger(writer)
+        self.hot = HotRecords(StateView(writer, maps))
+        self.sessions = Sessions(self.ledger, self.hot)
+
+
 @declare("write_group", level=levels.RECOVERY)
 def apply_nested(_change: Change, _group: records.WriteGroup) -> records.Result:
     """The state machine takes the group of an entry apart, so this gets only one within another."""
     raise InvalidArgument("a group of commands cannot be a part of another group")
+
+
+def recall(sessions: Sessions, command: records.Command) -> bytes | records.SessionRecord | None:
+    """Returns the result of a command that must not be applied, or else its session, if any."""
+    try:
+        return sessions.recall(command) if command.client_id else None
+    except HoldfastError as error:
+        return failure_of(error).SerializeToString()
 
 
 class UndoneError(Exception):
@@ -97,10 +123,7 @@ class SharedParts:
 
     def _apply_once(self, part: records.Command) -> bytes:
         change, sessions, counters = self.change, self._sessions, self._counters
-        try:
-            session = sessions.recall(part) if part.client_id else None
-        except HoldfastError as error:
-            return failure_of(error).SerializeToString()
+        session = recall(sessions, part)
         if isinstance(session, bytes):
             return session
         change.now_ms = counters.now_ms = now_ms = max(part.stamped_at_ms, counters.now_ms)

@@ -9,7 +9,7 @@ from itertools import islice
 
 from holdfast_kvstore.errors import Expired, HoldfastError, Unavailable
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES, size_class_for
-from holdfast_metanode.audit import segments
+from holdfast_metanode.cluster import segment_files
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.segment_files import SegmentFiles
 from holdfast_metanode.commands.audit.change_audit import archive_redundancy
@@ -161,8 +161,8 @@ def _oldest_records(reader: Reader, log: bytes) -> audit.AuditSegmentContent:
 
 def _sealed(content: audit.AuditSegmentContent) -> tuple[audit.AuditSegment, bytes, Counter[str]]:
     """Returns a new segment, its bytes, and the size of each actor's records."""
-    entries, key = content.entries, os.urandom(segments.KEY_BYTES)
-    data, actors, times, sequence = segments.encode(content, key), Counter[str](), [], 0
+    entries, key = content.entries, os.urandom(segment_files.KEY_BYTES)
+    data, actors, times, sequence = segment_files.encode(content, key), Counter[str](), [], 0
     for entry in entries:
         record = parsed(entry.record) or audit.AuditRecord()
         actors[record.actor] += HASH_BYTES + len(entry.record)

@@ -20,7 +20,7 @@ from holdfast_metanode.controller.merger import Merger
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import census
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.hidden_rows import HiddenRowScan
+from holdfast_metanode.state.namespace.layer_sweep import HiddenRowScan
 from holdfast_metanode.state.namespace.lifecycle import LifecycleScan
 from holdfast_metanode.state.namespace.slices import DELETE_TICKET_MS, due_slices, find_slice
 from holdfast_metanode.state.recovery import is_recovering

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
 import numpy.typing as npt
 
-from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, Node, NodeState
+from holdfast_kvstore.cluster.cluster_map import (
+    HOLE,
+    ClusterMap,
+    Int32Array,
+    Node,
+    NodeState,
+    absent,
+)
 from holdfast_kvstore.placement import place
-from holdfast_metanode.controller.one_by_one import one_by_one
 from holdfast_metanode.controller.redirects import Pressure, Redirects
 from holdfast_metanode.state.topology.holders import keeps_holders
 from holdfast_metanode.state.topology.shard_requirements import placed_on
@@ -230,3 +236,42 @@ def _signature(cluster_map: ClusterMap) -> _Signature:
         (node.id, node.weight, node.host, node.rack) for node in _taking(cluster_map) if node.owns
     )
     return (cluster_map.group_count, cluster_map.width, owning)
+
+
+def one_by_one(cluster_map: ClusterMap, owners: Int32Array) -> Int32Array:
+    """A copy of `owners` in which at most one node leaves each group that can hand over durable
+    blocks, and none where lost ones are replaced.
+
+    A node that enters a replica set copies the chunk of one node that left it. If a block is
+    rewritten before that, the new owner gets a chunk that another owner may also have, and
+    copies nothing. The departed node's chunk is then missing until it is rebuilt. Every
+    redundancy scheme tolerates one such loss at a time, but not several.
+    """
+    before, owners = cluster_map.owners, owners.copy()
+    leaves = absent(before, owners)
+    is_lost = np.array([*(node.state is NodeState.OUT for node in cluster_map.nodes), False])
+    hands_over = np.array([*(node.takes_durable for node in cluster_map.nodes), False]) & ~is_lost
+    later = (leaves & hands_over[before]).sum(axis=1) > ~(leaves & is_lost[before]).any(axis=1)
+    # In a group that moves the others stay where they are: so there is a place left in which it is
+    # noted that a lost owner had blocks of its own.
+    later |= leaves.any(axis=1) & (cluster_map.previous != HOLE).any(axis=1)
+    for group in np.flatnonzero(later).tolist():
+        old, new = before[group].tolist(), owners[group].tolist()
+        owners[group] = _step(cluster_map.nodes, old, new, hands_over)
+    return owners
+
+
+def _step(
+    nodes: Sequence[Node], old: list[int], new: list[int], hands_over: npt.NDArray[np.bool_]
+) -> list[int]:
+    """The row between `old` and `new`: in the place of each node that leaves now a new one."""
+    entering = [slot for slot in new if slot != HOLE and slot not in old]
+    leaving = [index for index, slot in enumerate(old) if slot != HOLE and slot not in new]
+    at_once = [index for index in leaving if not hands_over[old[index]]]
+    row = list(old)
+    for index in at_once or leaving[:1]:
+        others = {nodes[slot].failure_host for slot in row if slot not in (HOLE, row[index])}
+        # On a host of its own, if there is such a one.
+        entering.sort(key=lambda slot: nodes[slot].failure_host in others)
+        row[index] = entering.pop(0) if entering else HOLE
+    return sorted(row, key=lambda slot: slot == HOLE)  # holes last, else as they are

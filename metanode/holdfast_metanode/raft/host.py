@@ -24,7 +24,7 @@ from holdfast_kvstore.errors import (
 )
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.commands.machine import Applied, StateMachine
-from holdfast_metanode.raft.inbox import Inbox
+from holdfast_metanode.raft.inbox import GROUP_BYTES_MAX, Inbox, grouped
 from holdfast_metanode.raft.interfaces import Jobs, Log, Network, RoleStatus, TurnReport
 from holdfast_metanode.raft.lease import Lease
 from holdfast_metanode.raft.outbox import LARGE_COMMIT_BYTES, Outbox
@@ -45,7 +45,6 @@ from holdfast_metanode.raft.requests import (
 from holdfast_metanode.raft.snapshots import SnapshotLimits, Snapshots
 from holdfast_metanode.raft.transfer import checkpoint_of
 from holdfast_metanode.raft.waiters import EntryWaiters, ReadWaiters
-from holdfast_metanode.raft.write_groups import GROUP_BYTES_MAX, grouped
 from holdfast_metanode.state import levels
 from holdfast_metanode.store.interface import Store
 from holdfast_native import (

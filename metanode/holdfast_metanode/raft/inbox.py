@@ -1,12 +1,18 @@
-"""The bounded queue of what the host takes in its next turn."""
+"""The bounded queue of what the host takes in its next turn, and the merging of its writes."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
-from holdfast_kvstore.errors import Busy
-from holdfast_metanode.raft.requests import Item, Received
+from holdfast_kvstore.errors import Busy, HoldfastError
+from holdfast_metanode.raft.requests import Item, Proposal, Received
+from holdfast_metanode.state import levels
+from holdfast_proto import command_pb2 as records
+
+GROUP_BYTES_MAX = 128 << 10
+"""A group is applied without a break, so this bounds how long it holds up reads and heartbeats."""
 
 
 class Inbox:
@@ -45,3 +51,30 @@ class Inbox:
     def take(self) -> list[Item]:
         """Returns everything that is there."""
         return [self._items.popleft() for _ in range(len(self._items))]
+
+
+def grouped(writes: Sequence[Proposal]) -> Iterator[Proposal]:
+    """Merges one turn's file writes, whoever has sent them, into shared proposals, in order."""
+    first = nbytes = 0
+    for index, write in enumerate(writes):
+        if index > first and nbytes + len(write.data) > GROUP_BYTES_MAX:
+            yield _merged(writes[first:index])
+            first, nbytes = index, 0
+        nbytes += len(write.data)
+    if writes:
+        yield _merged(writes[first:])
+
+
+def _merged(writes: Sequence[Proposal]) -> Proposal:
+    if len(writes) == 1:
+        return writes[0]
+    command = records.Command(version=levels.RECOVERY)
+    command.write_group.parts.extend([write.data for write in writes])
+    deadline_ms = max(write.deadline_ms for write in writes)
+    return Proposal(command.SerializeToString(), deadline_ms, partial(_tell_each, writes))
+
+
+def _tell_each(writes: Sequence[Proposal], outcome: bytes | HoldfastError) -> None:
+    parts = records.Result.FromString(outcome).group.parts if isinstance(outcome, bytes) else ()
+    for write, part in zip(writes, parts or [outcome] * len(writes), strict=True):
+        write.done(part)

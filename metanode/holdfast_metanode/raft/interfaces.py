@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
@@ -92,3 +93,14 @@ class TurnReport:
         """Delivers each outcome to its caller."""
         for done, outcome in self.outcomes:
             done(outcome)
+
+
+class ThreadJobs:
+    """`Jobs` on a pool of threads. The host has at most one checkpoint and one fetch at a time."""
+
+    def __init__(self, executor: ThreadPoolExecutor) -> None:
+        self._executor = executor
+
+    def run(self, work: Callable[[], None]) -> None:
+        """See `Jobs.run`."""
+        self._executor.submit(work)

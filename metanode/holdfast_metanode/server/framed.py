@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Coroutine, Generator, Mapping
 from contextlib import aclosing
+from contextvars import Context
 from time import monotonic, thread_time
-from typing import cast
+from typing import Any, cast
 
 from holdfast_kvstore.errors import (
     DeadlineExceeded,
@@ -21,7 +22,6 @@ from holdfast_kvstore.errors import (
 from holdfast_kvstore.metadata import frames
 from holdfast_kvstore.metadata.frames import FrameError, Kind
 from holdfast_metanode.connection import Connection
-from holdfast_metanode.server.eager import start_eagerly
 from holdfast_metanode.services.calls.dispatcher import REQUEST_BYTES_MAX, Dispatcher, Route
 
 AUTHENTICATION_S = 20.0
@@ -256,3 +256,40 @@ class FramedConnection(asyncio.Protocol):
                 yield requests.popleft()
             self._arrived = self._loop.create_future()
             await self._arrived
+
+
+def start_eagerly(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
+    """Runs `coroutine` in a new context. Returns None if it has ended without a wait.
+
+    Most reads never wait, and a task would add a fifth to their cost. Python 3.12 has this built
+    in. Until its first wait such a coroutine has no current task, so it cannot use
+    `asyncio.timeout`.
+    """
+    context = Context()
+    try:
+        awaited = context.run(coroutine.send, None)
+    except StopIteration:
+        return None
+    return asyncio.get_running_loop().create_task(_Started(coroutine, awaited), context=context)
+
+
+class _Started(Coroutine[Any, Any, None]):
+    """Hands its task what the coroutine already waits for, and then passes everything on."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, None], awaited: Any) -> None:
+        self._coroutine = coroutine
+        self._awaited = [awaited]
+
+    def send(self, value: Any) -> Any:
+        return self._awaited.pop() if self._awaited else self._coroutine.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        if self._awaited and (future := self._awaited.pop()) is not None:
+            future.cancel()  # The task was cancelled before it had got the future.
+        return self._coroutine.throw(*error)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    def __await__(self) -> Generator[Any, None, None]:
+        raise TypeError("only its task runs it")

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.survival import survival_of
-from holdfast_metanode.state.decoded_rows import decoded_spaces
+from holdfast_metanode.state.hot_records import decoded_spaces
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import meta_pb2 as meta
 

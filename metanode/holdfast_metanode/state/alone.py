@@ -8,8 +8,7 @@ from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_metanode.state import levels, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.view import MapCache
-from holdfast_metanode.store.applied import APPLIED
-from holdfast_metanode.store.interface import Store
+from holdfast_metanode.store.interface import APPLIED, Store
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
 

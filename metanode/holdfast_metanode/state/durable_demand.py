@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from holdfast_metanode.state.decoded_rows import decoded_spaces
+from holdfast_metanode.state.hot_records import decoded_spaces
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import meta_pb2 as meta
 

@@ -1,19 +1,27 @@
-"""The records that every command on files reads and none changes, kept decoded."""
+"""Records that are read often and change seldom, kept decoded."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from functools import cached_property
+from typing import Generic, TypeVar
 
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.view import StateView
+from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2 as records
 
 _CALLERS_MAX = 4096
+_Value = TypeVar("_Value")
 
 
 class HotRecords:
-    """Valid until a command other than `write_files` is applied. Nothing in it may be modified."""
+    """The records that every command on files reads and none changes.
+
+    Valid until a command other than `write_files` is applied. Nothing in it may be modified.
+    """
 
     def __init__(self, view: StateView) -> None:
         self._view = view
@@ -53,3 +61,38 @@ class HotRecords:
                 self._callers.clear()
             caller = self._callers[name] = Caller.of(self._view.reader, principal, now_ms)
         return caller
+
+
+class DecodedRows(Generic[_Value]):
+    """A decoded copy of one table, for tables that are large and change a few rows at a time.
+
+    Decodes each row once. Comparing a row's bytes costs a small fraction of decoding it.
+    """
+
+    def __init__(self, table: bytes, decode: Callable[[bytes], _Value]) -> None:
+        self._table = table
+        self._decode = decode
+        self._rows: dict[bytes, bytes] = {}
+        self._values: dict[int, _Value] = {}
+
+    def read(self, reader: Reader) -> Mapping[int, _Value]:
+        """Returns the values by the number in their key. A result is never modified, and
+        whatever has not changed, a value or the whole mapping, is the same object as before."""
+        rows = dict(reader.scan(self._table))
+        if rows != self._rows:
+            known, values = self._rows, dict(self._values)
+            for key in known.keys() - rows.keys():
+                del values[tables.u32_of(key)]
+            for key, data in rows.items():
+                if known.get(key) != data:
+                    values[tables.u32_of(key)] = self._decode(data)
+            self._rows, self._values = rows, values
+        return self._values
+
+
+def decoded_spaces(convert: Callable[[SpaceSpec], _Value]) -> DecodedRows[_Value]:
+    """Returns a copy of the table of spaces that keeps `convert(spec)` for each."""
+    return DecodedRows(
+        tables.SPACES,
+        lambda data: convert(SpaceSpec.decode(records.SpaceRecord.FromString(data).spec)),
+    )

@@ -11,8 +11,7 @@ from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import NotFound, Unavailable
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_metanode.state import tables
-from holdfast_metanode.store.applied import read_applied
-from holdfast_metanode.store.interface import Reader, Store
+from holdfast_metanode.store.interface import Reader, Store, read_applied
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 

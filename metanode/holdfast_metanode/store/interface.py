@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Generic, Protocol, TypeVar
 
-from holdfast_metanode.store.savepoint import Savepoint
+from holdfast_metanode.store.rows import APPLIED
+from holdfast_proto import command_pb2 as records
 
 EXPORTED = "data.mdb"
 """The name of the file that `Store.export` writes."""
 
 PIECE_BYTES = 256 << 10
 """Bytes of one piece of a checkpoint on the wire; the last one may be shorter."""
+__all__ = ["APPLIED", "read_applied"]
+_State = TypeVar("_State")
 
 
 class Reader(Protocol):
@@ -146,3 +149,29 @@ class Store(Protocol):
 
     def close(self) -> None:
         """Closes files; twice is fine."""
+
+
+def read_applied(reader: Reader) -> records.AppliedRecord:
+    """Returns the position of the last applied entry; index 0 in an empty store."""
+    return records.AppliedRecord.FromString(reader.get(APPLIED) or b"")
+
+
+class Savepoint(Generic[_State]):
+    """Calls `restore(state)` if its context ends with an exception."""
+
+    __slots__ = ("_restore", "_state")
+
+    def __init__(self, restore: Callable[[_State], None], state: _State) -> None:
+        self._restore = restore
+        self._state = state
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, error_type: object, _error: object, _traceback: object) -> None:
+        if error_type is not None:
+            self.undo()
+
+    def undo(self) -> None:
+        """Returns to the saved state."""
+        self._restore(self._state)

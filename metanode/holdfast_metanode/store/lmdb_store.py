@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import lmdb
+
 import holdfast_native
 from holdfast_kvstore.errors import Closed, Corrupt, HoldfastError, NotFound
 from holdfast_metanode.store import rows
@@ -29,11 +31,11 @@ from holdfast_metanode.store.copies import (
     sync,
 )
 from holdfast_metanode.store.interface import EXPORTED, Checkpoint, Reader, Writer
-from holdfast_metanode.store.live import Live
 from holdfast_metanode.store.rows import DamageError
 from holdfast_metanode.store.view import View
 from holdfast_metanode.store.write_back import WriteBack
 
+_READERS_MAX = 512
 _LIVE = "live-"
 _INCOMING = "incoming-"
 _KEPT = "damaged-live"
@@ -43,6 +45,48 @@ _CLOSED = "CLOSED"
 _DAMAGED = b"damaged"
 _QUICKLY_VERIFIED_BYTES = 64 << 20
 """A larger live environment is verified at the start only if it was not closed."""
+
+
+class Live:
+    """An open environment that closes when it was retired and its last reader has left."""
+
+    def __init__(self, folder: Path, bytes_max: int) -> None:
+        self.folder = folder
+        self.environment = lmdb.open(
+            os.fsencode(folder),
+            map_size=bytes_max,
+            sync=False,
+            metasync=False,
+            max_readers=_READERS_MAX,
+            readahead=False,
+        )
+        self._lock = threading.Lock()
+        self._readers = 0
+        self._retired = False
+
+    def enter(self) -> bool:
+        """Keeps it open until `leave`. Returns False if it is retired."""
+        with self._lock:
+            if not self._retired:
+                self._readers += 1
+                return True
+            return False
+
+    def leave(self) -> None:
+        """Ends one `enter`."""
+        with self._lock:
+            self._readers -= 1
+            last = self._retired and self._readers == 0
+        if last:
+            self.environment.close()
+
+    def retire(self) -> None:
+        """Admits no more readers."""
+        with self._lock:
+            was_retired, self._retired = self._retired, True
+            idle = self._readers == 0
+        if idle and not was_retired:
+            self.environment.close()
 
 
 def machine_boot_id() -> str:

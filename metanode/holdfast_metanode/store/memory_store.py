@@ -12,10 +12,16 @@ from pathlib import Path
 import msgpack
 
 from holdfast_kvstore.errors import Corrupt, NotFound, Unavailable
-from holdfast_metanode.store.applied import read_applied
-from holdfast_metanode.store.interface import EXPORTED, PIECE_BYTES, Checkpoint, Reader, Writer
+from holdfast_metanode.store.interface import (
+    EXPORTED,
+    PIECE_BYTES,
+    Checkpoint,
+    Reader,
+    Savepoint,
+    Writer,
+    read_applied,
+)
 from holdfast_metanode.store.rows import MODULUS, fingerprint
-from holdfast_metanode.store.savepoint import Savepoint
 
 
 class MemoryDisk:

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from holdfast_metanode.store import rows
+from holdfast_metanode.store.interface import Savepoint
 from holdfast_metanode.store.rows import TOTALS, DamageError, checked
-from holdfast_metanode.store.savepoint import Savepoint
 from holdfast_metanode.store.view import DAMAGE, View
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 
 import holdfast
-from holdfast._gpu import probe
 from holdfast._gpu.cuda_device import Slots, cuda_device
+from holdfast._gpu.gpu import probe_gpu_direct
 from holdfast._gpu.staging import Staging
 from holdfast._gpu.tiles import Runs
 from holdfast._memory import cuda_driver
@@ -109,10 +109,10 @@ def test_the_self_test_leaves_alone_memory_that_the_callers_stream_uses(cupy, st
 
     nic = Nic()
     nic.device = nic
-    monkeypatch.setattr(probe, "usable_ports", lambda _choice: [("nic",)])
-    monkeypatch.setattr(probe, "load_verbs", lambda: None)
-    monkeypatch.setattr(probe, "loopback", lambda *_: contextlib.nullcontext(nic))
-    assert probe.probe_gpu_direct(cuda_device(0), "") == "dma-buf"
+    monkeypatch.setattr("holdfast._gpu.gpu.usable_ports", lambda _choice: [("nic",)])
+    monkeypatch.setattr("holdfast._gpu.gpu.load_verbs", lambda: None)
+    monkeypatch.setattr("holdfast._gpu.gpu.loopback", lambda *_: contextlib.nullcontext(nic))
+    assert probe_gpu_direct(cuda_device(0), "") == "dma-buf"
 
 
 def test_a_machine_without_cupy_is_told_what_to_install(monkeypatch):

@@ -8,8 +8,8 @@ import pytest
 
 import holdfast
 from holdfast._memory import cuda_driver
-from holdfast._rdma import gpu_memory
-from holdfast._rdma.gpu_memory import register_gpu_memory
+from holdfast._rdma import device as rdma_device
+from holdfast._rdma.device import register_gpu_memory
 
 ADDRESS = 7 * mmap.PAGESIZE + 512
 
@@ -80,7 +80,7 @@ class Domain:
 def driver(monkeypatch, tmp_path):
     made = Driver()
     monkeypatch.setattr(cuda_driver, "library", lambda: made)
-    monkeypatch.setattr(gpu_memory, "PEER_MEMORY_MODULE", tmp_path / "nvidia_peermem")
+    monkeypatch.setattr(rdma_device, "PEER_MEMORY_MODULE", tmp_path / "nvidia_peermem")
     yield made
     assert not made.contexts
 
@@ -122,6 +122,6 @@ def test_a_failure_names_the_cause_of_both_mechanisms(driver, state, code, says)
     ("code", "says"), [(errno.EFAULT, "virtual memory"), (errno.ENOMEM, "ulimit")]
 )
 def test_a_module_that_is_loaded_is_not_blamed_for_missing(code, says):
-    gpu_memory.PEER_MEMORY_MODULE.mkdir()
+    rdma_device.PEER_MEMORY_MODULE.mkdir()
     with pytest.raises(holdfast.Unsupported, match=f"nvidia-peermem: ibv_reg_mr failed.*{says}"):
         register_gpu_memory(Domain(errno.EOPNOTSUPP, code), ADDRESS, 100, readonly=False)

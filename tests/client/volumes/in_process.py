@@ -17,11 +17,11 @@ from holdfast_metanode.commands.volumes.collect_garbage import has_work
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.catalog import settings_of
 from holdfast_metanode.state.namespace.extent_pages import is_paged, unpack_pointers
-from holdfast_metanode.state.namespace.hidden_rows import HiddenRowScan
+from holdfast_metanode.state.namespace.layer_sweep import HiddenRowScan
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import extents_in, is_indexed
-from holdfast_metanode.state.namespace.settings import settings_of
 from holdfast_metanode.state.namespace.slices import due_slices, find_slice
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from holdfast_datanode.cluster.backfill_source import predecessor
+from holdfast_datanode.cluster.assignment import predecessor
 from holdfast_kvstore.cluster.cluster_map import HOLE
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from structlog.testing import capture_logs
 
-from holdfast_datanode.host.rdma_report import log_rdma_ports
+from holdfast_datanode.host.machine_limits import log_rdma_ports
 
 
 def test_a_named_port_that_is_not_there_is_warned_of() -> None:

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from holdfast_datanode.host.reservation import reserve_address
+from holdfast_datanode.host.readiness import reserve_address
 from holdfast_kvstore.errors import FailedPrecondition
 
 

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 import holdfast
-from holdfast._kv.status import Status
+from holdfast._kv.results import Status
 from holdfast.engines._core.pending_call import Outcome, PendingCall, reason_of
 from holdfast.errors import DeadlineExceeded, NotFound
 from tests.patience import PATIENT

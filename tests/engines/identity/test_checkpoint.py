@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from holdfast.engines._core.checkpoint_settings import CheckpointSettings
+from holdfast.engines._core.settings import CheckpointSettings
 from holdfast.engines._identity.checkpoint import (
     Checkpoint,
     checkpoint_digest,

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from holdfast.engines._core.checkpoint_settings import CheckpointSettings
+from holdfast.engines._core.settings import CheckpointSettings
 from holdfast.engines._identity.checkpoint import Checkpoint, checkpoint_digest, weights_named
 from holdfast.engines._identity.file_watch import process_start_ns
 from holdfast.engines._identity.fingerprint import Fingerprint

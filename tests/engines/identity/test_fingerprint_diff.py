@@ -1,7 +1,6 @@
 """Why blocks of other spaces cannot be used."""
 
-from holdfast.engines._identity.fingerprint import Fingerprint
-from holdfast.engines._identity.fingerprint_diff import differing_fields
+from holdfast.engines._identity.fingerprint import Fingerprint, differing_fields
 
 
 def test_facts_that_differ_are_named_and_counted() -> None:

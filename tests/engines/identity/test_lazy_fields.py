@@ -11,10 +11,9 @@ import pytest
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
-from holdfast.engines._core.opening import Opening
 from holdfast.engines._core.settings import EngineSettings
 from holdfast.engines._identity.fingerprint import Fields, Fingerprint
-from holdfast.engines._identity.lazy_fields import LazyFields
+from holdfast.engines._identity.lazy_fields import LazyFields, Opening
 from holdfast.errors import ConfigInvalid, NotFound
 
 WAIT_S = 20.0

@@ -14,8 +14,8 @@ import numpy as np
 
 import holdfast
 from holdfast.engines.lmcache import HoldfastPlugin
-from holdfast.engines.lmcache.completion_queue import Completion
-from holdfast.engines.lmcache.pool import Pool
+from holdfast.engines.lmcache.batch import Completion
+from holdfast.engines.lmcache.span import Pool
 from tests.engines.conftest import settings_for
 
 SIZE = 64 << 10

@@ -12,8 +12,8 @@ import pytest
 from holdfast.engines.lmcache.batch import Batch, Kind
 from holdfast.engines.lmcache.call import Call
 from holdfast.engines.lmcache.object_name import ObjectName
-from holdfast.engines.lmcache.object_size import ObjectSize
 from holdfast.engines.lmcache.spaces import Shelf
+from holdfast.engines.lmcache.span import ObjectSize
 from tests.engines.lmcache.lmcache_caller import keys
 
 MIB = 1 << 20

@@ -16,8 +16,8 @@ from holdfast.engines.sglang.hits import PoolPages, restorable_prefix
 from holdfast.engines.sglang.host_pages import block_names
 from holdfast.engines.sglang.identity import is_writer, label_of, pool_fields, shard_fields
 from holdfast.engines.sglang.page_layout import layout_of_flat_page, layout_of_pool
+from holdfast.engines.sglang.page_store import KEPT_MAX, Speeds
 from holdfast.engines.sglang.settings import SglangSettings
-from holdfast.engines.sglang.speeds import KEPT_MAX, Speeds
 from holdfast.errors import ConfigInvalid, Unsupported
 from tests.engines.checkpoints import checkpoint
 from tests.engines.sglang.sglang_pools import LAYOUTS, Config, HostTensor, Pool, mha_pool, mla_pool

@@ -14,10 +14,9 @@ import numpy as np
 import pytest
 
 import holdfast
-from holdfast.engines.sglang.backend import Backend, Transfer
+from holdfast.engines.sglang.backend import Backend, Transfer, WeightTracker
 from holdfast.engines.sglang.engine import Engine, WeightsInUse
 from holdfast.engines.sglang.settings import SglangSettings
-from holdfast.engines.sglang.weight_tracker import WeightTracker
 from holdfast.errors import ConfigInvalid
 from holdfast.local_cluster.waiting import wait_for
 from tests.engines.conftest import settings_for

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from holdfast.engines._core.counters import Counters
-from holdfast.engines.vllm.scheduler.cost_model import CostModel
-from holdfast.engines.vllm.scheduler.known_keys import KnownKeys
-from holdfast.engines.vllm.scheduler.latency_estimator import LatencyEstimator
+from holdfast.engines.vllm.scheduler.cost_model import CostModel, LatencyEstimator
+from holdfast.engines.vllm.scheduler.holds import KnownKeys
 from tests.engines.standing_clock import Clock
 
 

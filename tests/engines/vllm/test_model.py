@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from holdfast.engines._core.checkpoint_settings import CheckpointSettings
+from holdfast.engines._core.settings import CheckpointSettings
 from holdfast.engines._identity.checkpoint import checkpoint_digest
 from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.engines.vllm.model.model_info import (

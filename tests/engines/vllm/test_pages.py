@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from holdfast.engines.vllm.model.heads import Heads
-from holdfast.engines.vllm.worker.pages import TensorView, page_of
+from holdfast.engines.vllm.worker.kv_memory import TensorView, page_of
 from holdfast.errors import Unsupported
 
 BLOCKS = 3

@@ -20,7 +20,7 @@ import numpy.typing as npt
 from holdfast._memory.region import Region
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
-from holdfast.engines.vllm.model.shard import Shard
+from holdfast.engines.vllm.model.heads import Shard
 from holdfast.engines.vllm.scheduler.groups import KvGroup
 from holdfast.engines.vllm.scheduler.record import BoundaryState, Hashing
 from holdfast.engines.vllm.scheduler.scheduler_side import SchedulerSide

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from holdfast.engines._identity.fingerprint import Fingerprint
-from holdfast.engines.vllm_tier.identity import kernel_fields, row_fields
-from holdfast.engines.vllm_tier.settings import TierSettings
+from holdfast.engines.vllm_tier.rows import kernel_fields, row_fields
+from holdfast.engines.vllm_tier.tier import TierSettings
 from holdfast.errors import ConfigInvalid
 
 

@@ -12,7 +12,7 @@ from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, SpaceMismatch
 from holdfast_metanode.commands.spaces.create_space import spec_of
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
-from holdfast_metanode.services.operators.node_checks import check_durable_rest
+from holdfast_metanode.services.operators.node_info import check_durable_rest
 from holdfast_metanode.services.tenants.new_space import check_new_space
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.topology.durable_requirements import is_durably_placed

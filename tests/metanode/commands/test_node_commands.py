@@ -16,7 +16,7 @@ from holdfast_kvstore.errors import (
     NotFound,
     StaleEpoch,
 )
-from holdfast_metanode.services.operators.node_checks import check_drain
+from holdfast_metanode.services.operators.node_info import check_drain
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta

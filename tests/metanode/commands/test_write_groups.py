@@ -14,7 +14,7 @@ from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.accounting import owners
 from holdfast_metanode.state.namespace import editor
 from holdfast_metanode.store import LmdbStore, MemoryStore
-from holdfast_metanode.store.applied import APPLIED
+from holdfast_metanode.store.interface import APPLIED
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.namespace_pb2 import WriteOperation

@@ -23,8 +23,7 @@ from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.config import parse_config
 from holdfast_metanode.raft.channels import OPTIONS, Channels
 from holdfast_metanode.raft.interfaces import RoleStatus
-from holdfast_metanode.raft.peer_addresses import PeerAddresses
-from holdfast_metanode.raft.peers import PeerNetwork
+from holdfast_metanode.raft.peers import PeerAddresses, PeerNetwork
 from holdfast_metanode.raft.requests import Item, Unreachable
 from holdfast_native import RaftMessage
 from holdfast_proto import command_pb2 as records

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from holdfast_datanode.cluster.backfill_source import predecessor
+from holdfast_datanode.cluster.assignment import predecessor
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, NodeState
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records

@@ -12,7 +12,7 @@ import pytest
 import holdfast_native
 from holdfast_kvstore.errors import Corrupt, NotFound
 from holdfast_metanode.store import LmdbStore
-from holdfast_metanode.store.applied import APPLIED
+from holdfast_metanode.store.interface import APPLIED
 from holdfast_proto import command_pb2 as records
 from tests.metanode.store.test_store import SIZE, get, put
 

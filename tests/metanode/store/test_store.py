@@ -23,7 +23,7 @@ from holdfast_metanode.store import (
     Store,
     write_back,
 )
-from holdfast_metanode.store.applied import APPLIED
+from holdfast_metanode.store.interface import APPLIED
 from holdfast_metanode.store.rows import MODULUS, fingerprint
 from holdfast_proto import command_pb2 as records
 

@@ -9,9 +9,8 @@ from dataclasses import dataclass
 
 from holdfast._gpu.gpu import ArrayRegion
 from holdfast._kv.pending import Pending
-from holdfast._kv.results import GetResult, PutResult
+from holdfast._kv.results import GetResult, PutResult, Status
 from holdfast._kv.space import Space
-from holdfast._kv.status import Status
 from holdfast._memory.region import Region
 from holdfast._volumes.leases import Lease
 from holdfast._volumes.namespace import Namespace

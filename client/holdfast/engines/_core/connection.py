@@ -16,8 +16,7 @@ from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.pending_call import reason_of
 from holdfast.engines._core.settings import EngineSettings
 from holdfast.engines._core.space_handle import SpaceHandle
-from holdfast.engines._identity.fingerprint import Fingerprint
-from holdfast.engines._identity.fingerprint_diff import differing_fields
+from holdfast.engines._identity.fingerprint import Fingerprint, differing_fields
 from holdfast.errors import (
     HoldfastError,
     InvalidArgument,

@@ -1,4 +1,4 @@
-"""Settings that all engine integrations share, validated once."""
+"""Settings that engine integrations share, validated once."""
 
 from __future__ import annotations
 
@@ -79,3 +79,42 @@ class EngineSettings(AliasedModel):
             return cls.model_validate(dict(values))
         except ValidationError as error:
             raise ConfigInvalid(f"invalid engine settings: {config_faults(error)}") from None
+
+
+class CheckpointSettings(EngineSettings):
+    """The common settings, and those that identify the model's weights."""
+
+    weights: Path | None = None
+    """The checkpoint folder to hash. The default is the folder that the engine loaded."""
+    weights_id: Annotated[str, Field(min_length=1, max_length=256)] | None = None
+    """Identifies the weights, including a draft model's, instead of a hash. The operator guarantees
+    that equal ids mean equal weights. Use it for checkpoints that are not in a folder.
+    """
+    share_after_reset: bool = True
+    """Whether workers hash the weights in memory after a reset or a weight update, so that replicas
+    share blocks again. If False, the engine shares nothing from then until it restarts.
+    """
+    harmless_settings: tuple[str, ...] = ()
+    """Engine settings that Holdfast does not know and that the operator guarantees not to change
+    the KV cache. Name them as the warning at start-up does.
+    """
+
+
+class HostCacheSettings(CheckpointSettings):
+    """Settings of integrations that receive what an engine evicts from its host memory. They see
+    only keys and bytes."""
+
+    lora_named: bool = False
+    """Whether the name and path of a LoRA adapter identify its weights. These integrations see
+    nothing else of an adapter, so an engine that serves LoRA is refused without this.
+    """
+    start_wait_ms: Annotated[int, Field(ge=0, le=60_000)] = 2_000
+    """How long the first calls wait for a space to open before they count as misses."""
+
+    def check_adapters(self, *, serves_lora: bool) -> None:
+        """Raises ConfigInvalid where adapters would change the bytes without a trace in keys."""
+        if serves_lora and not self.lora_named:
+            raise ConfigInvalid(
+                "this engine serves LoRA, and its blocks are identified only by the adapter's "
+                "name and path: set lora_named if new weights always get a new name or path"
+            )

@@ -1,4 +1,4 @@
-"""The versions of each engine that the integrations support."""
+"""The versions of each engine that the integrations support, checked when one is imported."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module
 from typing import Any
-
-from holdfast.engines._core.lazy_import import on_request
 
 
 def release_of(version: str) -> tuple[int, ...]:
@@ -61,3 +59,17 @@ class Versions:
 VLLM = Versions("vLLM", (0, 32), (0, 36))
 LMCACHE = Versions("LMCache", (0, 5, 6), (0, 5, 7))
 SGLANG = Versions("SGLang", (0, 5, 23), (1, 0))
+
+
+def on_request(package: str, name: str, module: str) -> Callable[[str], Any]:
+    """The `__getattr__` of `package`, which has `name` from `module`.
+
+    That imports the engine's own modules; who wants the rest of the package only does without.
+    """
+
+    def find(asked: str) -> Any:
+        if asked == name:
+            return getattr(import_module(module), name)
+        raise AttributeError(f"module {package!r} has no attribute {asked!r}")
+
+    return find

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from holdfast.engines._core.checkpoint_settings import CheckpointSettings
+from holdfast.engines._core.settings import CheckpointSettings
 from holdfast.engines._identity.file_watch import FileWatch
 from holdfast.engines._identity.weights import WEIGHT_SUFFIXES, weights_digest
 from holdfast.errors import ConfigInvalid

@@ -5,8 +5,10 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 FORMAT = 1
 """Version of what this library puts into a block; a change starts new spaces."""
@@ -46,3 +48,28 @@ class Fingerprint:
         ending = f"-{self.digest[:32]}"
         fit = _UNFIT.sub("-", label).strip("-")
         return f"{first}-{fit}"[: _NAME_BYTES_MAX - len(ending)] + ending
+
+
+def differing_fields(own: Fingerprint, others: Iterable[str]) -> Mapping[str, int]:
+    """Counts, for each field, how many of the fingerprints in `others` differ from `own`.
+
+    A fingerprint that cannot be parsed counts as "unreadable".
+    """
+    mine = json.loads(own.canonical())
+    found: Counter[str] = Counter()
+    for text in others:
+        theirs = _fields(text)
+        if theirs is None:
+            found["unreadable"] += 1
+            continue
+        names = mine.keys() | theirs.keys()
+        found.update(name for name in names if mine.get(name) != theirs.get(name))
+    return found
+
+
+def _fields(text: str) -> Mapping[str, Any] | None:
+    try:
+        fields = json.loads(text.partition(" ")[2])
+    except ValueError:
+        return None  # longer than a space's text, or not ours
+    return fields if isinstance(fields, dict) else None

@@ -11,8 +11,8 @@ from lmcache.v1.distributed.internal_api import L1MemoryDesc
 from lmcache.v1.distributed.l2_adapters.native_connector_l2_adapter import NativeConnectorL2Adapter
 
 from holdfast.engines.lmcache.plugin import HoldfastPlugin
-from holdfast.engines.lmcache.pool import Pool
 from holdfast.engines.lmcache.settings import LmcacheSettings
+from holdfast.engines.lmcache.span import Pool
 
 
 class HoldfastAdapter(NativeConnectorL2Adapter):

@@ -1,14 +1,51 @@
-"""What LMCache submitted at once, until it is answered."""
+"""What LMCache submitted at once, and the queue from which it reads the completed batches."""
 
 from __future__ import annotations
 
+import contextlib
+import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from threading import Lock
 
-from holdfast.engines.lmcache.completion_queue import Completion
 from holdfast.engines.lmcache.object_name import ObjectName
+
+Completion = tuple[int, bool, str, "list[bool] | None"]
+"""The batch number, whether it succeeded, the error text, and each key's result."""
+
+
+class CompletionQueue:
+    """Completed batches, signalled by an event descriptor. Each is taken once. Thread-safe."""
+
+    def __init__(self) -> None:
+        self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._lock = Lock()
+        self._waiting: list[Completion] = []
+        self._closed = False
+
+    def add(self, completion: Completion) -> None:
+        """Appends a completion. The descriptor becomes readable when the queue was empty."""
+        with self._lock:
+            self._waiting.append(completion)
+            if len(self._waiting) == 1 and not self._closed:
+                os.eventfd_write(self.descriptor, 1)
+
+    def take(self) -> list[Completion]:
+        """Returns all queued completions and resets the descriptor."""
+        with self._lock:
+            if self._waiting and not self._closed:
+                with contextlib.suppress(BlockingIOError):
+                    os.eventfd_read(self.descriptor)
+            taken, self._waiting = self._waiting, []
+        return taken
+
+    def close(self) -> None:
+        """Closes the descriptor. Completions can still be taken."""
+        with self._lock:
+            if not self._closed:
+                self._closed = True
+                os.close(self.descriptor)
 
 
 class Kind(Enum):

@@ -9,9 +9,8 @@ from holdfast import Region
 from holdfast.engines._core.pending_call import PendingCall
 from holdfast.engines.lmcache.batch import Batch, Kind
 from holdfast.engines.lmcache.object_name import ObjectName
-from holdfast.engines.lmcache.pool import Pool
 from holdfast.engines.lmcache.spaces import Shelf
-from holdfast.engines.lmcache.span import Span
+from holdfast.engines.lmcache.span import Pool, Span
 from holdfast_kvstore.policies import LIMITS
 
 _CALL_BYTES = 64 << 20

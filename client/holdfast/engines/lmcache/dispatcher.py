@@ -16,9 +16,8 @@ from holdfast.engines._core.pending_call import Outcome, PendingCall, reason_of
 from holdfast.engines._identity.fingerprint import FieldValue
 from holdfast.engines.lmcache.batch import Batch, Kind
 from holdfast.engines.lmcache.call import Call
-from holdfast.engines.lmcache.pool import Pool
 from holdfast.engines.lmcache.spaces import Shelf, Spaces
-from holdfast.engines.lmcache.span import UnfitMemoryError
+from holdfast.engines.lmcache.span import Pool, UnfitMemoryError
 from holdfast.errors import HoldfastError
 
 _JOIN_S = 10.0

@@ -15,14 +15,12 @@ from holdfast.engines._core.counters import Counters
 from holdfast.engines._identity.checkpoint import checkpoint_digest
 from holdfast.engines._identity.file_watch import FileWatch
 from holdfast.engines._identity.fingerprint import FieldValue
-from holdfast.engines.lmcache.batch import Batch, Kind
-from holdfast.engines.lmcache.completion_queue import Completion, CompletionQueue
+from holdfast.engines.lmcache.batch import Batch, Completion, CompletionQueue, Kind
 from holdfast.engines.lmcache.dispatcher import Dispatcher
-from holdfast.engines.lmcache.hash_start import starts_at_random
 from holdfast.engines.lmcache.object_name import ObjectName, UnfitNameError
-from holdfast.engines.lmcache.pool import Pool
 from holdfast.engines.lmcache.settings import LmcacheSettings
-from holdfast.engines.lmcache.shard_shapes import ShardShapes
+from holdfast.engines.lmcache.shard_shapes import ShardShapes, starts_at_random
+from holdfast.engines.lmcache.span import Pool
 from holdfast.errors import DeadlineExceeded
 from holdfast_native import rdma_devices
 

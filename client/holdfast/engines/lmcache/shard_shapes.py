@@ -1,8 +1,10 @@
-"""Tells apart the shards of engines that have as many workers but divide the KV differently."""
+"""Finds out whether engines can share chunks: by the shapes of their shards, and their hashes."""
 
 from __future__ import annotations
 
 import hashlib
+import os
+import sys
 from threading import Lock
 
 from holdfast.engines.lmcache.object_name import ObjectName, UnfitNameError
@@ -12,6 +14,7 @@ from holdfast_kvstore.runtime.lru import LruCache
 _WORLD_SIZE_SHIFT = 24
 """LMCache packs the number of shards into the top byte of a name's rank."""
 _TAG_BYTES = 8
+_VLLM_HASHES = "vllm.v1.core.kv_cache_utils"
 
 
 class ShardShapes:
@@ -47,3 +50,16 @@ class ShardShapes:
         if (tag := self._tags.peek(name.family)) is None:
             raise UnfitNameError("unknown_shapes")
         return name.with_suffix(tag)
+
+
+def starts_at_random() -> bool:
+    """Whether LMCache has taken a start of its hashes that is random in each process.
+
+    Where vLLM is installed beside LMCache's server, the hash before the first chunk is vLLM's.
+    Older versions of it draw a random one unless PYTHONHASHSEED is set, whatever the algorithm.
+    Nothing is imported: only what LMCache has loaded is looked at.
+    """
+    hashes = sys.modules.get(_VLLM_HASHES)
+    taken = getattr(hashes, "NONE_HASH", None) is not None
+    fixed = hasattr(hashes, "DEFAULT_NONE_HASH_SEED") or "PYTHONHASHSEED" in os.environ
+    return taken and not fixed

@@ -11,7 +11,7 @@ from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.fingerprint import FieldValue, Fingerprint
 from holdfast.engines.lmcache.object_name import ObjectName
-from holdfast.engines.lmcache.object_size import ObjectSize
+from holdfast.engines.lmcache.span import ObjectSize
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.runtime.lru import LruCache
 

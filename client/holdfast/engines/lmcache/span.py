@@ -1,18 +1,57 @@
-"""Memory of one call: the views that LMCache hands over, as one region without a copy."""
+"""LMCache's host memory: its pool, the blocks of one object, and the views of one call."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 
 from holdfast import Region, Segments
+from holdfast.engines._core.parts import PARTS_MAX, equal_parts
 from holdfast.engines._core.space_handle import CLOSE_S
-from holdfast.engines.lmcache.object_size import ObjectSize
-from holdfast.engines.lmcache.pool import Pool
+from holdfast_kvstore.policies import LIMITS
 from holdfast_kvstore.segments import Plane
+from holdfast_native import Region as NativeRegion
+
+
+class Pool:
+    """LMCache's first level, as one region. It stays mapped until its adapters are closed."""
+
+    def __init__(self, address: int, nbytes: int) -> None:
+        self.address = address
+        native = NativeRegion.from_address(address, nbytes, None, readonly=False)
+        self.region = Region(native, None, 1, CLOSE_S)
+
+    def holds(self, address: int, nbytes: int) -> bool:
+        """Whether all of these bytes lie in it."""
+        return 0 <= address - self.address <= self.region.nbytes - nbytes
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectSize:
+    """An object is one block, or the least number of equal blocks that are small enough."""
+
+    object_bytes: int
+    parts: int
+
+    @classmethod
+    def of(cls, object_bytes: int, block_bytes_max: int = LIMITS.block_bytes_max) -> ObjectSize:
+        """Raises ValueError for a size that cannot be cut into equal blocks."""
+        parts = equal_parts(object_bytes, block_bytes_max)
+        if parts is not None:
+            return cls(object_bytes, parts)
+        raise ValueError(
+            f"an object of {object_bytes} bytes cannot be split into at most {PARTS_MAX} equal "
+            "blocks"
+        )
+
+    @property
+    def part_bytes(self) -> int:
+        """Bytes of each block."""
+        return self.object_bytes // self.parts
 
 
 class UnfitMemoryError(Exception):

@@ -7,15 +7,15 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from threading import Lock
 from typing import Any, TypeVar
 
 import numpy as np
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
-from holdfast.engines._core.opening import Opening
 from holdfast.engines._core.space_handle import CLOSE_S
-from holdfast.engines._identity.lazy_fields import LazyFields
+from holdfast.engines._identity.lazy_fields import LazyFields, Opening
 from holdfast.engines.sglang.engine import Engine, WeightsInUse, name_of_weights
 from holdfast.engines.sglang.hits import (
     Mask,
@@ -29,7 +29,6 @@ from holdfast.engines.sglang.identity import check_keys, is_writer, label_of, po
 from holdfast.engines.sglang.page_layout import Numbers, layout_of_flat_page, layout_of_pool
 from holdfast.engines.sglang.page_store import PageStore
 from holdfast.engines.sglang.settings import SglangSettings
-from holdfast.engines.sglang.weight_tracker import WeightTracker
 from holdfast.errors import HoldfastError
 
 T = TypeVar("T")
@@ -38,6 +37,44 @@ _NOWHERE = RestorablePrefix(0, {}, [])
 _ALL_PAGES = "all_pages"
 _TRAILING_PAGES = "trailing_pages"
 _BLOCK_GROUPS = "block_groups"
+
+
+class WeightTracker:
+    """Decides under which name an engine's pages are kept while its weights change.
+
+    There is one for each process, because a backend may be detached and attached again.
+    """
+
+    def __init__(self, in_use: WeightsInUse) -> None:
+        self._lock = Lock()
+        self._in_use = in_use
+        self._digest: str | None = ""
+        self._flushed = True
+
+    def changing(self) -> None:
+        """The engine is about to write weights."""
+        with self._lock:
+            self._digest, self._flushed = None, False
+
+    def updated(self, digest: str | None, in_use: WeightsInUse) -> None:
+        """An update is complete. digest: of the weights of all ranks; None if it is not known."""
+        with self._lock:
+            self._digest, self._in_use = digest, in_use
+
+    def flushed(self) -> None:
+        """The engine has emptied its caches."""
+        with self._lock:
+            self._flushed = True
+
+    def generation(self, in_use: WeightsInUse) -> str | None:
+        """Returns what keys are salted with; None if nothing may be loaded or stored.
+
+        in_use: what the engine says now. A difference means an update that was not observed.
+        """
+        with self._lock:
+            if in_use != self._in_use:
+                self._digest = None
+            return self._digest if self._flushed else None
 
 
 @dataclass(frozen=True, slots=True)

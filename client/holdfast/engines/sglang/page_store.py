@@ -3,21 +3,45 @@
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
+from threading import Lock
 
 import numpy as np
 import numpy.typing as npt
 
 from holdfast.engines._core.connection import Connection
-from holdfast.engines._core.opening import Opening
 from holdfast.engines._core.pending_call import PendingCall, reason_of
 from holdfast.engines._core.space_handle import SpaceHandle
+from holdfast.engines._identity.lazy_fields import Opening
 from holdfast.engines.sglang.host_pages import HostPages, block_names
 from holdfast.engines.sglang.page_layout import Numbers
-from holdfast.engines.sglang.speeds import Speeds
 from holdfast.errors import HoldfastError
 
+KEPT_MAX = 1_024
+"""Transfers that are kept until somebody takes them; older ones are dropped."""
+_GIB = 1 << 30
 Mask = npt.NDArray[np.bool_]
+
+
+class Speeds:
+    """Sizes and speeds of the transfers in one direction, for the engine's metrics. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._kept: deque[tuple[int, float]] = deque(maxlen=KEPT_MAX)
+
+    def note(self, pages: int, nbytes: int, seconds: float) -> None:
+        """A transfer of `pages` pages, `nbytes` in all."""
+        if pages and seconds > 0:
+            with self._lock:
+                self._kept.append((pages, nbytes / seconds / _GIB))
+
+    def take(self) -> tuple[list[int], list[float]]:
+        """Pages, and GiB/s, of every transfer since the last call of this."""
+        with self._lock:
+            kept, self._kept = self._kept, deque(maxlen=KEPT_MAX)
+        return [pages for pages, _ in kept], [speed for _, speed in kept]
 
 
 class PageStore:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Literal
 
-from holdfast.engines._core.host_cache_settings import HostCacheSettings
+from holdfast.engines._core.settings import HostCacheSettings
 
 _ENGINE_OWN = frozenset(
     {

@@ -17,9 +17,9 @@ from sglang.srt.runtime_context import get_parallel
 
 from holdfast.engines._core.callers import caller_of
 from holdfast.engines._identity.tensor_digest import model_digest
+from holdfast.engines.sglang.backend import WeightTracker
 from holdfast.engines.sglang.running import weights_in_use
 from holdfast.engines.sglang.settings import SglangSettings
-from holdfast.engines.sglang.weight_tracker import WeightTracker
 from holdfast.errors import ConfigInvalid, Unsupported
 
 _LOG = logging.getLogger("sglang.holdfast")

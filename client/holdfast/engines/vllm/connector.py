@@ -29,6 +29,7 @@ from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
 from holdfast.engines.vllm.model.engine_settings import names_media_by_counter
 from holdfast.engines.vllm.model.fingerprint_fields import engine_fields
+from holdfast.engines.vllm.model.heads import Shard
 from holdfast.engines.vllm.model.layout import (
     Layout,
     check_engine,
@@ -36,7 +37,6 @@ from holdfast.engines.vllm.model.layout import (
     recovers_from_sync_loads,
 )
 from holdfast.engines.vllm.model.model_info import started_ns
-from holdfast.engines.vllm.model.shard import Shard
 from holdfast.engines.vllm.scheduler.events import Events
 from holdfast.engines.vllm.scheduler.groups import is_plain
 from holdfast.engines.vllm.scheduler.record import BoundaryState, Hashing

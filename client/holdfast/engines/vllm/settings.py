@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import AliasChoices, Field
 
-from holdfast.engines._core.checkpoint_settings import CheckpointSettings
+from holdfast.engines._core.settings import CheckpointSettings
 
 
 class VllmSettings(CheckpointSettings):

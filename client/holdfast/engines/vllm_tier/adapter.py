@@ -30,12 +30,11 @@ from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager, Tra
 from holdfast.engines._core.callers import caller_of
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
-from holdfast.engines._core.opening import Opening
 from holdfast.engines._core.space_handle import CLOSE_S
 from holdfast.engines._core.versions import release_of
 from holdfast.engines._identity.checkpoint import settings_digest
 from holdfast.engines._identity.fingerprint import Fields, FieldValue
-from holdfast.engines._identity.lazy_fields import LazyFields
+from holdfast.engines._identity.lazy_fields import LazyFields, Opening
 from holdfast.engines.vllm.model.cache_groups import check_group, layer_specs, read_group
 from holdfast.engines.vllm.model.engine_settings import (
     check_settings,
@@ -51,11 +50,9 @@ from holdfast.engines.vllm.model.model_info import (
     model_fields,
     name_of_weights,
 )
-from holdfast.engines.vllm_tier.identity import kernel_fields, row_fields
 from holdfast.engines.vllm_tier.lookup_cache import LookupState
-from holdfast.engines.vllm_tier.rows import Rows, RowShape
-from holdfast.engines.vllm_tier.settings import TierSettings
-from holdfast.engines.vllm_tier.tier import Tier
+from holdfast.engines.vllm_tier.rows import Rows, RowShape, kernel_fields, row_fields
+from holdfast.engines.vllm_tier.tier import Tier, TierSettings
 from holdfast.engines.vllm_tier.weight_orders import engine_digest, watch_orders
 from holdfast.errors import ConfigInvalid, Unsupported
 

@@ -14,7 +14,7 @@ from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
 from holdfast_cli.output.backups import backup_values, recovery_lines
 from holdfast_cli.output.console import human_bytes, human_time, print_json, say, table
-from holdfast_cli.output.node_health import is_responsive
+from holdfast_cli.output.nodes import is_responsive
 from holdfast_cli.output.scans import show_scan
 from holdfast_kvstore import backup_file
 from holdfast_kvstore.settings.option_parsers import whole_duration

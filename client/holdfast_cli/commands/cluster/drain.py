@@ -10,7 +10,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from holdfast import AdminClient
 from holdfast.errors import DeadlineExceeded, FailedPrecondition, HoldfastError, NotFound
 from holdfast_cli.output.console import out, say
-from holdfast_cli.output.node_health import is_responsive
+from holdfast_cli.output.nodes import is_responsive
 from holdfast_proto import meta_pb2 as pb
 
 POLL_INTERVAL_S = 0.5

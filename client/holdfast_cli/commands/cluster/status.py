@@ -31,13 +31,13 @@ from holdfast_cli.output.console import (
 )
 from holdfast_cli.output.durable_capacity import durable_lines, durable_values
 from holdfast_cli.output.fault_tolerance import fault_tolerance_lines, fault_tolerance_values
-from holdfast_cli.output.node_health import is_responsive
 from holdfast_cli.output.nodes import (
     GATEWAY_COLUMNS,
     MEMBER_COLUMNS,
     brief_node_table,
     gateway_rows,
     gateway_values,
+    is_responsive,
     member_rows,
     member_values,
     node_table,

@@ -152,7 +152,7 @@ def _inventory(connection: ConnectionOptions, further_gateways: list[str]) -> In
 
 
 def _show(report: Report, as_json: bool) -> None:
-    from holdfast_cli.validation.outliers import format_value
+    from holdfast_cli.validation.measurement import format_value
 
     if as_json:
         findings = finding_values(report.findings)

@@ -16,8 +16,16 @@ from holdfast import Record, TopicInfo
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson, Yes
-from holdfast_cli.output.console import counted, human_bytes, inform, out, print_json, say, table
-from holdfast_cli.output.streaming import until_pipe_closes
+from holdfast_cli.output.console import (
+    counted,
+    human_bytes,
+    inform,
+    out,
+    print_json,
+    say,
+    table,
+    until_pipe_closes,
+)
 from holdfast_kvstore.settings.option_parsers import duration, size
 from holdfast_kvstore.text import printable
 

@@ -27,10 +27,12 @@ from holdfast_cli.output.console import (
     human_time,
     inform,
     print_json,
+    print_json_array,
+    print_row,
     say,
     table,
+    until_pipe_closes,
 )
-from holdfast_cli.output.streaming import print_json_array, print_row, until_pipe_closes
 from holdfast_kvstore.security.audit import OUTCOMES, Category
 from holdfast_kvstore.settings.option_parsers import size, whole_duration
 from holdfast_kvstore.settings.units import parse_duration

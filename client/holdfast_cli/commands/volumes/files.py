@@ -17,11 +17,19 @@ from holdfast.errors import IsADirectory, NotEmpty
 from holdfast_cli.commands.volumes.volume import list_volumes
 from holdfast_cli.connection import connection_of
 from holdfast_cli.files.failures import Failures
-from holdfast_cli.files.store import CHUNK_BYTES
-from holdfast_cli.files.urls import SCHEME, parse_url, url_of
+from holdfast_cli.files.store import CHUNK_BYTES, SCHEME, parse_url, url_of
 from holdfast_cli.options import AsJson, Recursive, Yes
-from holdfast_cli.output.console import human_bytes, human_time, out, print_json, say, table
-from holdfast_cli.output.streaming import print_json_array, print_row, until_pipe_closes
+from holdfast_cli.output.console import (
+    human_bytes,
+    human_time,
+    out,
+    print_json,
+    print_json_array,
+    print_row,
+    say,
+    table,
+    until_pipe_closes,
+)
 from holdfast_kvstore.settings.option_parsers import duration, size
 from holdfast_kvstore.text import printable
 

@@ -14,7 +14,7 @@ from holdfast import Cluster, Timeouts
 from holdfast.errors import InvalidArgument, NotFound
 from holdfast_cli.background import Detached
 from holdfast_cli.connection import connection_of
-from holdfast_cli.files.urls import parse_url
+from holdfast_cli.files.store import parse_url
 from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded
 from holdfast_cli.output.console import inform
 from holdfast_gateways.fuse import mount_points

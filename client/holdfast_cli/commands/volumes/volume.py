@@ -13,18 +13,20 @@ from holdfast import VolumeInfo
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
-from holdfast_cli.files.urls import SCHEME
+from holdfast_cli.files.store import SCHEME
 from holdfast_cli.options import AsJson, QuotaBytes, QuotaFiles, Yes
 from holdfast_cli.output.console import (
     counted,
     human_bytes,
     human_time,
     print_json,
+    print_json_array,
+    print_row,
     progress_bars,
     say,
     table,
+    until_pipe_closes,
 )
-from holdfast_cli.output.streaming import print_json_array, print_row, until_pipe_closes
 from holdfast_kvstore.objects.names import split_volume_name
 
 app = typer.Typer(help="Manage volumes, the file trees of a tenant.", no_args_is_help=True)

@@ -5,9 +5,8 @@ from __future__ import annotations
 from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.state.audit.bounds import Bounds
-from holdfast_metanode.state.audit.files import audit_level, file_record
+from holdfast_metanode.state.audit.files import append_records, audit_level, file_record
 from holdfast_metanode.state.audit.logs import AuditLogs, log_id
-from holdfast_metanode.state.audit.topics import append_records
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.streams import topics
 from holdfast_proto import audit_pb2 as audit

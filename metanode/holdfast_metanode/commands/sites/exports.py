@@ -8,8 +8,8 @@ from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.commands.sites.copies import release
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace.catalog import settings_of
 from holdfast_metanode.state.namespace.change_log import dropped_position, position_before
-from holdfast_metanode.state.namespace.settings import settings_of
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import recall_leases, why_not_served
 from holdfast_metanode.state.sites.residency import why_not_movable

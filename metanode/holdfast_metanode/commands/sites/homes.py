@@ -10,8 +10,8 @@ from holdfast_metanode.commands.sites.policies import adopt_rules, bind_diverged
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace.catalog import update_settings
 from holdfast_metanode.state.namespace.editor import queue_orphans
-from holdfast_metanode.state.namespace.settings import update_settings
 from holdfast_metanode.state.namespace.uploads import schedule_uploads
 from holdfast_metanode.state.sites import diverged, records
 from holdfast_metanode.state.sites.gate import check_served, recall_leases

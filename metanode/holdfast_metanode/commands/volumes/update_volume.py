@@ -14,8 +14,8 @@ from holdfast_metanode.commands.volumes.requests import (
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.catalog import update_settings
 from holdfast_metanode.state.namespace.editor import queue_orphans
-from holdfast_metanode.state.namespace.settings import update_settings
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 

@@ -18,8 +18,9 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.membership import add_member, remove_member, transfer_leader
 from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
 from holdfast_metanode.services.operators.activity import read_activity
-from holdfast_metanode.services.operators.node_checks import check_drain, check_durable_rest
 from holdfast_metanode.services.operators.node_info import (
+    check_drain,
+    check_durable_rest,
     daemon_jobs,
     member_statuses,
     node_info,

@@ -17,16 +17,19 @@ from holdfast_metanode.commands.sites import exports, leases
 from holdfast_metanode.services.calls.admission import schedule_calls
 from holdfast_metanode.services.calls.callers import SITE_CALLER
 from holdfast_metanode.services.sites import calls
-from holdfast_metanode.services.sites.admission import find_admitted
 from holdfast_metanode.services.tenants.namespace import NamespaceService, require_known
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.slices import find_slice
-from holdfast_metanode.state.sites import differences, records
+from holdfast_metanode.state.sites import differences, records, residency
+from holdfast_metanode.state.sites.residency import Use
+from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
+
+_OF_REPLICAS = ("begin_export", "rows", "hand_over")
 
 
 async def propose(member: MemberContext, command: pb.SiteCommand) -> pb.SiteReply:
@@ -195,3 +198,23 @@ def _staged(
             chunks = min(record.chunks, chunks_for(piece.length, record.size_class))
             found.append(pb.SliceInfo(id=piece.slice, size_class=record.size_class, chunks=chunks))
     return found
+
+
+def find_admitted(
+    view: StateView, peer: pb.PeerRecord, tenant: command_pb2.TenantRecord, call: pb.SiteCall
+) -> tuple[ns.VolumeRecord, pb.SharedVolume]:
+    """Returns the volume of another site's call, or raises PermissionDenied. Each passes here."""
+    reader, site, kind = view.reader, peer.info.name, call.WhichOneof("call")
+    number = records.stored_id(records.local_site(reader), call.volume)
+    if records.find_shared(reader, number) is not None:
+        volume, shared = records.get_shared(reader, number)
+        has_site = records.has_site(shared.sharing, site)
+        if volume.tenant_number == tenant.number and (has_site or site in shared.seen):
+            if not volume.is_away:
+                use = Use.STORE if kind in _OF_REPLICAS else Use.READ
+                residency.require(reader, volume, site, use)
+            if kind in _OF_REPLICAS and site not in shared.sharing.replicas:
+                raise PermissionDenied(f"site {site!r} keeps no replica of {volume.name!r}")
+            if has_site:
+                return volume, shared
+    raise PermissionDenied(f"the volume is not shared with site {site!r}")

@@ -29,18 +29,17 @@ from holdfast_metanode.services.calls.file_audit import count_denied, read_recor
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.redaction import redact_results, redact_volume
 from holdfast_metanode.services.capacity_checks import reported_loads
-from holdfast_metanode.services.node_versions import require_ticket_rights
 from holdfast_metanode.services.tenants.derived_keys import derived_id, derived_info
-from holdfast_metanode.services.tenants.placement_wait import wait_placed
+from holdfast_metanode.services.tenants.new_space import require_ticket_rights, wait_placed
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller, access_key_ids, find_access_key
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.key_history import last_use
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.catalog import settings_of
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import ORPHAN, Rows
-from holdfast_metanode.state.namespace.settings import settings_of
 from holdfast_metanode.state.sites.gate import check_served
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records

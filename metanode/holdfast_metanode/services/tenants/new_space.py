@@ -1,18 +1,29 @@
-"""What the leader asks of a new space before it is logged."""
+"""What the leader asks of a new space, volume or topic, and the wait until it has owners."""
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 
+from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.cluster.spaces import SpaceSpec
-from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded
+from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded, Unavailable
+from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.levels import DURABLE
-from holdfast_metanode.state.topology.durable_requirements import check_durable_requirements
-from holdfast_metanode.state.topology.shard_requirements import check_shard_requirements, placed_on
+from holdfast_metanode.state.topology.durable_requirements import (
+    check_durable_requirements,
+    is_durably_placed,
+)
+from holdfast_metanode.state.topology.shard_requirements import (
+    check_shard_requirements,
+    has_places,
+    placed_on,
+)
 from holdfast_metanode.state.view import StateView
 
 SPACES_MAX = 1 << 20
 """Spaces of a cluster: data nodes are told all of them in one message."""
+_TICKET_VERSION_WITH_RIGHTS = 3
 
 
 def check_new_space(view: StateView, spec: SpaceSpec, *, force: bool, write_quorum: int) -> None:
@@ -38,3 +49,51 @@ def check_new_space(view: StateView, spec: SpaceSpec, *, force: bool, write_quor
             f"a write quorum of {write_quorum} needs as many data nodes with flash for durable "
             f"blocks, but only {taking} have it now: ask for {taking} or fewer"
         )
+
+
+async def wait_placed(member: MemberContext, spec: SpaceSpec, what: str, *, created: bool) -> None:
+    """Returns once every group has as many owners as `spec` needs; most have them already.
+
+    Before that, a caller would put blocks to too few owners. A new erasure-coded or durable space
+    also waits for nodes that have just joined. Raises Unavailable, naming `what`, if it was
+    `created` just now; an older space is served as well as possible.
+    """
+    all_up = created and (spec.redundancy.is_erasure_coded or spec.is_durable)
+    try:
+        async with asyncio.timeout(member.config.raft.command_deadline_ms / 1000):
+            while not _is_placed(member, spec, all_up):
+                await member.notifier.changed()
+    except TimeoutError:
+        if created:
+            raise Unavailable(
+                f"{what} was created, but placement for {spec.redundancy} has not finished yet: "
+                "open it again in a moment"
+            ) from None
+
+
+def _is_placed(member: MemberContext, spec: SpaceSpec, all_up: bool) -> bool:
+    owners = spec.redundancy.owners
+    with member.machine.view() as view:
+        cluster_map = view.map()
+    if spec.is_durable and not is_durably_placed(cluster_map, owners):
+        return False
+    return has_places(cluster_map, owners, all_up=all_up)
+
+
+def require_ticket_rights(member: MemberContext, what: str) -> None:
+    """Raises FailedPrecondition if a running data node would refuse the tickets of `what`.
+
+    Only the leader knows this, from heartbeats.
+    """
+    with member.machine.view() as view:
+        nodes = view.map().nodes
+    for node in nodes:
+        heard = member.detector.heard_from(node.id)
+        if heard is None or heard.is_join or node.state not in (NodeState.UP, NodeState.DRAINING):
+            continue
+        if heard.load.ticket_version < _TICKET_VERSION_WITH_RIGHTS:
+            raise FailedPrecondition(
+                f"cannot create {what}: data node {node.id} ({node.host}) still runs an earlier "
+                "release, which refuses its tickets; upgrade all data nodes first",
+                node=str(node.id),
+            )

@@ -25,10 +25,9 @@ from holdfast_metanode.services.calls.callers import (
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.refusals import count_event
 from holdfast_metanode.services.capacity_checks import reported_loads
-from holdfast_metanode.services.node_versions import require_ticket_rights
-from holdfast_metanode.services.tenants.placement_wait import wait_placed
+from holdfast_metanode.services.tenants.new_space import require_ticket_rights, wait_placed
 from holdfast_metanode.state.access import Caller
-from holdfast_metanode.state.audit.topics import fetch_records
+from holdfast_metanode.state.audit.files import fetch_records
 from holdfast_metanode.state.streams import memberships, offsets, topics
 from holdfast_metanode.state.streams.fetch import FetchPass
 from holdfast_metanode.state.view import StateView

@@ -23,8 +23,7 @@ from holdfast_metanode.services.calls.callers import SITE_GATEWAY, authenticate,
 from holdfast_metanode.services.capacity_checks import check_block_fits, reported_loads
 from holdfast_metanode.services.operators.activity import read_activity
 from holdfast_metanode.services.survivals import survival_info
-from holdfast_metanode.services.tenants.new_space import check_new_space
-from holdfast_metanode.services.tenants.placement_wait import wait_placed
+from holdfast_metanode.services.tenants.new_space import check_new_space, wait_placed
 from holdfast_metanode.services.usage import add_space_usage, add_usage, described
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.recovery import check_resumed

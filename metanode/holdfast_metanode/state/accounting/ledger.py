@@ -8,8 +8,7 @@ from typing import Any, NamedTuple, cast
 
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import owners
-from holdfast_metanode.store.interface import Reader, Writer
-from holdfast_metanode.store.savepoint import Savepoint
+from holdfast_metanode.store.interface import Reader, Savepoint, Writer
 from holdfast_proto import command_pb2 as records
 
 _ACCOUNT = struct.Struct(">QQ")

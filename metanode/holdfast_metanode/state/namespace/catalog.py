@@ -1,14 +1,16 @@
-"""The tables of volumes and snapshots, of their pools, and of each tenant's usage."""
+"""The tables of volumes and snapshots, of their settings and pools, and of each tenant's usage."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from holdfast_kvstore.cluster.sites import moved
-from holdfast_kvstore.errors import NotFound, QuotaExceeded
+from holdfast_kvstore.errors import InvalidArgument, NotFound, QuotaExceeded
+from holdfast_kvstore.objects.limits import LIFECYCLE_RULES_MAX, SETTINGS_BYTES_MAX
 from holdfast_kvstore.objects.names import split_volume_name
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.namespace.rows import SETTINGS, rows_prefix
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -167,3 +169,37 @@ def _check(owner: str, unit: str, used: int, added: int, quota: int) -> None:
             f"{owner} has a quota of {quota} {unit}; {used} are used, and this needs {added} more: "
             "delete data, or raise the quota"
         )
+
+
+def settings_of(reader: Reader, volume: ns.VolumeRecord) -> ns.VolumeSettings:
+    """Returns a volume's properties and lifecycle rules. A snapshot has none.
+
+    They lie apart from the volume's record, which every batch of changes writes.
+    """
+    return ns.VolumeSettings.FromString(
+        reader.get(rows_prefix(volume.private_rows) + SETTINGS) or b""
+    )
+
+
+def update_settings(writer: Writer, volume: ns.VolumeRecord, request: ns.VolumeRequest) -> None:
+    """Stores the settings that the request has. Raises InvalidArgument."""
+    settings = settings_of(writer, volume)
+    for name, value in request.settings.properties.items():
+        if value:
+            settings.properties[name] = value
+        else:
+            settings.properties.pop(name, None)
+    if request.set_lifecycle:
+        del settings.lifecycle[:]
+        settings.lifecycle.extend(request.settings.lifecycle)
+    data = settings.SerializeToString(deterministic=True)
+    if len(data) > SETTINGS_BYTES_MAX or len(settings.lifecycle) > LIFECYCLE_RULES_MAX:
+        raise InvalidArgument(
+            f"a volume can have {LIFECYCLE_RULES_MAX} lifecycle rules, and its rules and "
+            f"properties {SETTINGS_BYTES_MAX} bytes together"
+        )
+    for key, value_bytes, is_kept in (
+        (rows_prefix(volume.private_rows) + SETTINGS, data, bool(data)),
+        (tables.u64_key(tables.LIFECYCLE_VOLUMES, volume.id), b"", bool(settings.lifecycle)),
+    ):
+        writer.put(key, value_bytes) if is_kept else writer.delete(key)

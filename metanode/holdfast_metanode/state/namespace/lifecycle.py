@@ -10,11 +10,10 @@ from dataclasses import dataclass
 from itertools import islice
 
 from holdfast_metanode.state import tables
-from holdfast_metanode.state.namespace.catalog import volume_of_id
+from holdfast_metanode.state.namespace.catalog import settings_of, volume_of_id
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import list_page
 from holdfast_metanode.state.namespace.rows import Rows
-from holdfast_metanode.state.namespace.settings import settings_of
 from holdfast_metanode.state.namespace.tree import Tree
 from holdfast_metanode.state.namespace.uploads import Uploads
 from holdfast_metanode.state.namespace.versions import archived_versions

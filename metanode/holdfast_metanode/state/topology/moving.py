@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
 
 import numpy as np
@@ -9,9 +10,9 @@ import numpy.typing as npt
 
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, Int32Array, Node
 from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.policies import LIMITS
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
-from holdfast_metanode.state.topology import ownership_history
 from holdfast_metanode.state.topology.holders import GroupHolders, keeps_holders
 from holdfast_proto import command_pb2 as records
 
@@ -76,14 +77,12 @@ def move(change: Change, before: ClusterMap, owners: Int32Array) -> ClusterMap:
     for group in changed.tolist():
         old, new = before.owners[group].tolist(), owners[group].tolist()
         earlier = change.move(group)
-        gained = (
-            ownership_history.gained(before, old, new) if in_order else _gained(before, old, new)
-        )
+        gained = _gained_in_order(before, old, new) if in_order else _gained(before, old, new)
         present = {before.nodes[slot].id for slot in _nodes(new)}
         waiting = [] if earlier is None else list(earlier.pending)
         pending = [*gained, *(i for i in waiting if i in present and i not in gained)]
         if in_order and gained:
-            row = ownership_history.previous_row(before, group, new, waiting)
+            row = previous_row(before, group, new, waiting)
         elif in_order:
             row = before.previous[group].tolist()
         else:
@@ -168,3 +167,52 @@ def groups_to_move(value: ClusterMap) -> npt.NDArray[np.int64]:
     rows = np.sort(np.hstack([value.previous[moving], value.owners[moving]]), axis=1)
     is_first = (np.diff(rows, axis=1, prepend=HOLE) != 0) & (rows != HOLE)
     return np.bincount(rows[is_first], minlength=len(value.nodes))
+
+
+def _gained_in_order(before: ClusterMap, old: list[int], new: list[int]) -> list[int]:
+    """Ids of the owners of `new` that have to take something over.
+
+    An owner that fills a hole behind the places of whole copies has nobody to take over from,
+    unless somebody left the row.
+    """
+    nobody_left = set(old) - {HOLE} <= set(new)
+    found = []
+    for place, slot in enumerate(new):
+        if slot == HOLE or (slot in old and old.index(slot) <= place):
+            continue
+        fills_a_hole = slot not in old and place >= LIMITS.copies_max and old[place] == HOLE
+        if not (fills_a_hole and nobody_left):
+            found.append(before.nodes[slot].id)
+    return found
+
+
+def previous_row(
+    before: ClusterMap, group: int, new: list[int], waiting: Collection[int]
+) -> list[int]:
+    """The next `previous` of a group whose owners become `new`: whose blocks lie at each place.
+
+    `waiting`: ids of owners that had not taken over yet; in their places the ones before them
+    count. Others that left the group earlier take the places of owners that stay where they are.
+
+    This applies from feature level `SHARDS` on. Each owner of an erasure-coded block holds a
+    different chunk, so a node that enters a replica set must copy from the one node that it
+    replaces. `previous` keeps the old replica set in order, from which every data node computes
+    its source (`holdfast_datanode.cluster.assignment`).
+    """
+    old = before.owners[group].tolist()
+    earlier = before.previous[group].tolist()
+
+    def holds(slot: int) -> bool:
+        return slot != HOLE and before.may_hold(slot)
+
+    row = [
+        source if source != HOLE and slot != HOLE and before.nodes[slot].id in waiting else slot
+        for slot, source in zip(old, earlier, strict=True)
+    ]
+    row = [slot if holds(slot) else HOLE for slot in row]
+    others = [s for s in dict.fromkeys((*old, *earlier)) if holds(s) and s not in {*row, *new}]
+    spare = [place for place, slot in enumerate(row) if slot in (HOLE, new[place])]
+    spare.sort(key=lambda place: (row[place] != HOLE, -place))
+    for place, slot in zip(spare, others, strict=False):
+        row[place] = slot
+    return row

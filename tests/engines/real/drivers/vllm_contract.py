@@ -80,7 +80,7 @@ class Engine:
         from holdfast.engines._core.connection import Connection
         from holdfast.engines._core.counters import Counters
         from holdfast.engines.vllm.connector import HoldfastShards
-        from holdfast.engines.vllm.model.shard import Shard
+        from holdfast.engines.vllm.model.heads import Shard
         from holdfast.engines.vllm.worker.kv_memory import HostMemory, Page
         from holdfast.engines.vllm.worker.worker_side import WorkerSide
 
@@ -307,7 +307,7 @@ def tier(asked: dict[str, Any]) -> Checks:
     from vllm.v1.kv_cache_interface import KVCacheConfig
 
     from holdfast.engines.vllm_tier.adapter import _slow_fields
-    from holdfast.engines.vllm_tier.settings import TierSettings
+    from holdfast.engines.vllm_tier.tier import TierSettings
     from holdfast.errors import Unsupported
 
     def fields(**media: Any) -> Any:

@@ -104,7 +104,7 @@ def load_as_if_hosts_disagreed(worker: Any) -> Any:
 
 def identities(engines: Engines) -> Checks:
     """What the KV connector and the tier call the weights."""
-    from holdfast.engines._core.checkpoint_settings import CheckpointSettings
+    from holdfast.engines._core.settings import CheckpointSettings
     from holdfast.engines.vllm.model.model_info import name_of_weights
 
     def name(model: str, **arguments: Any) -> str:

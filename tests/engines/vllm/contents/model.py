@@ -10,8 +10,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from holdfast import Region
-from holdfast.engines.vllm.worker.kv_memory import HostMemory
-from holdfast.engines.vllm.worker.pages import TensorView, page_of
+from holdfast.engines.vllm.worker.kv_memory import HostMemory, TensorView, page_of
 from tests.engines.vllm.contents.configs import layer_name
 from tests.engines.vllm.contents.scenario import LATENT
 

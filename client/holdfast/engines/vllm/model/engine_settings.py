@@ -9,7 +9,7 @@ from typing import Any
 
 from pydantic.fields import FieldInfo
 
-from holdfast.engines._core.checkpoint_settings import CheckpointSettings
+from holdfast.engines._core.settings import CheckpointSettings
 from holdfast.engines._identity.checkpoint import Checkpoint, settings_digest
 from holdfast.engines._identity.fingerprint import Fields, FieldValue
 from holdfast.engines.vllm.model.known_settings import ACCOUNTED_FOR, FINGERPRINTED, REFUSED

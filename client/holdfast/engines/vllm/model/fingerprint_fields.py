@@ -10,7 +10,7 @@ from typing import Any
 
 from holdfast.engines._identity.fingerprint import Fields
 from holdfast.engines.vllm.model.engine_settings import settings_fields
-from holdfast.engines.vllm.model.heads import Heads, distinct_ranks
+from holdfast.engines.vllm.model.heads import Heads, Shard, distinct_ranks
 from holdfast.engines.vllm.model.layout import Layout
 from holdfast.engines.vllm.model.model_info import (
     hash_fields,
@@ -18,7 +18,6 @@ from holdfast.engines.vllm.model.model_info import (
     model_fields,
     name_of_weights,
 )
-from holdfast.engines.vllm.model.shard import Shard
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.worker.kv_memory import KvMemory
 

@@ -10,7 +10,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1
 from vllm.v1.core.kv_cache_utils import resolve_kv_cache_block_sizes
 from vllm.v1.kv_cache_interface import kv_cache_uses_per_token_head_scales
 
-from holdfast.engines._core.checkpoint_settings import CheckpointSettings
+from holdfast.engines._core.settings import CheckpointSettings
 from holdfast.engines._core.versions import release_of
 from holdfast.engines.vllm.model.cache_groups import check_group, read_group
 from holdfast.engines.vllm.model.engine_settings import (

@@ -5,13 +5,36 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from holdfast.engines._core.counters import Counters
-from holdfast.engines.vllm.scheduler.latency_estimator import LatencyEstimator
 
+_SAMPLE_WEIGHT = 0.3
+"""Weight of the newest observation."""
 _PREFILL_TOKENS_MIN = 64
 """Steps that compute fewer say little about how long a token takes."""
 _RESAMPLE_EVERY = 16
 """Every Nth consecutively declined cache hit is loaded anyway, to refresh the latency estimate."""
 _STEPS_MAX = 64
+
+
+class LatencyEstimator:
+    """Estimates seconds by number of tokens from recent samples, in classes of doubling size."""
+
+    def __init__(self) -> None:
+        self._per_token: dict[int, float] = {}
+
+    def took(self, tokens: int, seconds: float) -> None:
+        """One observation."""
+        if tokens <= 0 or seconds <= 0:
+            return
+        size, rate = tokens.bit_length(), seconds / tokens
+        known = self._per_token.get(size)
+        self._per_token[size] = rate if known is None else known + _SAMPLE_WEIGHT * (rate - known)
+
+    def expects(self, tokens: int) -> float | None:
+        """Seconds for `tokens`, as the nearest class took; None before any observation."""
+        if not self._per_token:
+            return None
+        nearest = min(self._per_token, key=lambda size: abs(size - tokens.bit_length()))
+        return self._per_token[nearest] * tokens
 
 
 class CostModel:

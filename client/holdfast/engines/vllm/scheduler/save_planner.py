@@ -8,8 +8,7 @@ from collections.abc import Callable, Sequence
 
 from holdfast.engines._core.counters import Counters
 from holdfast.engines.vllm.scheduler.groups import KvGroup
-from holdfast.engines.vllm.scheduler.holds import Holds
-from holdfast.engines.vllm.scheduler.known_keys import KnownKeys
+from holdfast.engines.vllm.scheduler.holds import Holds, KnownKeys
 from holdfast.engines.vllm.scheduler.record import BoundaryState, Record
 from holdfast.engines.vllm.scheduler.spaces import Spaces
 from holdfast.engines.vllm.step import Blocks, Save, Saved

@@ -16,13 +16,12 @@ from holdfast.engines.vllm.model.lora import Adapters
 from holdfast.engines.vllm.scheduler.cost_model import CostModel
 from holdfast.engines.vllm.scheduler.generation import Generation
 from holdfast.engines.vllm.scheduler.groups import KvGroup, is_plain, longest_hit
-from holdfast.engines.vllm.scheduler.holds import BlockPool, Holds
-from holdfast.engines.vllm.scheduler.known_keys import KnownKeys
-from holdfast.engines.vllm.scheduler.lookup import Lookup
+from holdfast.engines.vllm.scheduler.holds import BlockPool, Holds, KnownKeys
 from holdfast.engines.vllm.scheduler.record import (
     BoundaryState,
     EngineRequest,
     Hashing,
+    Lookup,
     Record,
     skips_reading,
 )

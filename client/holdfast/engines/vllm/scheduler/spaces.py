@@ -10,7 +10,7 @@ from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.fingerprint import Fields, Fingerprint
 from holdfast.engines._identity.lazy_fields import LazyFields
-from holdfast.engines.vllm.model.shard import Shard
+from holdfast.engines.vllm.model.heads import Shard
 from holdfast.engines.vllm.step import SpaceNames
 
 _GATHERED_SOON_S = 2.0

@@ -11,9 +11,8 @@ from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
 from holdfast.engines.vllm.model.cache_groups import layer_specs
 from holdfast.engines.vllm.model.fingerprint_fields import shard_of
-from holdfast.engines.vllm.model.heads import Heads, distinct_ranks, slices_of
+from holdfast.engines.vllm.model.heads import Heads, Shard, distinct_ranks, slices_of
 from holdfast.engines.vllm.model.layout import Layout
-from holdfast.engines.vllm.model.shard import Shard
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.worker.kv_memory import KvMemory, Page
 from holdfast.errors import Unsupported

@@ -16,8 +16,7 @@ from holdfast.engines.vllm.gpu.setup import device_memory_of
 from holdfast.engines.vllm.model.heads import Heads
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.worker.canary import CANARY_BLOCK, write_pattern
-from holdfast.engines.vllm.worker.kv_memory import HostMemory, KvMemory, Page
-from holdfast.engines.vllm.worker.pages import TensorView, page_of
+from holdfast.engines.vllm.worker.kv_memory import HostMemory, KvMemory, Page, TensorView, page_of
 from holdfast.errors import Unsupported
 
 

@@ -11,12 +11,11 @@ import numpy as np
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines.vllm.model.adapter_pins import AdapterPins
+from holdfast.engines.vllm.model.heads import Shard
 from holdfast.engines.vllm.model.loaded_adapters import LoadedAdapters
-from holdfast.engines.vllm.model.shard import Shard
 from holdfast.engines.vllm.step import Adapter, Blocks, Load, Report, Save, Saved, SpaceNames, Step
-from holdfast.engines.vllm.worker.deferred import Deferred
 from holdfast.engines.vllm.worker.kv_memory import KvMemory, Moving
-from holdfast.engines.vllm.worker.retried import Retried
+from holdfast.engines.vllm.worker.retried import Deferred, Retried
 
 
 @dataclass(slots=True)
