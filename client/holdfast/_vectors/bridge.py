@@ -6,8 +6,11 @@ has a random access key id as its secret, which never leaves the process.
 
 from __future__ import annotations
 
+import asyncio
 import re
 import secrets
+from collections.abc import Awaitable
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from email.utils import formatdate
 from functools import cache, partial
@@ -21,7 +24,7 @@ from holdfast._vectors.mount import Channel, Conflict
 from holdfast._volumes.values import Entry
 from holdfast.errors import AlreadyExists, HoldfastError, NotFound
 from holdfast_kvstore.reasons import Reason
-from holdfast_kvstore.runtime.http import Exchange, HttpServer, Response
+from holdfast_kvstore.runtime.http import Exchange, HttpLimits, HttpServer, Response
 from holdfast_kvstore.runtime.sockets import PlainEndpoint
 from holdfast_kvstore.runtime.waiting import in_thread, on_loop
 
@@ -32,6 +35,8 @@ _FILE = re.compile(
 """Lance sees no other files, so no tags or branches."""
 _BODY_BYTES_MAX = 5 << 30
 """As in S3. Lance uploads large files in parts."""
+_THREADS = ThreadPoolExecutor(HttpLimits().connections_max, "holdfast-vectors")
+"""A mount blocks. Threads are started as they are needed, at most one for each connection."""
 _channels: WeakValueDictionary[str, Channel] = WeakValueDictionary()
 
 
@@ -80,9 +85,13 @@ async def _handle(exchange: Exchange) -> None:
     if body is None:
         await exchange.respond(Response(413))
         return
-    # A mount blocks. An executor would refuse work once the program's main thread has ended.
     serve = partial(_serve, channel, exchange, body)
-    await exchange.respond(await on_loop(partial(in_thread, serve)))
+    served: Awaitable[Response]
+    try:
+        served = asyncio.get_running_loop().run_in_executor(_THREADS, serve)
+    except RuntimeError:  # The program's main thread has ended, and others still use an index.
+        served = on_loop(partial(in_thread, serve))
+    await exchange.respond(await served)
 
 
 def _serve(channel: Channel, exchange: Exchange, body: bytes) -> Response:

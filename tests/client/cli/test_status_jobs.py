@@ -9,7 +9,7 @@ import pytest
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
-from holdfast_gateways.runtime.key_lookup import derive_token
+from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto.gateway_pb2 import GatewayAnnouncement, LiveGateway
 from holdfast_proto.jobs_pb2 import JobReport
@@ -26,7 +26,7 @@ def local():
 
 
 def announce(local, *jobs):
-    token = derive_token(load_secret(f"file:{local.secret_path}"))
+    token = GATEWAY_TOKEN.issue(load_secret(f"file:{local.secret_path}"), int(time.time()), 3600)
     gateway = LiveGateway(instance="one", address="127.0.0.1:1")
     with closing(holdfast.GatewayClient(local.address, lambda: token, WAIT_S)) as client:
         return client.announce(GatewayAnnouncement(protocol="s3", gateway=gateway, jobs=jobs))

@@ -293,3 +293,20 @@ def test_a_copied_manifest_gets_nothing_from_the_caches(connect, volume, library
         copy.put(path, volume.get(path))
     with pytest.raises(holdfast.Corrupt):
         connect(copy.name).query([1, 0])
+
+
+def test_an_index_works_after_the_main_thread_has_ended(served, volume):
+    program = f"""
+import threading, holdfast
+cluster = holdfast.connect({served.address!r}, tenant={served.tenant!r}, key={served.key!r},
+                           timeouts=holdfast.Timeouts(metadata_s={WAIT_S}))
+index = cluster.vector_index({volume.name!r}, "books", create=True, dimension=2)
+index.put(["early"], [[0, 1]])
+def late():
+    threading.main_thread().join()
+    index.put(["late"], [[1, 0]])
+    print(index.query([1, 0], 1)[0].key)
+threading.Thread(target=late).start()
+"""
+    printed = subprocess.check_output([sys.executable, "-"], input=program, text=True, timeout=300)
+    assert printed == "late\n"
