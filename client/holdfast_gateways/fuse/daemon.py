@@ -81,6 +81,7 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
     try:
         mount.kernel.start(session)
         Thread(target=run, name="fuse", daemon=True).start()
+        mount_points.load_root_attributes(config.mount_point)
         mount_points.set_read_ahead(config.mount_point, _REQUEST_BYTES)
         gc.freeze()
         on_ready(read_only)

@@ -171,7 +171,9 @@ def _unmount(mounted: Mounted, flags: int) -> None:
     else:
         if flags & _MNT_FORCE:
             connection = mounted.device.partition(":")[2]
-            Path(f"/sys/fs/fuse/connections/{connection}/abort").write_text("1")
+            # Containers often lack this file system. Then only root can end the open files.
+            with contextlib.suppress(FileNotFoundError):
+                Path(f"/sys/fs/fuse/connections/{connection}/abort").write_text("1")
         command = [helper, "-uz" if flags else "-u", "--", str(mounted.path)]
         ended = subprocess.run(command, capture_output=True, timeout=_RESPONSE_S, check=False)
         if not ended.returncode:
@@ -200,6 +202,17 @@ def _is_held(directory: Path) -> bool:
     except OSError as error:
         return isinstance(error, BlockingIOError)
     return False
+
+
+def load_root_attributes(directory: Path) -> None:
+    """Has the kernel fetch the mode of a new mount's root, which it starts with as 0.
+
+    The kernel discards attributes that are invalidated while it fetches them, and would then deny
+    the first access. Another process asks, because one that waits for itself cannot be killed.
+    """
+    command = ["sh", "-c", 'test -x "$0" || test -x "$0"', str(directory)]
+    with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+        subprocess.run(command, timeout=_RESPONSE_S, check=False)
 
 
 def set_read_ahead(directory: Path, nbytes: int) -> None:

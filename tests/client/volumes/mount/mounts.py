@@ -97,7 +97,7 @@ class Mount:
 @contextlib.contextmanager
 def watchdog():
     """Ends every mount if its block takes too long, which fails the calls that wait for one."""
-    timer = threading.Timer(_HANG_S, lambda: [force_unmount(each.path) for each in list(_running)])
+    timer = threading.Timer(_HANG_S, lambda: [each.process.kill() for each in list(_running)])
     timer.start()
     try:
         yield

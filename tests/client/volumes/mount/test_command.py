@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 import urllib.request
+from types import SimpleNamespace
 
 import pytest
 
@@ -79,6 +80,18 @@ def test_a_machine_without_fuse_is_told_what_it_lacks(run, tmp_path, monkeypatch
     assert "modprobe fuse" in check_fuse()[0].advice
     said = run("mount", "holdfast://v", str(tmp_path), "-f", expect=ExitCode.USAGE).stderr
     assert "modprobe fuse" in said
+
+
+def test_a_user_can_force_an_unmount_without_the_control_file_system(tmp_path, monkeypatch):
+    helper, calls = tmp_path / "fusermount3", tmp_path / "calls"
+    helper.write_text(f'#!/bin/sh\necho "$@" >{calls}\n')
+    helper.chmod(0o755)
+    mounted = SimpleNamespace(path=tmp_path, device="0:none")
+    monkeypatch.setattr(mount_points, "find", lambda _: mounted)
+    monkeypatch.setattr(mount_points, "_may_call_mount", lambda: False)
+    monkeypatch.setattr(mount_points, "_helper", lambda: str(helper))
+    assert mount_points.unmount(tmp_path, force=True, wait_s=WAIT_S)
+    assert calls.read_text() == f"-uz -- {tmp_path}\n"
 
 
 def test_a_snapshot_is_read_only_and_has_metrics_and_sigterm_unmounts(

@@ -6,12 +6,13 @@
 import contextlib
 import errno
 import os
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.volumes.mount.mounts import WAIT_S, errno_of
+from tests.client.volumes.mount.mounts import WAIT_S, Mount, errno_of
 from tests.rounds import rounds
 
 pytestmark = pytest.mark.process
@@ -155,3 +156,14 @@ def test_keys_that_cannot_be_names_are_hidden_and_never_deleted(shared):
     assert errno_of((shared.a / "d").rmdir) == errno.ENOTEMPTY
     (shared.a / "a").unlink()
     assert (shared.a / "a/b").read_bytes() == b"a/b"
+
+
+def test_the_first_access_succeeds_after_another_client_has_changed_the_top_directory(
+    flash_cluster, volume, tmp_path
+):
+    """Only an ordinary user can fail this, because the kernel checks no mode against root."""
+    with Mount(flash_cluster, volume.name, tmp_path / "m") as point:
+        read_from_s = time.monotonic() + 1.5  # The mount must then read the change log first.
+        volume.put("d/f", b"data")
+        wait_for("an old view of the change log", lambda: time.monotonic() > read_from_s, WAIT_S)
+        assert (point / "d/f").read_bytes() == b"data"
