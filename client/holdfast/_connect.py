@@ -11,10 +11,7 @@ from holdfast._limits import Limits, Timeouts
 from holdfast._meta.credentials import TenantCredential, checked_key
 from holdfast._meta.tls import Tls
 from holdfast._session import Target, Transport
-from holdfast.errors import (
-    ConfigInvalid,
-    InvalidArgument,
-)
+from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.objects.access import ANY_TENANT, split_token

@@ -5,11 +5,7 @@ from typing import ClassVar
 import pytest
 
 from holdfast_datanode.cluster.view import View
-from holdfast_datanode.workers import (
-    Budget,
-    ExpireWorker,
-    ReleaseWorker,
-)
+from holdfast_datanode.workers import Budget, ExpireWorker, ReleaseWorker
 from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_kvstore.runtime.jobs import Job, JobState, JobThread
 from holdfast_proto import meta_pb2

@@ -20,11 +20,7 @@ from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.files.operations import Operation
 from holdfast_metanode.commands.files.sharing import SharingGate
 from holdfast_metanode.commands.files.small_files import add_small_files
-from holdfast_metanode.commands.files.translation import (
-    copy_paths_back,
-    small_puts,
-    translate,
-)
+from holdfast_metanode.commands.files.translation import copy_paths_back, small_puts, translate
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change

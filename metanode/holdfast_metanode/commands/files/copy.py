@@ -10,9 +10,7 @@ from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
-from holdfast_metanode.commands.files.translation import (
-    copied_source,
-)
+from holdfast_metanode.commands.files.translation import copied_source
 from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.objects import as_file

@@ -11,9 +11,7 @@ from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import creator_of, link_limit
-from holdfast_metanode.commands.files.translation import (
-    moved_source,
-)
+from holdfast_metanode.commands.files.translation import moved_source
 from holdfast_metanode.state.namespace import links
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.tree import SYMLINK, Node

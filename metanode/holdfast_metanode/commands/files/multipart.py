@@ -13,10 +13,7 @@ from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.copy import find_source
 from holdfast_metanode.commands.files.permissions import creator_of
-from holdfast_metanode.commands.files.translation import (
-    copied_source,
-    part_of,
-)
+from holdfast_metanode.commands.files.translation import copied_source, part_of
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.extent_pages import flattened, is_paged
 from holdfast_metanode.state.namespace.extent_tree import check_extent_count, count_extents

@@ -20,9 +20,7 @@ from holdfast_kvstore.streams.batches import SUMMARY, Summary, holds_records
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.leases import check_shapes, lease_slices
-from holdfast_metanode.commands.files.translation import (
-    data_of,
-)
+from holdfast_metanode.commands.files.translation import data_of
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.streams import memberships, offsets, producers, topics
 from holdfast_metanode.state.streams.log import TopicLog

@@ -10,9 +10,7 @@ from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.content import set_extents, store_content
 from holdfast_metanode.commands.files.context import Batch, declare
-from holdfast_metanode.commands.files.translation import (
-    data_of,
-)
+from holdfast_metanode.commands.files.translation import data_of
 from holdfast_metanode.state.namespace.extent_pages import END, flattened
 from holdfast_metanode.state.namespace.extent_tree import ExtentTree, check_extent_count
 from holdfast_metanode.state.namespace.slices import check_file_size
