@@ -271,8 +271,6 @@ build/proto.stamp: build/venv.stamp $(proto_sources) proto/generate.py
 build/install.stamp: build/venv.stamp build/native.stamp build/proto.stamp pyproject.toml \
 		kvstore/holdfast_kvstore/version.py
 	@$(with_native) $(PIP) install --no-deps --no-build-isolation -e .
-	@# Compiles what every daemon imports, so that the first ones to start do not all do it at once.
-	@$(PYTHON) -c 'import holdfast_cli.app, holdfast_datanode.daemon, holdfast_metanode.daemon'
 	@touch $@
 
 # Tests run the GPU's kernel on the host, which takes a C++ compiler.
