@@ -212,7 +212,7 @@ def _written_bytes(process: int) -> int:
 def _restart() -> Figure:
     """Seconds to open a store, as the slope between two sizes, so that other costs drop out."""
     with tempfile.TemporaryDirectory(dir=ROOT / "build") as folder:
-        text = _example("flash_figures", folder, "restart")
+        text = _example("restart_time", folder)
     slopes = [line.split() for line in text.splitlines() if "slope" in line]
     per_tb = float(slopes[0][2]) / TB_PER_TIB
     beside = {"a million records": f"{slopes[0][4]} s", "of 64 KiB": f"{slopes[1][4]} s"}

@@ -7,8 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyMapping};
 
 use crate::durable_survey::{durable_spaces, survey_request};
-use crate::keys::sixteen;
-use crate::node::{exactly, node_error};
+use crate::errors::{exactly, node_error};
 use crate::tls::trusting;
 
 /// One pass over the records of some groups, on all data nodes.
@@ -45,7 +44,7 @@ impl Census {
             _ => trusting(node_ca)?,
         };
         let census =
-            holdfast_node::Census::new((sixteen("cluster", cluster)?, epoch), tls, request);
+            holdfast_node::Census::new((exactly("cluster", cluster)?, epoch), tls, request);
         census.map(Self).map_err(node_error)
     }
 

@@ -3,7 +3,7 @@
 use holdfast_cipher::Key;
 use pyo3::prelude::*;
 
-use crate::node::exactly;
+use crate::errors::exactly;
 
 /// A master key or a data key.
 #[pyclass(module = "holdfast_native", frozen)]

@@ -18,8 +18,8 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyTuple};
 
-use crate::client_errors::raised;
-use crate::keys::{HeldKeys, sixteen};
+use crate::errors::{exactly, raised, value_error};
+use crate::keys::HeldKeys;
 use crate::operation::{Operation, SIGNAL_PERIOD, operation_kind};
 use crate::owners::release_left_behind;
 use crate::segments::Segments;
@@ -85,8 +85,8 @@ impl Client {
         // Keys of the standard hasher are random for each process and each use.
         let seed = RandomState::new().build_hasher().finish();
         let config = ClientConfig {
-            cluster: sixteen("cluster", cluster)?,
-            client: sixteen("client", client)?,
+            cluster: exactly("cluster", cluster)?,
+            client: exactly("client", client)?,
             connections_per_node: lanes,
             spin_us,
             operations_max,
@@ -131,7 +131,7 @@ impl Client {
     ) -> PyResult<()> {
         let scheme = match parity {
             0 => None,
-            _ => Some(scheme_of(data, parity)?),
+            _ => Some(Scheme::new(data, parity).map_err(value_error)?),
         };
         let owners = SpaceOwners {
             copies,
@@ -406,8 +406,4 @@ impl Call {
             notify,
         }
     }
-}
-
-fn scheme_of(data: u8, parity: u8) -> PyResult<Scheme> {
-    Scheme::new(data, parity).map_err(|error| PyValueError::new_err(error.to_string()))
 }

@@ -8,7 +8,8 @@ use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
 use pyo3::types::PyMapping;
 
-use crate::node::{Node, exactly, node_error, surveyed_spaces};
+use crate::errors::{exactly, node_error};
+use crate::node::{Node, surveyed_spaces};
 
 /// What one pass looks at, and how far it has come.
 #[pyclass(module = "holdfast_native")]
@@ -49,7 +50,9 @@ impl DurableSurvey {
     }
 
     fn step(&mut self, py: Python<'_>, ticket: Option<&[u8]>) -> PyResult<(bool, u64, u64, u64)> {
-        ticket.map(|ticket| self.use_ticket(ticket)).transpose()?;
+        if let Some(ticket) = ticket {
+            use_ticket(&mut self.request, ticket)?;
+        }
         let (node, request) = (&self.node.get().0, &self.request);
         let found = py.detach(|| node.survey_durable(request));
         let found = found.map_err(node_error)?;
@@ -63,7 +66,7 @@ impl DurableSurvey {
     }
 
     fn purge_old_image(&mut self, py: Python<'_>, ticket: &[u8]) -> PyResult<(u64, u64, u64)> {
-        self.use_ticket(ticket)?;
+        use_ticket(&mut self.request, ticket)?;
         let (node, request) = (&self.node.get().0, &self.request);
         let purged = py.detach(|| node.purge_old_image(request));
         let purged = purged.map_err(node_error)?;
@@ -71,21 +74,20 @@ impl DurableSurvey {
     }
 
     fn catch_up(&mut self, py: Python<'_>, ticket: &[u8], within_ms: u32) -> PyResult<u64> {
-        self.use_ticket(ticket)?;
+        use_ticket(&mut self.request, ticket)?;
         let (node, request) = (&self.node.get().0, &self.request);
         py.detach(|| node.catch_up_durable(request, within_ms))
             .map_err(node_error)
     }
 }
 
-impl DurableSurvey {
-    fn use_ticket(&mut self, ticket: &[u8]) -> PyResult<()> {
-        let ticket = exactly("ticket", ticket)?;
-        for peer in &mut self.request.nodes {
-            peer.ticket = ticket;
-        }
-        Ok(())
+/// Sets the ticket that a pass presents to every node.
+pub(crate) fn use_ticket(request: &mut SurveyRequest, ticket: &[u8]) -> PyResult<()> {
+    let ticket = exactly("ticket", ticket)?;
+    for peer in &mut request.nodes {
+        peer.ticket = ticket;
     }
+    Ok(())
 }
 
 /// A pass from the first group on, without tickets. `nodes` has ids, addresses and who is up.

@@ -7,6 +7,8 @@ use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyMemoryError, PyOSError, PyValueError};
 use pyo3::prelude::*;
 
+use crate::errors::value_error;
+
 /// The space that benches fill.
 const SPACE: u32 = 1;
 
@@ -35,7 +37,7 @@ impl Engine {
             ..EngineConfig::default()
         }
         .validate()
-        .map_err(|error| PyValueError::new_err(error.to_string()))?;
+        .map_err(value_error)?;
         let engine = py
             .detach(|| holdfast_engine::Engine::new(config))
             .map_err(|error| PyOSError::new_err(error.to_string()))?;
@@ -61,11 +63,6 @@ impl Engine {
     fn lookup_rate(&self, py: Python<'_>, stored: u64, batches: u64) -> f64 {
         let looked = py.detach(|| lookup_engine(&self.engine, SPACE, stored, batches));
         looked.keys as f64 / looked.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
-    }
-
-    /// Everything resident that is not payload.
-    fn index_bytes(&self, py: Python<'_>) -> u64 {
-        py.detach(|| self.engine.index_bytes())
     }
 
     /// Blocks stored now.

@@ -8,6 +8,8 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
+use crate::errors::exactly;
+
 /// Bytes of the longest hash that counts as plain.
 const PLAIN_KEY_BYTES_MAX: usize = 64;
 
@@ -155,7 +157,7 @@ pub fn block_ids<'py>(
     space: u32,
     keys: &Bound<'py, PyAny>,
 ) -> PyResult<Bound<'py, PyBytes>> {
-    let key = SpaceKey::new(&sixteen("cluster", cluster)?, tenant, space);
+    let key = SpaceKey::new(&exactly("cluster", cluster)?, tenant, space);
     let keys = HeldKeys::take(keys)?;
     let ids = keys.detached(py, |keys| keys.ids(&key));
     Ok(PyBytes::new(py, ids.as_flattened()))
@@ -177,11 +179,4 @@ pub fn crc32c(py: Python<'_>, data: &Bound<'_, PyAny>) -> PyResult<u32> {
         // SAFETY: `buffer` is held until this returns.
         holdfast_checksum::crc32c(unsafe { span.slice() })
     }))
-}
-
-/// Exactly 16 bytes.
-pub fn sixteen(what: &str, bytes: &[u8]) -> PyResult<[u8; 16]> {
-    bytes.try_into().map_err(|_| {
-        PyValueError::new_err(format!("{what} has {} bytes; it must have 16", bytes.len()))
-    })
 }

@@ -5,7 +5,6 @@ mod baseline;
 mod census;
 mod cipher;
 mod client;
-mod client_errors;
 mod durable_survey;
 mod engine;
 mod errors;
@@ -40,21 +39,23 @@ mod _native {
     #[pymodule_export]
     use crate::client::Client;
     #[pymodule_export]
-    use crate::client_errors::{
-        ClientError, ClosedError, ForkedError, InFlightError, SegmentsError,
-    };
-    #[pymodule_export]
     use crate::durable_survey::DurableSurvey;
     #[pymodule_export]
     use crate::engine::{Engine, Trace};
     #[pymodule_export]
-    use crate::errors::NativeError;
+    use crate::errors::{
+        ClientError, ClosedError, ConfigurationChangeError, ConfigurationChangePendingError,
+        EntryTooLargeError, ForkedError, InFlightError, LeaderNotReadyError, MemberOutdatedError,
+        NativeError, NodeError, NotLeaderError, ProposalDroppedError, RaftError,
+        RaftLogClosedError, RaftLogCorruptError, RaftLogError, RaftLogInUseError, RaftLogSyncError,
+        RaftMessageError, RaftStateError, RaftStoppedError, RemovesLeaderError, SegmentsError,
+    };
     #[pymodule_export]
     use crate::fuse::{FuseSession, request::FuseRequest};
     #[pymodule_export]
     use crate::keys::{block_ids, crc32c};
     #[pymodule_export]
-    use crate::node::{Node, NodeError};
+    use crate::node::Node;
     #[pymodule_export]
     use crate::operation::{KeyStatus, Operation, OperationKind};
     #[pymodule_export]
@@ -63,13 +64,6 @@ mod _native {
     use crate::raft::RaftCore;
     #[pymodule_export]
     use crate::raft::effects::{RaftEffects, RaftEntry, RaftMessage, RaftSnapshot, RaftSoftState};
-    #[pymodule_export]
-    use crate::raft::errors::{
-        ConfigurationChangeError, ConfigurationChangePendingError, EntryTooLargeError,
-        LeaderNotReadyError, MemberOutdatedError, NotLeaderError, ProposalDroppedError, RaftError,
-        RaftLogClosedError, RaftLogCorruptError, RaftLogError, RaftLogInUseError, RaftLogSyncError,
-        RaftMessageError, RaftStateError, RaftStoppedError, RemovesLeaderError,
-    };
     #[pymodule_export]
     use crate::raft::log::{RaftLog, RaftMemoryLog};
     #[pymodule_export]

@@ -12,23 +12,15 @@ use holdfast_node::{
 };
 use holdfast_wire::SyncState;
 use pyo3::buffer::PyBuffer;
-use pyo3::create_exception;
-use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyMapping};
 
 use crate::cipher::{EncryptionKey, keys_of};
-use crate::errors::NativeError;
+use crate::durable_survey::{survey_request, use_ticket};
+use crate::errors::{NodeError, exactly, node_error, value_error};
 use crate::node_config::{engine_config, rdma_settings};
 use crate::node_stats::{DenialTuple, denial_tuple, stats_dict};
 use crate::tls::{NodeCertificate, trusting};
-
-create_exception!(
-    holdfast_native,
-    NodeError,
-    NativeError,
-    "A data node could not do what was asked; the message says why and what to do."
-);
 
 /// A space as background work is told of it: tenant, block_bytes, ttl_s, priority, owners, durable.
 type SpaceTuple = (u32, u32, u32, u8, u8, bool);
@@ -317,26 +309,15 @@ impl Node {
         torn_after_ms: u64,
         deadline_ms: u32,
     ) -> PyResult<(u32, u64, u64, u64, u64)> {
-        let ticket = exactly("ticket", ticket)?;
-        let up = nodes.iter().map(|(_, _, up)| *up).collect();
-        let peer = |(node, address, _)| Peer {
-            node,
-            address,
-            ticket,
-        };
-        let request = SurveyRequest {
-            nodes: nodes.into_iter().map(peer).collect(),
-            up,
-            width,
-            owners: owners.to_vec(py)?,
-            previous: previous.to_vec(py)?,
-            groups,
+        let rows = (owners.to_vec(py)?, previous.to_vec(py)?);
+        let spaces = surveyed_spaces(spaces, &data_chunks, false)?;
+        let mut request = SurveyRequest {
             first_group,
-            spaces: surveyed_spaces(spaces, &data_chunks, false)?,
             leftover_after_ms,
             torn_after_ms,
-            deadline_ms,
+            ..survey_request(nodes, width, rows, groups, spaces, deadline_ms)
         };
+        use_ticket(&mut request, ticket)?;
         let found = py.detach(|| self.0.survey(&request)).map_err(node_error)?;
         Ok((
             found.next_group,
@@ -382,7 +363,7 @@ impl Node {
     }
 
     fn set_trust(&self, sync: u8, lease_ms: u64) -> PyResult<()> {
-        let sync = SyncState::try_from(sync).map_err(|it| PyValueError::new_err(it.to_string()))?;
+        let sync = SyncState::try_from(sync).map_err(value_error)?;
         self.0.set_trust(sync, lease_ms);
         Ok(())
     }
@@ -429,20 +410,6 @@ impl Node {
     fn stop(&self, py: Python<'_>, deadline_ms: u32) {
         py.detach(|| self.0.stop(deadline_ms));
     }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "used as a function value")]
-pub(crate) fn node_error(error: holdfast_node::NodeError) -> PyErr {
-    NodeError::new_err(error.to_string())
-}
-
-pub(crate) fn exactly<const N: usize>(what: &str, bytes: &[u8]) -> PyResult<[u8; N]> {
-    bytes.try_into().map_err(|_| {
-        PyValueError::new_err(format!(
-            "{what} has {} bytes, it must have {N}",
-            bytes.len()
-        ))
-    })
 }
 
 fn rebuilt_tuple(done: Rebuilt) -> RebuiltTuple {

@@ -4,9 +4,9 @@ use holdfast_engine::EngineConfig;
 use holdfast_engine::eviction::policy_named;
 use holdfast_node::RdmaSettings;
 use holdfast_verbs::Priority;
-use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
+use crate::errors::value_error;
 use crate::rdma_ports::port_choice;
 
 pub(crate) fn engine_config(
@@ -20,8 +20,7 @@ pub(crate) fn engine_config(
         huge_pages,
         ..EngineConfig::default()
     };
-    config.eviction.policy =
-        policy_named(eviction_policy).map_err(|error| PyValueError::new_err(error.to_string()))?;
+    config.eviction.policy = policy_named(eviction_policy).map_err(value_error)?;
     Ok(config)
 }
 

@@ -8,7 +8,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyTuple};
 
-use crate::client_errors::raised;
+use crate::errors::raised;
 use crate::owners::release_left_behind;
 
 /// Signals are looked at this often while waiting.

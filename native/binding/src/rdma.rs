@@ -9,7 +9,7 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use crate::client::Client;
-use crate::client_errors::raised;
+use crate::errors::raised;
 use crate::owners::release_left_behind;
 use crate::rdma_memory::RdmaRegistration;
 use crate::region::Region;

@@ -10,7 +10,7 @@ use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyMemoryView;
 
-use crate::client_errors::SegmentsError;
+use crate::errors::SegmentsError;
 use crate::owners::{Owner, release_left_behind};
 
 /// Memory of this process that blocks are read from and written to; holds its buffer.

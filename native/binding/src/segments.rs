@@ -9,7 +9,7 @@ use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
 use pyo3::types::{PyInt, PyList, PyRange, PyTuple};
 
-use crate::client_errors::{SegmentsError, raised, segments_raised};
+use crate::errors::{SegmentsError, raised};
 use crate::owners::release_left_behind;
 use crate::region::Region;
 
@@ -46,7 +46,8 @@ impl Segments {
                 },
             )
             .collect();
-        let native = NativeSegments::new(planes, indices.to_vec(py)?).map_err(segments_raised)?;
+        let native = NativeSegments::new(planes, indices.to_vec(py)?)
+            .map_err(|error| raised(error.into()))?;
         Ok(Self {
             native: Some(Arc::new(native)),
         })

@@ -1,10 +1,9 @@
 //! Certificates for the block protocol.
 
-use std::io;
-
 use holdfast_transport::{TlsClient, TlsServer};
-use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+
+use crate::errors::value_error;
 
 /// A data node's certificate and key, which its callers would accept.
 #[pyclass(module = "holdfast_native", frozen)]
@@ -22,9 +21,4 @@ impl NodeCertificate {
 
 pub(crate) fn trusting(authorities: &[u8]) -> PyResult<TlsClient> {
     TlsClient::new(authorities).map_err(value_error)
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "used as a function value")]
-fn value_error(error: io::Error) -> PyErr {
-    PyValueError::new_err(error.to_string())
 }

@@ -96,16 +96,7 @@ class RaftConfig:
     """
 
     def __new__(
-        cls,
-        member_id: int,
-        *,
-        election_ticks: int = 10,
-        heartbeat_ticks: int = 1,
-        messages_inflight_max: int = 256,
-        message_bytes_max: int = 1048576,
-        uncommitted_bytes_max: int = 67108864,
-        committed_bytes_per_ready_max: int = 16777216,
-        entry_bytes_max: int = 8388608,
+        cls, member_id: int, *, election_ticks: int = 10, heartbeat_ticks: int = 1
     ) -> RaftConfig: ...
     @property
     def member_id(self) -> int:
@@ -116,21 +107,6 @@ class RaftConfig:
     @property
     def heartbeat_ticks(self) -> int:
         """Ticks between a leader's heartbeats; less than `election_ticks`."""
-    @property
-    def messages_inflight_max(self) -> int:
-        """Append messages to one follower that may be unanswered."""
-    @property
-    def message_bytes_max(self) -> int:
-        """Entry bytes in one append message (one larger entry still goes alone)."""
-    @property
-    def uncommitted_bytes_max(self) -> int:
-        """Proposed, uncommitted bytes beyond which proposals are dropped."""
-    @property
-    def committed_bytes_per_ready_max(self) -> int:
-        """Bytes of committed entries in one `RaftEffects`."""
-    @property
-    def entry_bytes_max(self) -> int:
-        """Bytes of one proposal, context included."""
 
 @final
 class RaftConfiguration:
@@ -358,8 +334,6 @@ class RaftProgress:
     def matched(self) -> int:
         """Highest index known to be persisted there."""
     @property
-    def next_index(self) -> int: ...
-    @property
     def state(self) -> Literal["probe", "replicate", "snapshot"]: ...
     @property
     def recently_active(self) -> bool:
@@ -380,8 +354,6 @@ class RaftStatus:
     @property
     def term(self) -> int: ...
     @property
-    def vote(self) -> int | None: ...
-    @property
     def commit(self) -> int: ...
     @property
     def applied(self) -> int: ...
@@ -391,15 +363,9 @@ class RaftStatus:
     @property
     def last_index(self) -> int: ...
     @property
-    def window_bytes(self) -> int:
-        """Entry bytes held in memory since the last compaction."""
-    @property
     def election_timeout_ticks(self) -> int: ...
     @property
     def configuration(self) -> RaftConfiguration: ...
-    @property
-    def transferee(self) -> int | None:
-        """Whom leadership is being handed to."""
     @property
     def progress(self) -> list[RaftProgress]:
         """Of every member, by id; empty unless leader."""
@@ -421,7 +387,7 @@ class RaftCore:
 
     Same construction and same inputs in the same order give the same effects. Every input raises
     `RaftStateError` while effects wait for `advance`, and `RaftStoppedError` after a failed
-    assertion; `has_ready`, `configuration`, `status` and the properties always work.
+    assertion; `configuration`, `status` and the properties always work.
     """
 
     def __new__(
@@ -466,9 +432,6 @@ class RaftCore:
         dropped meanwhile. Raises `NotLeaderError`, `ConfigurationChangeError` for a non-voter."""
     def campaign(self) -> None:
         """Starts an election now (with pre-vote)."""
-    def set_election_timeout(self, ticks: int) -> None:
-        """Overrides the current draw until the next one. Raises `ValueError` outside
-        [election_ticks, 2 * election_ticks)."""
     def report_unreachable(self, member_id: int) -> None:
         """A message to that member was not delivered; the leader probes it again."""
     def report_snapshot(self, member_id: int, ok: bool) -> None:
@@ -478,8 +441,6 @@ class RaftCore:
         the useful range; the compaction point itself is accepted). `data` is a small descriptor:
         where the receiver fetches the real copy. Raises `RaftStateError` outside the range,
         `ValueError` if `data` is longer than 64 KiB."""
-    def withdraw_snapshot(self) -> None:
-        """Takes the offered snapshot back because its copy is gone; members that lag ask anew."""
     def compact(self, index: int) -> RaftCompaction:
         """Forgets entries up to and including `index` (<= applied). The state machine must be
         synced at `index` or later. Members that need them get a snapshot. An index already
@@ -491,8 +452,6 @@ class RaftCore:
     def advance_apply(self, index: int) -> None:
         """The state machine holds everything up to `index`. Raises `RaftStateError` if that passes
         over a configuration entry, or beyond what was handed out."""
-    def has_ready(self) -> bool:
-        """Whether `ready` would return effects."""
     def configuration(self) -> RaftConfiguration:
         """In force at the applied index."""
     def status(self) -> RaftStatus: ...
@@ -514,15 +473,8 @@ class RaftLog:
     """
 
     @staticmethod
-    def open(
-        directory: str | os.PathLike[str],
-        *,
-        file_bytes: int = 16777216,
-        purge_bytes: int = 134217728,
-        key: EncryptionKey | None = None,
-    ) -> RaftLog:
-        """Opens or creates. Log files have `file_bytes` each; beyond `purge_bytes` in all, files
-        are reclaimed by `compact_to`. `key` encrypts the entries. Raises `RaftLogCorruptError`,
+    def open(directory: str | os.PathLike[str], *, key: EncryptionKey | None = None) -> RaftLog:
+        """Opens or creates. `key` encrypts the entries. Raises `RaftLogCorruptError`,
         `RaftLogInUseError`, `RaftLogError`."""
     def recovered(self) -> RaftRecovered:
         """What the log holds now (read from disk: call it once, at start)."""
@@ -662,7 +614,7 @@ class Engine:
     def fill(self, first: int, count: int) -> tuple[float, int]:
         """Puts blocks `first` to `first + count - 1` without touching their payload.
 
-        Returns the seconds it took and the largest `index_bytes` seen meanwhile. Raises
+        Returns the seconds it took and the most bytes of index seen meanwhile. Raises
         MemoryError when not all were stored.
         """
     def lookup_rate(self, stored: int, batches: int) -> float:
@@ -670,8 +622,6 @@ class Engine:
 
         `stored` is how many blocks, counted from 0, the present ones are drawn from.
         """
-    def index_bytes(self) -> int:
-        """Everything resident that is not payload, bytes."""
     @property
     def blocks(self) -> int:
         """Blocks stored now."""

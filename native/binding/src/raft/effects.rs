@@ -58,82 +58,44 @@ impl RaftMessage {
 }
 
 /// One committed entry.
-#[pyclass(module = "holdfast_native", frozen)]
-pub struct RaftEntry(CommittedEntry);
+#[pyclass(module = "holdfast_native", frozen, get_all)]
+pub struct RaftEntry {
+    index: u64,
+    term: u64,
+    kind: &'static str,
+    context: Vec<u8>,
+    data: Vec<u8>,
+}
 
-#[pymethods]
-impl RaftEntry {
-    #[getter]
-    fn index(&self) -> u64 {
-        self.0.position.index
-    }
-
-    #[getter]
-    fn term(&self) -> u64 {
-        self.0.position.term
-    }
-
-    #[getter]
-    fn kind(&self) -> &'static str {
-        match self.0.kind {
-            EntryKind::Normal => "normal",
-            EntryKind::Configuration => "configuration",
+impl From<&CommittedEntry> for RaftEntry {
+    fn from(entry: &CommittedEntry) -> Self {
+        Self {
+            index: entry.position.index,
+            term: entry.position.term,
+            kind: match entry.kind {
+                EntryKind::Normal => "normal",
+                EntryKind::Configuration => "configuration",
+            },
+            context: entry.context.clone(),
+            data: entry.data.clone(),
         }
-    }
-
-    #[getter]
-    fn context(&self) -> &[u8] {
-        &self.0.context
-    }
-
-    #[getter]
-    fn data(&self) -> &[u8] {
-        &self.0.data
     }
 }
 
 /// A snapshot to install.
-#[pyclass(module = "holdfast_native", frozen)]
-pub struct RaftSnapshot(Snapshot);
-
-#[pymethods]
-impl RaftSnapshot {
-    #[getter]
-    fn index(&self) -> u64 {
-        self.0.start.index
-    }
-
-    #[getter]
-    fn term(&self) -> u64 {
-        self.0.start.term
-    }
-
-    #[getter]
-    fn configuration(&self) -> RaftConfiguration {
-        RaftConfiguration(self.0.start.configuration.clone())
-    }
-
-    #[getter]
-    fn data(&self) -> &[u8] {
-        &self.0.data
-    }
+#[pyclass(module = "holdfast_native", frozen, get_all)]
+pub struct RaftSnapshot {
+    index: u64,
+    term: u64,
+    configuration: RaftConfiguration,
+    data: Vec<u8>,
 }
 
 /// Role and leader.
-#[pyclass(module = "holdfast_native", frozen)]
-pub struct RaftSoftState(SoftState);
-
-#[pymethods]
-impl RaftSoftState {
-    #[getter]
-    fn role(&self) -> &'static str {
-        self.0.role.name()
-    }
-
-    #[getter]
-    fn leader(&self) -> Option<u64> {
-        self.0.leader
-    }
+#[pyclass(module = "holdfast_native", frozen, get_all)]
+pub struct RaftSoftState {
+    role: &'static str,
+    leader: Option<u64>,
 }
 
 /// Everything the host must do now.
@@ -169,7 +131,13 @@ impl RaftEffects {
 
     #[getter]
     fn snapshot(&self) -> Option<RaftSnapshot> {
-        self.0.snapshot.clone().map(RaftSnapshot)
+        let Snapshot { start, data } = self.0.snapshot.clone()?;
+        Some(RaftSnapshot {
+            index: start.index,
+            term: start.term,
+            configuration: RaftConfiguration(start.configuration),
+            data,
+        })
     }
 
     #[getter]
@@ -185,7 +153,7 @@ impl RaftEffects {
 
     #[getter]
     fn committed(&self) -> Vec<RaftEntry> {
-        self.0.committed.iter().cloned().map(RaftEntry).collect()
+        self.0.committed.iter().map(RaftEntry::from).collect()
     }
 
     #[getter]
@@ -199,7 +167,9 @@ impl RaftEffects {
 
     #[getter]
     fn soft_state(&self) -> Option<RaftSoftState> {
-        self.0.soft_state.map(RaftSoftState)
+        let SoftState { role, leader } = self.0.soft_state?;
+        let role = role.name();
+        Some(RaftSoftState { role, leader })
     }
 
     #[getter]

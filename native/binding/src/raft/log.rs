@@ -95,20 +95,10 @@ macro_rules! log_methods {
 
 log_methods!(RaftLog, {
     #[staticmethod]
-    #[pyo3(signature = (directory, *, file_bytes = 16_777_216, purge_bytes = 134_217_728, key = None))]
-    fn open(
-        py: Python<'_>,
-        directory: PathBuf,
-        file_bytes: u64,
-        purge_bytes: u64,
-        key: Option<&EncryptionKey>,
-    ) -> PyResult<Self> {
-        let config = EngineLogConfig {
-            file_bytes,
-            purge_bytes,
-        };
+    #[pyo3(signature = (directory, *, key = None))]
+    fn open(py: Python<'_>, directory: PathBuf, key: Option<&EncryptionKey>) -> PyResult<Self> {
         let key = key.map(|key| key.0.clone());
-        py.detach(|| EngineLog::open_with_key(&directory, config, key))
+        py.detach(|| EngineLog::open_with_key(&directory, EngineLogConfig::default(), key))
             .map(Self)
             .map_err(log_error)
     }

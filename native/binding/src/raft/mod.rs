@@ -102,10 +102,6 @@ impl RaftCore {
         self.attempt(Core::campaign)
     }
 
-    fn set_election_timeout(&self, ticks: u64) -> PyResult<()> {
-        self.attempt(|core| core.set_election_timeout(ticks))
-    }
-
     fn report_unreachable(&self, member_id: u64) -> PyResult<()> {
         self.attempt(|core| core.report_unreachable(member_id))
     }
@@ -116,10 +112,6 @@ impl RaftCore {
 
     fn provide_snapshot(&self, index: u64, data: Vec<u8>) -> PyResult<()> {
         self.attempt(|core| core.provide_snapshot(index, data))
-    }
-
-    fn withdraw_snapshot(&self) -> PyResult<()> {
-        self.attempt(Core::withdraw_snapshot)
     }
 
     fn compact(&self, index: u64) -> PyResult<RaftCompaction> {
@@ -139,16 +131,12 @@ impl RaftCore {
         self.attempt(|core| core.advance_apply(index))
     }
 
-    fn has_ready(&self) -> bool {
-        self.with(|core| core.has_ready())
-    }
-
     fn configuration(&self) -> RaftConfiguration {
         RaftConfiguration(self.with(|core| core.configuration()))
     }
 
     fn status(&self) -> RaftStatus {
-        RaftStatus(self.with(|core| core.status()))
+        self.with(|core| core.status()).into()
     }
 
     #[getter]

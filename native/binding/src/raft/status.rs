@@ -6,116 +6,59 @@ use pyo3::prelude::*;
 use super::values::RaftConfiguration;
 
 /// How far one member is, as its leader sees it.
-#[pyclass(module = "holdfast_native", frozen)]
-pub struct RaftProgress(Progress);
+#[pyclass(module = "holdfast_native", frozen, get_all)]
+#[derive(Clone)]
+pub struct RaftProgress {
+    member_id: u64,
+    matched: u64,
+    state: &'static str,
+    recently_active: bool,
+    learner: bool,
+}
 
-#[pymethods]
-impl RaftProgress {
-    #[getter]
-    fn member_id(&self) -> u64 {
-        self.0.member_id
-    }
-
-    #[getter]
-    fn matched(&self) -> u64 {
-        self.0.matched
-    }
-
-    #[getter]
-    fn next_index(&self) -> u64 {
-        self.0.next_index
-    }
-
-    #[getter]
-    fn state(&self) -> &'static str {
-        self.0.replication.name()
-    }
-
-    #[getter]
-    fn recently_active(&self) -> bool {
-        self.0.recently_active
-    }
-
-    #[getter]
-    fn learner(&self) -> bool {
-        self.0.learner
+impl From<Progress> for RaftProgress {
+    fn from(progress: Progress) -> Self {
+        Self {
+            member_id: progress.member_id,
+            matched: progress.matched,
+            state: progress.replication.name(),
+            recently_active: progress.recently_active,
+            learner: progress.learner,
+        }
     }
 }
 
 /// One look at a member.
-#[pyclass(module = "holdfast_native", frozen)]
-pub struct RaftStatus(pub(super) Status);
+#[pyclass(module = "holdfast_native", frozen, get_all)]
+pub struct RaftStatus {
+    member_id: u64,
+    role: &'static str,
+    leader: Option<u64>,
+    term: u64,
+    commit: u64,
+    applied: u64,
+    first_index: u64,
+    last_index: u64,
+    election_timeout_ticks: u64,
+    configuration: RaftConfiguration,
+    progress: Vec<RaftProgress>,
+}
 
-#[pymethods]
-impl RaftStatus {
-    #[getter]
-    fn member_id(&self) -> u64 {
-        self.0.member_id
-    }
-
-    #[getter]
-    fn role(&self) -> &'static str {
-        self.0.role.name()
-    }
-
-    #[getter]
-    fn leader(&self) -> Option<u64> {
-        self.0.leader
-    }
-
-    #[getter]
-    fn term(&self) -> u64 {
-        self.0.term
-    }
-
-    #[getter]
-    fn vote(&self) -> Option<u64> {
-        self.0.vote
-    }
-
-    #[getter]
-    fn commit(&self) -> u64 {
-        self.0.commit
-    }
-
-    #[getter]
-    fn applied(&self) -> u64 {
-        self.0.applied
-    }
-
-    #[getter]
-    fn first_index(&self) -> u64 {
-        self.0.first_index
-    }
-
-    #[getter]
-    fn last_index(&self) -> u64 {
-        self.0.last_index
-    }
-
-    #[getter]
-    fn window_bytes(&self) -> u64 {
-        self.0.window_bytes
-    }
-
-    #[getter]
-    fn election_timeout_ticks(&self) -> u64 {
-        self.0.election_timeout_ticks
-    }
-
-    #[getter]
-    fn configuration(&self) -> RaftConfiguration {
-        RaftConfiguration(self.0.configuration.clone())
-    }
-
-    #[getter]
-    fn transferee(&self) -> Option<u64> {
-        self.0.transferee
-    }
-
-    #[getter]
-    fn progress(&self) -> Vec<RaftProgress> {
-        self.0.progress.iter().cloned().map(RaftProgress).collect()
+impl From<Status> for RaftStatus {
+    fn from(status: Status) -> Self {
+        Self {
+            member_id: status.member_id,
+            role: status.role.name(),
+            leader: status.leader,
+            term: status.term,
+            commit: status.commit,
+            applied: status.applied,
+            first_index: status.first_index,
+            last_index: status.last_index,
+            election_timeout_ticks: status.election_timeout_ticks,
+            configuration: RaftConfiguration(status.configuration),
+            progress: status.progress.into_iter().map(Into::into).collect(),
+        }
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) fn entry_records(entries: &[(u64, u64, PyBackedBytes)]) -> PyResult<V
             let record = EntryRecord::decode(bytes).map_err(core_error)?;
             let position = record.position();
             if (position.index, position.term) != (*index, *term) {
-                return Err(super::errors::RaftMessageError::new_err(format!(
+                return Err(crate::errors::RaftMessageError::new_err(format!(
                     "entry (index {}, term {}) was given as (index {index}, term {term})",
                     position.index, position.term
                 )));
@@ -51,31 +51,12 @@ pub struct RaftConfig(pub(super) CoreConfig);
 #[pymethods]
 impl RaftConfig {
     #[new]
-    #[pyo3(signature = (
-        member_id, *, election_ticks = 10, heartbeat_ticks = 1, messages_inflight_max = 256,
-        message_bytes_max = 1_048_576, uncommitted_bytes_max = 67_108_864,
-        committed_bytes_per_ready_max = 16_777_216, entry_bytes_max = 8_388_608,
-    ))]
-    #[allow(clippy::too_many_arguments)]
-    fn new(
-        member_id: u64,
-        election_ticks: u32,
-        heartbeat_ticks: u32,
-        messages_inflight_max: u32,
-        message_bytes_max: u64,
-        uncommitted_bytes_max: u64,
-        committed_bytes_per_ready_max: u64,
-        entry_bytes_max: u64,
-    ) -> PyResult<Self> {
+    #[pyo3(signature = (member_id, *, election_ticks = 10, heartbeat_ticks = 1))]
+    fn new(member_id: u64, election_ticks: u32, heartbeat_ticks: u32) -> PyResult<Self> {
         let config = CoreConfig {
-            member_id,
             election_ticks,
             heartbeat_ticks,
-            messages_inflight_max,
-            message_bytes_max,
-            uncommitted_bytes_max,
-            committed_bytes_per_ready_max,
-            entry_bytes_max,
+            ..CoreConfig::new(member_id)
         };
         config.validate().map_err(core_error)?;
         Ok(Self(config))
@@ -94,31 +75,6 @@ impl RaftConfig {
     #[getter]
     fn heartbeat_ticks(&self) -> u32 {
         self.0.heartbeat_ticks
-    }
-
-    #[getter]
-    fn messages_inflight_max(&self) -> u32 {
-        self.0.messages_inflight_max
-    }
-
-    #[getter]
-    fn message_bytes_max(&self) -> u64 {
-        self.0.message_bytes_max
-    }
-
-    #[getter]
-    fn uncommitted_bytes_max(&self) -> u64 {
-        self.0.uncommitted_bytes_max
-    }
-
-    #[getter]
-    fn committed_bytes_per_ready_max(&self) -> u64 {
-        self.0.committed_bytes_per_ready_max
-    }
-
-    #[getter]
-    fn entry_bytes_max(&self) -> u64 {
-        self.0.entry_bytes_max
     }
 }
 

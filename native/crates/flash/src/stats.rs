@@ -49,14 +49,6 @@ pub struct FlashStats {
 pub struct KindStats {
     /// Pages of blocks that can be read, bytes.
     pub live_bytes: u64,
-    /// The bytes of payload pages that the index no longer refers to.
-    pub dead_bytes: u64,
-    /// Segments that are written to or wait for their footer.
-    pub segments_open: u32,
-    /// Complete segments.
-    pub segments_closed: u32,
-    /// Segments whose live blocks are moved, or whose head is zeroed.
-    pub segments_reclaimed: u32,
     /// Segments to which a write failed.
     pub segments_broken: u32,
 }
@@ -72,8 +64,6 @@ pub struct Counters {
     pub padding_bytes: u64,
     /// Bytes of footers written.
     pub footer_bytes: u64,
-    /// Blocks written for callers.
-    pub admitted: u64,
     /// Blocks written because their segment was reused.
     pub reinserted: u64,
     /// Batches written.
@@ -84,14 +74,8 @@ pub struct Counters {
     pub evicted: u64,
     /// Blocks dropped because they expired.
     pub expired: u64,
-    /// Blocks dropped by delete.
-    pub deleted: u64,
     /// Segments reused.
     pub reclaimed: u64,
-    /// Lookups that found their block.
-    pub hits: u64,
-    /// Lookups that did not find their block.
-    pub misses: u64,
     /// Reads that succeeded.
     pub reads: u64,
     /// Payload bytes of successful reads.
@@ -106,10 +90,6 @@ pub struct Counters {
     pub refused_admission: u64,
     /// Deepest blocks of puts refused because those of their space are never asked for again.
     pub refused_deepest: u64,
-    /// Appends refused because durable blocks had filled their share.
-    pub refused_durable: u64,
-    /// Appends refused for another reason.
-    pub refused_other: u64,
     /// Reads that failed on the disk. Their blocks were dropped, except durable blocks that reclaim
     /// was moving.
     pub read_errors: u64,

@@ -29,7 +29,6 @@ pub use completions::{Completion, CompletionQueue, Done};
 pub use device::DeviceLimits;
 pub use domain::{Access, Domain, MemoryRegion};
 pub use error::VerbsError;
-pub use library::is_available;
 pub use ports::{Port, Ports};
 pub use queue_pair::{Peer, Priority, QueuePair, QueuePairSettings, status_text};
 pub use receives::ReceiveQueue;

@@ -153,14 +153,6 @@ impl Library {
     }
 }
 
-/// Whether the library is there.
-///
-/// # Errors
-/// [`VerbsError::Library`] says what is missing.
-pub fn is_available() -> Result<(), VerbsError> {
-    Library::get().map(|_| ())
-}
-
 fn last_error() -> String {
     // SAFETY: the text, if there is one, is this thread's until its next call.
     let text = unsafe { libc::dlerror() };

@@ -22,8 +22,6 @@ pub struct FillError {
 pub struct FillResult {
     /// Time of all calls.
     pub elapsed: Duration,
-    /// Longest single batch.
-    pub batch_max: Duration,
     /// Largest `index_bytes` seen between batches.
     pub index_bytes_max: u64,
 }
@@ -54,7 +52,6 @@ pub fn fill_engine(
     let mut reservations: Vec<Reservation> = Vec::new();
     let mut result = FillResult {
         elapsed: Duration::ZERO,
-        batch_max: Duration::ZERO,
         index_bytes_max: 0,
     };
     let mut stored = 0;
@@ -70,9 +67,7 @@ pub fn fill_engine(
         let begin = Instant::now();
         engine.reserve(spec, &writes, 1, 0, &mut reservations);
         stored += commit_granted(engine, &mut reservations);
-        let took = begin.elapsed();
-        result.elapsed += took;
-        result.batch_max = result.batch_max.max(took);
+        result.elapsed += begin.elapsed();
         if next.is_multiple_of(BATCH_KEYS * 256) {
             result.index_bytes_max = result.index_bytes_max.max(engine.index_bytes());
         }

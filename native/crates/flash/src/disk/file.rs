@@ -19,8 +19,6 @@ pub struct DiskFile {
     pub file: File,
     /// Its size, bytes.
     pub size_bytes: u64,
-    /// Whether I/O bypasses the page cache. Not every file system supports this.
-    pub direct: bool,
 }
 
 /// Opens a block device or a file. A file is created if necessary, and `bytes` are preallocated.
@@ -34,14 +32,12 @@ pub fn open_file(path: &Path, bytes: u64) -> Result<DiskFile, FlashError> {
         step,
         source,
     };
-    let (mut file, direct) = match open(path, libc::O_DIRECT) {
-        Ok(file) => (file, true),
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => (
-            open(path, 0).map_err(|source| refused("open", source))?,
-            false,
-        ),
-        Err(source) => return Err(refused("open", source)),
+    // Not every file system can bypass the page cache.
+    let opened = match open(path, libc::O_DIRECT) {
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open(path, 0),
+        opened => opened,
     };
+    let mut file = opened.map_err(|source| refused("open", source))?;
     lock(path, &file)?;
     let kind = file
         .metadata()
@@ -63,11 +59,7 @@ pub fn open_file(path: &Path, bytes: u64) -> Result<DiskFile, FlashError> {
     let size_bytes = file
         .seek(SeekFrom::End(0))
         .map_err(|source| refused("find the size of", source))?;
-    Ok(DiskFile {
-        file,
-        size_bytes,
-        direct,
-    })
+    Ok(DiskFile { file, size_bytes })
 }
 
 fn open(path: &Path, flags: i32) -> io::Result<File> {

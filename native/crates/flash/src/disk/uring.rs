@@ -28,7 +28,6 @@ pub struct UringDisk {
     /// The buffer for the read on the eventfd. It is boxed so that its address is stable.
     woken: Box<u64>,
     size_bytes: u64,
-    direct: bool,
     _file: File,
 }
 
@@ -98,17 +97,10 @@ impl UringDisk {
             event,
             woken: Box::new(0),
             size_bytes: opened.size_bytes,
-            direct: opened.direct,
             _file: opened.file,
         };
         disk.listen().map_err(refused)?;
         Ok(disk)
-    }
-
-    /// Returns whether I/O bypasses the page cache.
-    #[must_use]
-    pub fn is_direct(&self) -> bool {
-        self.direct
     }
 
     /// Queues a read on the eventfd, which completes when the waker is called.

@@ -285,7 +285,6 @@ fn count(state: &mut State, kind: SegmentKind, items: &[Pending]) -> u64 {
         payload_bytes += bytes;
         match item.target {
             Target::Block(_) => {
-                state.counters.admitted += 1;
                 state.counters.admitted_bytes += bytes;
             }
             Target::Moved(..) => {

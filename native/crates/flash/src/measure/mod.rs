@@ -1,11 +1,7 @@
-//! Measures of the store itself, for benches and tests: replays of traces, memory, restart, speed.
+//! Measures of the store itself, for benches and tests: replays of traces, and restarts.
 
-mod index;
 mod replay;
 mod restart;
-mod speed;
 
-pub use index::{IndexMemory, measure_index};
 pub use replay::{FlashReplay, REPLAY_BLOCK_BYTES, ReplayError, replay_flash};
 pub use restart::{RestartShape, write_sparse_store};
-pub use speed::{Speed, measure_speed};

@@ -116,14 +116,12 @@ impl State {
     }
 
     pub(crate) fn refused(&mut self, reason: AppendRefused) -> Appended {
-        let counter = match reason {
-            AppendRefused::QueueFull { .. } => &mut self.counters.refused_queue,
-            AppendRefused::NotAdmitted => &mut self.counters.refused_admission,
-            AppendRefused::NeverUsed => &mut self.counters.refused_deepest,
-            AppendRefused::DurableFull { .. } => &mut self.counters.refused_durable,
-            _ => &mut self.counters.refused_other,
-        };
-        *counter += 1;
+        match reason {
+            AppendRefused::QueueFull { .. } => self.counters.refused_queue += 1,
+            AppendRefused::NotAdmitted => self.counters.refused_admission += 1,
+            AppendRefused::NeverUsed => self.counters.refused_deepest += 1,
+            _ => {}
+        }
         Appended::Refused(reason)
     }
 

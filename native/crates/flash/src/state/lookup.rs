@@ -28,9 +28,6 @@ impl State {
         {
             self.locate_all(handle, ids, out);
         }
-        let found = out.iter().flatten().count() as u64;
-        self.counters.hits += found;
-        self.counters.misses += ids.len() as u64 - found;
         if !touch {
             return;
         }
@@ -226,7 +223,6 @@ impl State {
             Some(slot) if self.index.record(slot).place.page().is_some() => {
                 *there = !self.is_over(self.index.record(slot));
                 self.forget(slot);
-                self.counters.deleted += 1;
             }
             Some(slot) => self.doom(slot),
             // The block may remain in a segment that is reclaimed but not yet wiped, or that was

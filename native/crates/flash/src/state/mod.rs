@@ -233,25 +233,14 @@ impl State {
 
     pub(crate) fn stats(&self) -> FlashStats {
         let kind = |kind| {
-            let mut stats = KindStats {
+            let broken = self.segments.iter().filter(|(_, segment)| {
+                segment.kind == kind
+                    && matches!(segment.state, SegmentState::Broken | SegmentState::Retired)
+            });
+            KindStats {
                 live_bytes: self.segments.live_pages(kind) * PAGE_BYTES as u64,
-                ..KindStats::default()
-            };
-            let found = self.segments.iter();
-            for (_, segment) in found.filter(|(_, segment)| segment.kind == kind) {
-                match segment.state {
-                    SegmentState::Free => continue,
-                    SegmentState::Open => stats.segments_open += 1,
-                    SegmentState::Closed => stats.segments_closed += 1,
-                    SegmentState::Reclaiming | SegmentState::Wiping => {
-                        stats.segments_reclaimed += 1;
-                    }
-                    SegmentState::Broken | SegmentState::Retired => stats.segments_broken += 1,
-                }
-                let dead = segment.payload_pages - segment.live_pages;
-                stats.dead_bytes += u64::from(dead) * PAGE_BYTES as u64;
+                segments_broken: broken.count() as u32,
             }
-            stats
         };
         let spaces = self.index.spaces().in_use().map(|space| SpaceUsage {
             tenant: space.tenant,

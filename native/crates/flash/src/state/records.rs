@@ -269,7 +269,6 @@ impl State {
             entry.flags |= FLAG_RESTAMP;
         } else if let Some(slot) = slot {
             self.forget(slot);
-            self.counters.deleted += 1;
         }
         self.records.apply(&entry);
         Some(entry)

@@ -61,6 +61,20 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
+    fn empty(sequence: u64, kind: SegmentKind, state: SegmentState) -> Self {
+        Self {
+            sequence,
+            kind,
+            state,
+            live_pages: 0,
+            footprint_bytes: 0,
+            payload_pages: 0,
+            tombstones: 0,
+            deletions: 0,
+            readers: 0,
+        }
+    }
+
     /// Returns an upper bound on the bytes that cleaning this durable segment would rewrite.
     fn kept_bytes(&self) -> u64 {
         self.footprint_bytes + u64::from(self.tombstones) * RECORD_BYTES
@@ -99,17 +113,7 @@ fn index(kind: SegmentKind) -> usize {
 
 impl Segments {
     pub(crate) fn new(geometry: Geometry, packing: Packing) -> Self {
-        let free = Segment {
-            sequence: 0,
-            kind: SegmentKind::Cache,
-            state: SegmentState::Free,
-            live_pages: 0,
-            footprint_bytes: 0,
-            payload_pages: 0,
-            tombstones: 0,
-            deletions: 0,
-            readers: 0,
-        };
+        let free = Segment::empty(0, SegmentKind::Cache, SegmentState::Free);
         let count = geometry.segments();
         Self {
             geometry,
@@ -184,17 +188,7 @@ impl Segments {
             return None;
         }
         let segment = self.free.pop()?;
-        self.list[segment as usize] = Segment {
-            sequence: self.sequence_next,
-            kind,
-            state: SegmentState::Open,
-            live_pages: 0,
-            footprint_bytes: 0,
-            payload_pages: 0,
-            tombstones: 0,
-            deletions: 0,
-            readers: 0,
-        };
+        self.list[segment as usize] = Segment::empty(self.sequence_next, kind, SegmentState::Open);
         self.sequence_next += 1;
         self.in_use[index(kind)] += 1;
         Some(segment)
@@ -207,17 +201,7 @@ impl Segments {
     }
 
     fn adopt(&mut self, segment: u32, kind: SegmentKind, sequence: u64) {
-        self.list[segment as usize] = Segment {
-            sequence,
-            kind,
-            state: SegmentState::Closed,
-            live_pages: 0,
-            footprint_bytes: 0,
-            payload_pages: 0,
-            tombstones: 0,
-            deletions: 0,
-            readers: 0,
-        };
+        self.list[segment as usize] = Segment::empty(sequence, kind, SegmentState::Closed);
         self.in_use[index(kind)] += 1;
         self.sequence_next = self.sequence_next.max(sequence + 1);
     }

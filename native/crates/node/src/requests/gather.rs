@@ -7,8 +7,10 @@ use holdfast_wire::{BlockId, Header, KeyStatus, KeysRequest};
 
 use crate::admission::budget::{Charge, charge_of};
 use crate::connection::Context;
+use crate::connection::exchange::Exchange;
 use crate::connection::flash_reads::FlashReads;
 use crate::connection::outgoing::RequestInfo;
+use crate::connection::parked::Parked;
 use crate::connection::session::Session;
 
 /// What a get has of one key.
@@ -138,43 +140,67 @@ impl Gathered {
         !self.cold.is_empty()
     }
 
-    /// Begins to read what is on flash.
-    pub(super) fn fetch(self, info: RequestInfo, context: &Context<'_>) -> Fetching {
-        Fetching {
+    /// Begins to read what is on flash, and parks the request. `respond` gets the entries when the
+    /// reads have ended or the request's time is over.
+    pub(super) fn park(
+        self,
+        exchange: &mut Exchange,
+        info: RequestInfo,
+        context: &Context<'_>,
+        respond: impl Respond,
+    ) {
+        exchange.parked.push(Box::new(ParkedGet {
             entries: self.entries,
             charged_bytes: self.charged_bytes,
             flash_reads: FlashReads::begin(&self.cold, self.charge, context),
             info,
-        }
+            respond,
+        }));
     }
+}
+
+/// Sends a get's entries by one transport. The charge is still that of the reads from flash.
+pub(super) trait Respond:
+    FnOnce(&mut Exchange, &Session, Vec<Entry>, Charge, &mut Context<'_>) + Send + 'static
+{
+}
+
+impl<F> Respond for F where
+    F: FnOnce(&mut Exchange, &Session, Vec<Entry>, Charge, &mut Context<'_>) + Send + 'static
+{
 }
 
 /// A get that waits for flash.
-pub(super) struct Fetching {
+struct ParkedGet<R> {
     entries: Vec<Entry>,
     charged_bytes: u64,
     flash_reads: Arc<FlashReads>,
-    pub(super) info: RequestInfo,
+    info: RequestInfo,
+    respond: R,
 }
 
-impl Fetching {
-    pub(super) fn is_complete(&self) -> bool {
+impl<R: Respond> Parked for ParkedGet<R> {
+    fn info(&self) -> RequestInfo {
+        self.info
+    }
+
+    fn is_ready(&self) -> bool {
         self.flash_reads.is_complete()
     }
 
-    /// What is here now; what is not is a miss.
-    pub(super) fn finish(self) -> (Vec<Entry>, Charge) {
-        let Self {
-            mut entries,
-            charged_bytes,
-            flash_reads,
-            ..
-        } = self;
+    /// A block that has not arrived is a miss.
+    fn answer(
+        self: Box<Self>,
+        exchange: &mut Exchange,
+        session: &Session,
+        context: &mut Context<'_>,
+    ) {
+        let mut entries = self.entries;
         let held = entries
             .iter()
             .filter(|entry| matches!(entry, Entry::Block(_)));
         let held = held.count() as u64;
-        let (arrived, charge) = flash_reads.take(held, charged_bytes);
+        let (arrived, charge) = self.flash_reads.take(held, self.charged_bytes);
         for (key, fetched) in arrived {
             entries[key as usize] = match fetched {
                 Fetched::Block(block) => Entry::Block(block),
@@ -187,6 +213,6 @@ impl Fetching {
                 *entry = Entry::None(KeyStatus::Miss);
             }
         }
-        (entries, charge)
+        (self.respond)(exchange, session, entries, charge, context);
     }
 }

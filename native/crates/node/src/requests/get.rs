@@ -1,13 +1,12 @@
 use holdfast_wire::{BlockAnswer, GET_CHECKED, GetAnswer, Header, KeyStatus, KeysRequest, Kind};
 
-use super::gather::{Entry, Fetching, gather};
+use super::gather::{Entry, gather};
 use super::locate::locate;
 use super::report::drop_damaged;
 use crate::admission::budget::Charge;
 use crate::connection::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::outgoing::RequestInfo;
-use crate::connection::parked::Parked;
 use crate::connection::session::{Caller, Session};
 
 /// Answers blocks: on a stream as payload out of the arena, over shared memory as places. What is
@@ -29,38 +28,21 @@ pub(crate) fn get(
     }
     let gathered = gather(session, request.header, &keys, context);
     if gathered.is_waiting() {
-        let fetching = gathered.fetch(request.info, context);
-        exchange.parked.push(Box::new(StreamedGet(fetching)));
+        let info = request.info;
+        gathered.park(
+            exchange,
+            info,
+            context,
+            move |exchange, session, entries, charge, context| {
+                let charge = charge.moved_to(&session.pins, &session.tenant.pins);
+                answer(exchange, info, entries, charge, context);
+            },
+        );
     } else {
         let (entries, charge) = (gathered.entries, gathered.charge);
         answer(exchange, request.info, entries, charge, context);
     }
     Ok(())
-}
-
-/// A get over a stream that waits for flash.
-struct StreamedGet(Fetching);
-
-impl Parked for StreamedGet {
-    fn info(&self) -> RequestInfo {
-        self.0.info
-    }
-
-    fn is_ready(&self) -> bool {
-        self.0.is_complete()
-    }
-
-    fn answer(
-        self: Box<Self>,
-        exchange: &mut Exchange,
-        session: &Session,
-        context: &mut Context<'_>,
-    ) {
-        let info = self.0.info;
-        let (entries, charge) = self.0.finish();
-        let charge = charge.moved_to(&session.pins, &session.tenant.pins);
-        answer(exchange, info, entries, charge, context);
-    }
 }
 
 /// Responds with the blocks as payload on the connection's socket.

@@ -3,12 +3,11 @@ use holdfast_wire::{
     Kind, OfferedGet, OfferedKey, Piece, Rights,
 };
 
-use super::gather::{Entry, Fetching, gather};
+use super::gather::{Entry, gather};
 use crate::admission::budget::Charge;
 use crate::connection::Context;
 use crate::connection::exchange::{Exchange, Failure, Request};
 use crate::connection::outgoing::RequestInfo;
-use crate::connection::parked::Parked;
 use crate::connection::session::{Denied, Session};
 
 /// Has blocks written to the caller's memory by the NIC, and answers behind them.
@@ -49,10 +48,16 @@ pub(crate) fn get_offered(
     };
     let gathered = gather(session, request.header, &keys, context);
     if gathered.is_waiting() {
-        let fetching = gathered.fetch(request.info, context);
-        exchange
-            .parked
-            .push(Box::new(WrittenGet { fetching, places }));
+        let info = request.info;
+        gathered.park(
+            exchange,
+            info,
+            context,
+            move |exchange, session, entries, charge, context| {
+                let charge = charge.moved_to(&session.pins, &session.tenant.pins);
+                answer(exchange, info, (entries, charge), &places, context);
+            },
+        );
     } else {
         let (entries, charge) = (gathered.entries, gathered.charge);
         answer(exchange, request.info, (entries, charge), &places, context);
@@ -77,34 +82,6 @@ impl Places {
             rest = behind;
             (place, pieces)
         })
-    }
-}
-
-/// Such a get that waits for flash.
-struct WrittenGet {
-    fetching: Fetching,
-    places: Places,
-}
-
-impl Parked for WrittenGet {
-    fn info(&self) -> RequestInfo {
-        self.fetching.info
-    }
-
-    fn is_ready(&self) -> bool {
-        self.fetching.is_complete()
-    }
-
-    fn answer(
-        self: Box<Self>,
-        exchange: &mut Exchange,
-        session: &Session,
-        context: &mut Context<'_>,
-    ) {
-        let info = self.fetching.info;
-        let (entries, charge) = self.fetching.finish();
-        let charge = charge.moved_to(&session.pins, &session.tenant.pins);
-        answer(exchange, info, (entries, charge), &self.places, context);
     }
 }
 

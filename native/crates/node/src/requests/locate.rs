@@ -3,11 +3,11 @@ use holdfast_wire::{
     Header, KeyStatus, KeysRequest, Kind, LocatedAnswer, LocatedBlock, ViewAnnounce,
 };
 
-use super::gather::{Entry, Fetching, Gathered, absent, gather};
+use super::gather::{Entry, Gathered, absent, gather};
+use crate::admission::budget::Charge;
 use crate::connection::Context;
 use crate::connection::exchange::{Exchange, Request};
 use crate::connection::outgoing::RequestInfo;
-use crate::connection::parked::Parked;
 use crate::connection::session::{Caller, Session};
 
 /// Answers where blocks lie in memory that the caller may map, telling it of that memory first.
@@ -23,8 +23,15 @@ pub(super) fn locate(
     let mut cold = engine.locate(keys.space, keys.ids, context.now_ms(), &mut locations);
     let gathered = (!cold.is_empty()).then(|| gather(session, request.header, keys, context));
     if let Some(gathered) = gathered.filter(Gathered::is_waiting) {
-        let fetching = gathered.fetch(request.info, context);
-        exchange.parked.push(Box::new(LocatedGet(fetching)));
+        let info = request.info;
+        gathered.park(
+            exchange,
+            info,
+            context,
+            move |exchange, session, entries, charge, context| {
+                answer_fetched(exchange, session, info, (entries, charge), context);
+            },
+        );
     } else {
         if !cold.is_empty() {
             // No read has room, or all have come meanwhile. What is in memory needs none.
@@ -52,48 +59,35 @@ pub(super) fn locate(
     context.scratch.locations = locations;
 }
 
-/// A get over shared memory that waits for flash.
-struct LocatedGet(Fetching);
-
-impl Parked for LocatedGet {
-    fn info(&self) -> RequestInfo {
-        self.0.info
+/// Responds to a get that has waited for flash, and leases its blocks to the caller.
+fn answer_fetched(
+    exchange: &mut Exchange,
+    session: &Session,
+    info: RequestInfo,
+    (entries, charge): (Vec<Entry>, Charge),
+    context: &mut Context<'_>,
+) {
+    let read_leases = &mut exchange.read_leases;
+    read_leases.make_room(session, charge.bytes(), context);
+    let charge = charge.moved_to(&session.pins, &session.tenant.pins);
+    if entries.iter().any(Entry::is_outside_arena) {
+        return super::get::answer(exchange, info, entries, charge, context);
     }
-
-    fn is_ready(&self) -> bool {
-        self.0.is_complete()
+    let mut blocks = Vec::with_capacity(entries.len());
+    let mut found = Vec::with_capacity(entries.len());
+    for entry in entries {
+        found.push(match entry {
+            Entry::Block(block) => {
+                let location = block.location();
+                blocks.push(block);
+                Ok(location)
+            }
+            Entry::None(status) => Err(status),
+            Entry::Awaited => Err(KeyStatus::Miss),
+        });
     }
-
-    fn answer(
-        self: Box<Self>,
-        exchange: &mut Exchange,
-        session: &Session,
-        context: &mut Context<'_>,
-    ) {
-        let info = self.0.info;
-        let (entries, charge) = self.0.finish();
-        let read_leases = &mut exchange.read_leases;
-        read_leases.make_room(session, charge.bytes(), context);
-        let charge = charge.moved_to(&session.pins, &session.tenant.pins);
-        if entries.iter().any(Entry::is_outside_arena) {
-            return super::get::answer(exchange, info, entries, charge, context);
-        }
-        let mut blocks = Vec::with_capacity(entries.len());
-        let mut found = Vec::with_capacity(entries.len());
-        for entry in entries {
-            found.push(match entry {
-                Entry::Block(block) => {
-                    let location = block.location();
-                    blocks.push(block);
-                    Ok(location)
-                }
-                Entry::None(status) => Err(status),
-                Entry::Awaited => Err(KeyStatus::Miss),
-            });
-        }
-        answer(exchange, session, info, found, context);
-        exchange.read_leases.keep(blocks, charge, context.now_ms());
-    }
+    answer(exchange, session, info, found, context);
+    exchange.read_leases.keep(blocks, charge, context.now_ms());
 }
 
 fn answer(
