@@ -117,7 +117,7 @@ def test_the_self_test_leaves_alone_memory_that_the_callers_stream_uses(cupy, st
 
 def test_a_machine_without_cupy_is_told_what_to_install(monkeypatch):
     monkeypatch.setitem(sys.modules, "cupy", None)
-    with pytest.raises(holdfast.Unsupported, match=r"install cupy-cuda13x.*holdfast\[cuda13\]"):
+    with pytest.raises(holdfast.Unsupported, match=r"install cupy-cuda13x.*into this environment"):
         holdfast.Gpu()
 
 
