@@ -22,7 +22,7 @@ from holdfast.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-from holdfast_kvstore.cluster.map_delta import patch_map
+from holdfast_kvstore.cluster.map_codec import patch_map
 from holdfast_kvstore.metadata.calls import Watch
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_kvstore.reasons import Reason

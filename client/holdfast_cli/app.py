@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 from collections.abc import Callable
 
@@ -30,19 +31,18 @@ from holdfast_cli.commands.tenants import key as access_key
 from holdfast_cli.commands.volumes import copy, files, mount, volume, volume_sites
 from holdfast_cli.connection import ConnectionOptions
 from holdfast_cli.exit_codes import HELP as EXIT_CODES
-from holdfast_cli.global_options import GroupWithGlobalOptions
 from holdfast_cli.options import (
     Address,
     CaCertificate,
     ClusterSecret,
     ContextPath,
     Deadline,
+    GroupWithGlobalOptions,
     Key,
     ShowVersion,
     Tenant,
     home_expanded,
 )
-from holdfast_cli.output.help_text import join_paragraphs
 
 _HELP = (
     "Holdfast is the data layer of an AI cluster. It stores KV cache for inference, and objects, "
@@ -102,6 +102,8 @@ _PANELS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
     "Tools": {"doctor": doctor.doctor, "bench": bench.app, "completion": completion.completion},
 }
 """Every command and group of commands, as `holdfast --help` arranges them."""
+_EPILOG = "For connection options such as --address and --tenant, see `holdfast --help`."
+_OFFLINE = ("up", "down", "logs", "metanode", "datanode", "completion", "recover")
 
 
 class _MainGroup(GroupWithGlobalOptions):
@@ -154,6 +156,22 @@ def shared_options(
         key_tenant=key_tenant,
         is_tenant_given=tenant is not None,
     )
+
+
+def join_paragraphs(app: typer.Typer) -> None:
+    """Puts each paragraph of every command's docstring on one line, so that `--help` rewraps it."""
+    for command in app.registered_commands:
+        if command.callback is not None:
+            command.help = _joined(inspect.getdoc(command.callback) or "")
+            if command.name not in _OFFLINE:
+                command.epilog = _EPILOG
+    for group in app.registered_groups:
+        if group.typer_instance is not None:
+            join_paragraphs(group.typer_instance)
+
+
+def _joined(text: str) -> str:
+    return "\n\n".join(" ".join(paragraph.split()) for paragraph in text.split("\n\n"))
 
 
 volume.app.add_typer(volume_sites.app)

@@ -1,15 +1,27 @@
-"""Writes a file atomically, and replaces an existing one only when told to."""
+"""Writes results and new keys to files: atomically, and over an existing one only when told to."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import BinaryIO
+from typing import Annotated, BinaryIO, NamedTuple
+
+import typer
 
 from holdfast.errors import InvalidArgument
+from holdfast_cli.options import home_expanded
+from holdfast_cli.output.console import inform, say
+
+KeyFile = Annotated[
+    Path | None,
+    typer.Option(
+        help="Write the key to this file, readable only by you, instead of printing it.",
+        callback=home_expanded,
+    ),
+]
 
 
 @contextlib.contextmanager
@@ -49,3 +61,36 @@ def _check_overwrite(path: Path, overwrite: bool) -> None:
         raise InvalidArgument(
             f"{path} already exists: choose another file, or pass --force to overwrite it"
         )
+
+
+class IssuedKey(NamedTuple):
+    """A secret, and how messages refer to it."""
+
+    title: str
+    secret: str
+
+
+def issue_key(issue: Callable[[], IssuedKey], path: Path | None, force: bool) -> None:
+    """Prints the key that `issue` creates, or writes it to `path`.
+
+    The cluster keeps only a hash of the key, so the file is opened before the key is issued, and a
+    key that cannot be written is printed.
+    """
+    if path is None:
+        _print_key(issue())
+        return
+    key = None
+    try:
+        with output_file(path, overwrite=force, private=True) as file:
+            key = issue()
+            file.write(f"{key.secret}\n".encode())
+    except (OSError, InvalidArgument):
+        if key is not None:
+            _print_key(key)
+        raise
+    say(f"wrote the {key.title} to {path}")
+
+
+def _print_key(key: IssuedKey) -> None:
+    inform(f"{key.title} (it cannot be shown again):")
+    print(key.secret)

@@ -30,7 +30,6 @@ from holdfast_metanode import identity
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.clock import SystemClock
-from holdfast_metanode.cluster.append_notifier import AppendNotifier
 from holdfast_metanode.cluster.clock_watch import ClockWatch
 from holdfast_metanode.cluster.comparison import Comparison, report_damage
 from holdfast_metanode.cluster.context import MemberContext, tenant_share_bytes
@@ -38,8 +37,8 @@ from holdfast_metanode.cluster.demand_exchange import DemandExchange
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.cluster.leadership import Leadership
+from holdfast_metanode.cluster.notifiers import AppendNotifier, WatchNotifier
 from holdfast_metanode.cluster.repair import RepairNeededError, note_peers, open_state
-from holdfast_metanode.cluster.watch_notifier import WatchNotifier
 from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig

@@ -13,9 +13,9 @@ import tomli_w
 
 import holdfast
 from holdfast._meta.admin import AdminClient
-from holdfast.local_cluster.certificates import Authority
 from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.layout import free_ports
+from holdfast.local_cluster.security import Authority
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.security.secret import load_secret

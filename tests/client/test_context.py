@@ -9,7 +9,7 @@ import pytest
 
 import holdfast
 from holdfast._context import Context
-from holdfast_cli.context_file import store_context
+from holdfast_cli.commands.running.up import store_context
 
 
 @pytest.fixture(autouse=True)

@@ -10,9 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from holdfast_kvstore.errors import Corrupt, InvalidArgument
-from holdfast_kvstore.streams import compression
 from holdfast_kvstore.streams.batches import summarize
-from holdfast_kvstore.streams.records import Record, decode_batches, encode_batch, partition_for
+from holdfast_kvstore.streams.records import (
+    CODECS,
+    Record,
+    decode_batches,
+    encode_batch,
+    partition_for,
+)
 from holdfast_native import crc32c
 
 RECORDS = [
@@ -29,19 +34,19 @@ def resealed(batch, at, data):
     return bytes(changed)
 
 
-@pytest.mark.parametrize("codec", compression.CODECS)
+@pytest.mark.parametrize("codec", CODECS)
 def test_both_implementations_read_each_other(codec):
     theirs = DefaultRecordBatch(encode_batch(RECORDS, compression=codec))
     assert theirs.validate_crc()
     read = [(r.value, r.key, tuple(r.headers), r.timestamp, None, r.offset) for r in theirs]
     assert read == RECORDS
-    builder = DefaultRecordBatchBuilder(2, compression.CODECS.index(codec), 0, -1, -1, -1, 1 << 20)
+    builder = DefaultRecordBatchBuilder(2, CODECS.index(codec), 0, -1, -1, -1, 1 << 20)
     for it in RECORDS:
         builder.append(it.offset, it.timestamp_ms, it.key, it.value, list(it.headers))
     assert list(decode_batches(builder.build())) == RECORDS
 
 
-@pytest.mark.parametrize("codec", compression.CODECS[1:])
+@pytest.mark.parametrize("codec", CODECS[1:])
 def test_decompression_is_bounded(codec):
     with pytest.raises(Corrupt, match="expands to more than"):
         list(decode_batches(encode_batch(RECORDS, compression=codec), expanded_bytes_max=65_536))
@@ -52,7 +57,7 @@ def test_keys_go_where_the_java_client_puts_them(key):
     assert partition_for(key, 1000) == (murmur2(key) & 0x7FFFFFFF) % 1000
 
 
-@given(st.sampled_from(compression.CODECS), st.integers(8, 90), st.binary(min_size=1, max_size=9))
+@given(st.sampled_from(CODECS), st.integers(8, 90), st.binary(min_size=1, max_size=9))
 def test_a_damaged_batch_with_a_valid_checksum_raises_only_corrupt(codec, at, noise):
     batch = encode_batch([Record(b"value", b"key", [("h", b"1")], 1)] * 3, compression=codec)
     with suppress(Corrupt):

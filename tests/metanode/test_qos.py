@@ -8,9 +8,8 @@ import pytest
 
 from holdfast_kvstore.errors import Busy
 from holdfast_metanode.qos.fair_gate import Entry, FairGate
-from holdfast_metanode.qos.operation_limit import OperationLimit
 from holdfast_metanode.qos.read_gate import ReadGate
-from holdfast_metanode.qos.scheduler import OperationScheduler
+from holdfast_metanode.qos.scheduler import OperationLimit, OperationScheduler
 
 STOPPED_CLOCK = SimpleNamespace(monotonic_ms=lambda: 0)
 

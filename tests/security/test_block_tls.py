@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 import holdfast_native as native
-from holdfast.local_cluster.certificates import Authority
+from holdfast.local_cluster.security import Authority
 from tests.faults.tcp_proxy import TcpProxy
 from tests.native import client_bed as bed
 

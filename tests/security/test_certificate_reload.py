@@ -11,7 +11,7 @@ import pytest
 
 import holdfast
 from holdfast._meta.admin import AdminClient
-from holdfast.local_cluster.certificates import Authority
+from holdfast.local_cluster.security import Authority
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.grpc.daemon import GrpcGateway
 from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from holdfast.local_cluster.certificates import Authority
+from holdfast.local_cluster.security import Authority
 from holdfast_datanode.config import load_config
 from holdfast_datanode.tls import NodeTls
 from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition

@@ -8,8 +8,9 @@ import itertools
 import logging
 import select
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from threading import Condition, Lock, Thread, current_thread
+from threading import Condition, Event, Lock, Thread, current_thread
 from typing import Any
 
 from holdfast._memory.region import PIN_S
@@ -17,10 +18,10 @@ from holdfast._rdma.device import Device
 from holdfast._rdma.queue_pair import COMPLETIONS, SEND_ID, Endpoint, Port, QueuePair
 from holdfast._rdma.searches import Searches
 from holdfast._rdma.verbs import STATUS_FLUSHED, Verbs
-from holdfast._rdma.watchdog import Watchdog
 from holdfast.errors import Busy, Unsupported
 from holdfast_native import Client, NativeError, RdmaLink, Region, rdma_ports
 
+_LOOK_S = 0.5
 _LOG = logging.getLogger("holdfast")
 _POLL_S = 1.0
 """How often it looks around without being told."""
@@ -38,6 +39,45 @@ _ADVICE: dict[int | None, str] = {
 _NUMBERS = itertools.count(1)
 """Numbers devices over the whole process: a region knows its keys by them, and may be used with
 several cluster objects, each of which opens devices of its own."""
+
+
+class Watchdog:
+    """Keeps calls from waiting for a driver that stands still (docs/decisions/0024).
+
+    It resets queue pairs that the driver has not closed between two looks. A get that ends early
+    waits for that, and the driver's thread runs whatever the application has put into finalizers
+    and log handlers, which may wait for that very get. The collector runs on one thread at a time,
+    so it never holds both.
+    """
+
+    def __init__(self, link: RdmaLink, pairs: Mapping[int, QueuePair]) -> None:
+        """pairs: the driver's, by the client's numbers."""
+        self._link = link
+        self._pairs = pairs
+        self._stop = Event()
+        self._thread = Thread(target=self._run, name="holdfast-rdma-watchdog", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Returns at once; its thread ends."""
+        self._stop.set()
+
+    def _run(self) -> None:
+        before: set[int] = set()
+        with contextlib.suppress(NativeError):  # A forked child: nothing here is its own.
+            while not self._stop.wait(_LOOK_S):
+                closing = set(self._link.closing())
+                for pair in closing & before:
+                    self._reset(pair)
+                before = closing
+                # Not by the driver: answers would wait while memory is unpinned.
+                self._link.release_dropped()
+
+    def _reset(self, pair: int) -> None:
+        if queue_pair := self._pairs.get(pair):
+            with contextlib.suppress(Exception):  # The device is gone, and writes no more.
+                queue_pair.reset()
+        self._link.closed(pair)
 
 
 @dataclass(slots=True)

@@ -6,25 +6,25 @@ import contextlib
 import errno
 import os
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from glob import has_magic
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any, TypeVar, cast
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
 
-from holdfast import Timeouts, Tls, Transport, Volume, connect
-from holdfast.errors import HoldfastError, IsADirectory, NotFound
+from holdfast import Entry, ReadableFile, Timeouts, Tls, Transport, Volume, connect
+from holdfast.errors import HoldfastError, InvalidArgument, IsADirectory, NotFound, PermissionDenied
 from holdfast.fsspec._connection import Connection, os_error, os_errors
 from holdfast.fsspec._file import HoldfastFile
-from holdfast.fsspec._info import Info, directory_info, entry_info, list_directory, list_tree
 from holdfast_kvstore.reasons import Reason
 
 _Result = TypeVar("_Result")
 _CHUNK_BYTES = 8 << 20
+Info = dict[str, Any]
 
 
 class HoldfastFileSystem(AbstractFileSystem):
@@ -361,3 +361,59 @@ def _raise_first(outcomes: Iterable[Any]) -> None:
     for outcome in outcomes:
         if isinstance(outcome, OSError):
             raise outcome
+
+
+def directory_info(name: str) -> Info:
+    """Describes a directory of which only the name is known."""
+    return {"name": name, "type": "directory", "size": 0}
+
+
+def entry_info(volume: Volume, entry: Entry) -> Info:
+    """Describes an entry. A symbolic link to a file is described as that file."""
+    name = f"{volume.name}/{entry.path}".removesuffix("/")
+    link = {"islink": True, "destination": entry.target} if entry.target else {"islink": False}
+    if entry.target:
+        try:
+            with volume.open(entry.path) as file:
+                entry = cast(ReadableFile, file).entry
+        except (NotFound, IsADirectory, InvalidArgument, PermissionDenied):
+            pass
+    return {
+        "name": name,
+        "type": "other" if entry.kind == "symlink" else entry.kind,
+        "size": entry.size,
+        "mtime": entry.mtime,
+        "mode": entry.mode,
+        "etag": entry.etag,
+        "metadata": dict(entry.metadata),
+        **link,
+    }
+
+
+def list_directory(volume: Volume, path: str) -> list[Info]:
+    """Describes the entries of a directory, or one file."""
+    prefix = path and f"{path}/"
+    entries = [entry for entry in volume.list(prefix) if entry.path != prefix]
+    if not entries and not (top := volume.stat(path)).is_dir:
+        entries = [top]
+    return [entry_info(volume, entry) for entry in entries]
+
+
+def list_tree(volume: Volume, path: str, with_directories: bool) -> Iterator[Info]:
+    """Describes all that is below a directory, from one recursive listing, or one file."""
+    prefix = path and f"{path}/"
+    previous = None
+    for entry in volume.list(prefix, recursive=True):
+        # The listing leaves out the directories that exist only because they have entries.
+        end = entry.path.find("/", len(prefix)) + 1
+        while with_directories and 0 < end < len(entry.path):
+            if previous is None or not previous.startswith(entry.path[:end]):
+                yield directory_info(f"{volume.name}/{entry.path[: end - 1]}")
+            end = entry.path.find("/", end) + 1
+        previous = entry.path
+        if with_directories or not entry.is_dir:
+            yield entry_info(volume, entry)
+    if previous is None or with_directories:
+        top = volume.stat(path if previous is None else prefix)
+        if with_directories or not top.is_dir:
+            yield entry_info(volume, top)

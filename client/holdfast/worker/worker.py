@@ -13,12 +13,25 @@ from pathlib import Path
 import structlog
 from confluent_kafka import KafkaException
 
-from holdfast import Cluster, HoldfastError, NotFound, Unauthenticated, Unavailable
+from holdfast import (
+    AlreadyExists,
+    Cluster,
+    HoldfastError,
+    InvalidArgument,
+    NotFound,
+    Topic,
+    Unauthenticated,
+    Unavailable,
+)
 from holdfast._functions.declaration import FunctionSpec
-from holdfast._functions.registry import resource_name
+from holdfast._functions.registry import (
+    FUNCTION_PROPERTY,
+    SOURCE_PROPERTY,
+    dead_letter_topic,
+    resource_name,
+)
 from holdfast.worker.delivery import Delivery
 from holdfast.worker.process import Connection, FunctionProcess
-from holdfast.worker.registration import register
 
 _LOG = structlog.get_logger("worker")
 _CHECK_S = 5
@@ -26,6 +39,9 @@ _CONNECT_S = 30
 _TRIM_S = 3600
 _KEPT_MS = 7 * 86_400_000
 """Events that are done are kept this long, for replays."""
+_PARTITIONS = 16
+_BATCH_BYTES = 8 << 20
+"""The most that a topic allows, because the records of any other may be copied here."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,3 +166,55 @@ def _trim(cluster: Cluster, name: str) -> None:
         offset = min(done.offset, done.end_offset if recent is None else recent[0])
         if offset > done.start_offset:
             topic.delete_records(done.partition, offset)
+
+
+def register(cluster: Cluster, spec: FunctionSpec) -> None:
+    """Creates the topics and the trigger of a function. Every worker does so when it starts.
+
+    Changes nothing if the function is registered as it is declared.
+    """
+    name, dead = resource_name(spec.name), dead_letter_topic(spec.name)
+    if spec.topic in (name, dead):
+        raise InvalidArgument(f"function {spec.name!r} cannot read its own topic {spec.topic!r}")
+    if spec.volume:
+        cluster.volume(spec.volume)
+    if spec.topic:
+        cluster.topic(spec.topic)
+    _open_topic(cluster, dead, 1, spec.name)
+    inbox = _open_topic(cluster, name, _PARTITIONS, spec.name)
+    if spec.topic:
+        if any(trigger.name == name for trigger in cluster.triggers.list()):
+            with contextlib.suppress(NotFound):
+                cluster.triggers.delete(name)
+    else:
+        cluster.triggers.create(
+            name,
+            topic=name,
+            volume=spec.volume,
+            prefix=spec.prefix,
+            suffix=spec.suffix,
+            kinds=spec.kinds,
+            schedule=spec.schedule,
+            backfill=spec.backfill,
+            replace=True,
+        )
+    if inbox.describe().properties.get(SOURCE_PROPERTY, "") != spec.topic:
+        inbox.configure(properties={SOURCE_PROPERTY: spec.topic})
+
+
+def _open_topic(cluster: Cluster, name: str, partitions: int, function: str) -> Topic:
+    """Records never expire here, however long no worker runs: workers delete what is done."""
+    try:
+        topic = cluster.topic(name)
+    except NotFound:
+        topic = cluster.topic(
+            name,
+            create=True,
+            partitions=partitions,
+            retention_ms=-1,
+            max_batch_bytes=_BATCH_BYTES,
+            properties={FUNCTION_PROPERTY: function},
+        )
+    if topic.describe().properties.get(FUNCTION_PROPERTY) != function:
+        raise AlreadyExists(f"topic {name!r} belongs to no function: give {function} another name=")
+    return topic

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import base64
+import json
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
 import tomli_w
 
-from holdfast_cli.deploy import kubernetes
+from holdfast.local_cluster.gateway_kinds import GATEWAYS, SITE_GATEWAY
 from holdfast_cli.deploy.cluster_file import (
     DATANODE,
     METANODE,
@@ -44,8 +46,8 @@ def generate(cluster_file: Path, output: Path, renew: bool) -> Generated:
         credentials = Credentials(folder, renew)
         files = {".gitignore": b"*\n", "ca.pem": credentials.ca_pem}
         if isinstance(cluster, Release):
-            files[SECRETS_FILE] = kubernetes.secrets_manifest(cluster, credentials)
-            members = [f"{kubernetes.service_name(cluster, METANODE)}:7300"]
+            files[SECRETS_FILE] = secrets_manifest(cluster, credentials)
+            members = [f"{service_name(cluster, METANODE)}:7300"]
         else:
             with located(cluster_file):
                 files |= HostFolders(cluster, folder, credentials).files()
@@ -70,3 +72,55 @@ def _context(path: Path, members: list[str]) -> bytes:
         "secret": f"file:{PRIVATE}/secret",
     }
     return tomli_w.dumps(values).encode()
+
+
+def service_name(release: Release, component: str) -> str:
+    """Returns the DNS name of one of the chart's Services."""
+    return f"{release.name}-{component}.{release.namespace}.svc.{release.domain}"
+
+
+def secrets_manifest(release: Release, credentials: Credentials) -> bytes:
+    """Returns the Helm chart's Secrets, one for each component, as a manifest for `kubectl apply`.
+
+    The CA's key is in none of them.
+    """
+    secrets = {"operator": {"secret": credentials.secret}}
+    for node in (METANODE, DATANODE):
+        name = service_name(release, node)
+        pem, key = credentials.key_pair(node, (name, f"*.{name}"))
+        secrets[node] = {
+            "secret": credentials.secret,
+            "tls.crt": pem,
+            "tls.key": key,
+            "encryption.key": credentials.encryption_key(node),
+        }
+    for role, kind in GATEWAYS.items():
+        if kind is SITE_GATEWAY:
+            secrets[f"gateway-{role}"] = {"secret": credentials.secret}
+            continue
+        name = service_name(release, f"gateway-{role}")
+        parts = name.split(".")
+        short_names = (".".join(parts[:count]) for count in (1, 2, 3))
+        # With localhost, the certificate also works through `kubectl port-forward`.
+        pod_names = [f"*.{name}"] if role in ("kafka", "sql") else []
+        names = (name, *pod_names, *short_names, "localhost", *release.gateway_names)
+        pem, key = credentials.key_pair(f"gateway-{role}", names)
+        secrets[f"gateway-{role}"] = {"tls.crt": pem, "tls.key": key}
+        if kind.token == "required":
+            token = credentials.gateway_token(f"gateway-{role}")
+            secrets[f"gateway-{role}"]["gateway.token"] = token
+    shared = {"ca.pem": credentials.ca_pem, "metrics.token": credentials.metrics_token()}
+    items = [
+        {
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": {"name": f"{release.name}-{component}", "namespace": release.namespace},
+            "data": {
+                name: base64.b64encode(content).decode()
+                for name, content in (shared | files).items()
+            },
+        }
+        for component, files in secrets.items()
+    ]
+    manifest = {"apiVersion": "v1", "kind": "List", "items": items}
+    return f"{json.dumps(manifest, indent=1)}\n".encode()

@@ -1,24 +1,41 @@
-"""The folder of each host: its configuration, credentials, systemd units and install script."""
+"""The folder of each host: its configuration, credentials, systemd units and install script.
+
+A gateway's command-line options are checked against those of `holdfast gateway`.
+"""
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from importlib import resources
 from pathlib import PurePosixPath
+from typing import Any
+
+import typer
 
 from holdfast.errors import ConfigInvalid
 from holdfast.local_cluster.gateway_kinds import GATEWAYS, SITE_GATEWAY
-from holdfast_cli.deploy import gateway_options, node_configs
+from holdfast_cli.commands import gateway
+from holdfast_cli.deploy import node_configs
 from holdfast_cli.deploy.cluster_file import DATANODE, METANODE, Service, Settings, located
 from holdfast_cli.deploy.credentials import Credentials
 from holdfast_cli.deploy.folder import OutputFolder
 from holdfast_cli.deploy.members import membership_settings
-from holdfast_cli.deploy.node_configs import HEADER, METRICS_TOKEN, STATE_FOLDER, setting, toml_file
+from holdfast_cli.deploy.node_configs import (
+    HEADER,
+    METRICS_TOKEN,
+    STATE_FOLDER,
+    listen_address,
+    setting,
+    toml_file,
+)
 
 _ETC = "/etc/holdfast"
 _RESOURCES = resources.files("holdfast_cli.deploy")
+_PLAIN_WORD = re.compile(r"[\w@+=:,./\[\]-]+", re.ASCII)
+"""A word that needs no quoting in a systemd environment file."""
 
 
 @dataclass(slots=True)
@@ -83,7 +100,7 @@ class HostFolders:
             host.files[f"{node.role}-encryption.key"] = self._credentials.encryption_key(node.role)
 
     def _add_gateway(self, host: _Host, service: Service) -> None:
-        own, stem, options = gateway_options.own_options(service), service.stem, {}
+        own, stem, options = own_options(service), service.stem, {}
         if ("tls-cert" in own) != ("tls-key" in own):
             raise ConfigInvalid("tls_cert and tls_key go together: give both")
         template, unit = "holdfast-gateway@.service", f"holdfast-gateway@{service.role}.service"
@@ -106,9 +123,7 @@ class HostFolders:
         if "metrics-listen" in own and "metrics-token" not in own:
             host.files[METRICS_TOKEN] = self._credentials.metrics_token()
             options["metrics-token"] = f"file:{_ETC}/{METRICS_TOKEN}"
-        host.files[f"{stem}.env"] = gateway_options.environment_file(
-            service, self._members, options
-        )
+        host.files[f"{stem}.env"] = environment_file(service, self._members, options)
         host.extras.add(GATEWAYS[service.role].extra)
 
     def _url_of(self, role: str, near: str) -> str:
@@ -172,3 +187,52 @@ def _installer(name: str, host: _Host) -> dict[str, bytes]:
         "install.env": (HEADER + text).encode(),
         "install.sh": (_RESOURCES / "install.sh").read_bytes(),
     }
+
+
+def own_options(service: Service) -> Settings:
+    """Returns the options that the cluster file gives a gateway, by their long names."""
+    return {name.replace("_", "-"): value for name, value in service.settings.items()}
+
+
+def environment_file(service: Service, members: Sequence[str], credentials: Settings) -> bytes:
+    """Returns the file from which the gateway's unit takes its options. Raises ConfigInvalid.
+
+    Args:
+        service: The gateway.
+        members: The addresses of the metadata nodes.
+        credentials: The options that name the gateway's certificate, key and tokens.
+    """
+    options = {"listen": listen_address(service), **credentials, **own_options(service)}
+    if service.role in ("kafka", "sql"):
+        options.setdefault("advertise", service.address)
+    words = [f"--address={','.join(members)}", "--ca-cert=/etc/holdfast/ca.pem"]
+    if service.role == SITE_GATEWAY.name:
+        words.append("--secret=file:/etc/holdfast/secret")
+    words += _checked_words(service.role, options)
+    return f'{HEADER}OPTIONS="{" ".join(words)}"\n'.encode()
+
+
+def _checked_words(role: str, options: Settings) -> list[str]:
+    group: Any = typer.main.get_group(gateway.app)
+    command = group.commands[role]
+    known = {name: parameter for parameter in command.params for name in parameter.opts}
+    words: list[str] = []
+    for name, value in options.items():
+        key, parameter = name.replace("-", "_"), known.get(f"--{name}")
+        if parameter is None:
+            raise ConfigInvalid(f"{key} is not an option of `holdfast gateway {role}`")
+        if parameter.is_flag != isinstance(value, bool):
+            kind = "true or false" if parameter.is_flag else "a number, or text in quotes"
+            raise ConfigInvalid(f"{key} must be {kind}")
+        if parameter.is_flag:
+            words += [f"--{name}"] if value else parameter.secondary_opts
+            continue
+        for each in value if isinstance(value, list) and parameter.multiple else [value]:
+            if not _PLAIN_WORD.fullmatch(str(each)):
+                raise ConfigInvalid(f"{key} must be one word, without special characters")
+            words.append(f"--{name}={each}")
+    try:
+        command.make_context(role, list(words)).close()
+    except typer.BadParameter as error:
+        raise ConfigInvalid(error.format_message()) from None
+    return words

@@ -11,17 +11,83 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
+from typing import Any
 
-from rich.console import Console, RenderableType
+from rich.console import Console, ConsoleOptions, RenderableType
 from rich.progress import Progress
 from rich.text import Text
 
-from holdfast_cli.output.fitting_table import FittingTable
 from holdfast_kvstore.text import printable, printable_lines
 
+_GAP = "  "
+_INDENT = "    "
 out = Console(highlight=False, markup=False, emoji=False, soft_wrap=True)
 err = Console(stderr=True, highlight=False, markup=False, emoji=False, soft_wrap=True)
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
+
+
+class FittingTable:
+    """A table that never truncates: a row that is too wide continues on further lines.
+
+    A narrow terminal shows the leading columns that fit, and below each row the other cells with
+    the names of their columns.
+    """
+
+    def __init__(self, columns: Sequence[str], rows: Sequence[Sequence[Text]]) -> None:
+        self._columns = columns
+        self._rows = rows
+        self._widths = [
+            max([len(name), *(row[place].cell_len for row in rows)])
+            for place, name in enumerate(columns)
+        ]
+
+    @property
+    def width(self) -> int:
+        """The terminal width at which every row takes one line."""
+        return self._width_of(len(self._widths))
+
+    def _width_of(self, columns: int) -> int:
+        return sum(self._widths[:columns]) + len(_GAP) * (columns - 1)
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterator[Text]:
+        yield Text("\n").join(self._lines(options.max_width))
+
+    def _lines(self, width: int) -> Iterator[Text]:
+        leading = 1
+        while leading < len(self._widths) and self._width_of(leading + 1) <= width:
+            leading += 1
+        yield self._line([Text(name, style="bold") for name in self._columns[:leading]])
+        for row in self._rows:
+            yield self._line(row[:leading])
+            yield from self._others(row, leading, width)
+
+    def _line(self, cells: Sequence[Text]) -> Text:
+        padded = []
+        for cell, width in zip(cells, self._widths, strict=False):
+            shown = cell.copy()
+            shown.pad_right(width - cell.cell_len)
+            padded.append(shown)
+        line = Text(_GAP).join(padded)
+        line.rstrip()
+        return line
+
+    def _others(self, row: Sequence[Text], leading: int, width: int) -> Iterator[Text]:
+        """Named cells, as many a line as fit; one that fits on none is left to the terminal's own
+        wrapping, so that it can be copied as it is."""
+        line = Text(_INDENT)
+        for name, cell in zip(self._columns[leading:], row[leading:], strict=True):
+            if not cell.plain:
+                continue
+            part = Text.assemble((f"{name}: ", "dim"), cell)
+            if line.plain != _INDENT:
+                if line.cell_len + len(", ") + part.cell_len <= width:
+                    line.append(", ")
+                else:
+                    yield line
+                    line = Text(_INDENT)
+            line.append_text(part)
+        if line.plain != _INDENT:
+            yield line
 
 
 def styled(text: str, style: str = "", rest: str = "") -> Text:
@@ -75,6 +141,11 @@ def progress_bars() -> Progress:
 def print_json(value: object) -> None:
     """Prints one JSON document."""
     print(json.dumps(value, indent=2, sort_keys=True))
+
+
+def fields_of(value: object, names: str) -> dict[str, Any]:
+    """Returns the attributes with these space-separated names, as JSON values."""
+    return {name: getattr(value, name) for name in names.split()}
 
 
 def human_bytes(nbytes: float) -> str:

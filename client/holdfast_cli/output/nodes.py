@@ -7,7 +7,7 @@ from typing import Any
 
 from rich.text import Text
 
-from holdfast_cli.output.console import human_bytes, percent, styled
+from holdfast_cli.output.console import fields_of, human_bytes, percent, styled
 from holdfast_cli.output.durable_capacity import DURABLE_COLUMNS, durable_cells
 from holdfast_kvstore.policies import TIMES
 from holdfast_proto import meta_pb2 as pb
@@ -50,13 +50,8 @@ def member_rows(members: Sequence[pb.MemberStatus]) -> list[tuple[object, ...]]:
 def member_values(member: pb.MemberStatus) -> dict[str, Any]:
     """Returns a metadata node as JSON values."""
     return {
-        "id": member.id,
-        "address": member.address,
+        **fields_of(member, "id address leader learner match_index reachable"),
         "role": _role(member),
-        "leader": member.leader,
-        "learner": member.learner,
-        "match_index": member.match_index,
-        "reachable": member.reachable,
         "version": member.version or None,
     }
 
@@ -130,17 +125,10 @@ def version_lines(found: pb.StatusReply) -> list[str]:
 def node_values(node: pb.NodeInfo) -> dict[str, Any]:
     """Returns a data node as JSON values."""
     return {
-        "id": node.id,
+        **fields_of(node, "id tls host rack weight groups groups_to_move durable_full"),
+        **fields_of(node, "heartbeat_age_ms"),
         "state": _state(node).plain,
         "address": node.tcp_address,
-        "tls": node.tls,
-        "host": node.host,
-        "rack": node.rack,
-        "weight": node.weight,
-        "groups": node.groups,
-        "groups_to_move": node.groups_to_move,
-        "durable_full": node.durable_full,
-        "heartbeat_age_ms": node.heartbeat_age_ms,
         "version": node.load.version or None,
         "load": {name: getattr(node.load, name) for name in _LOAD_FIELDS},
     }

@@ -8,8 +8,7 @@ import grpc
 
 from holdfast import Entry, VolumeBatch
 from holdfast.errors import HoldfastError, InvalidArgument
-from holdfast_gateways.grpc.call import check_data_size
-from holdfast_gateways.grpc.messages import attributes_of, message_of
+from holdfast_gateways.grpc.messages import attributes_of, check_data_size, message_of
 from holdfast_gateways.runtime.rpc.service import Call, Methods
 from holdfast_proto import storage_pb2 as pb
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast import KeyResults, Space, Status
 from holdfast.errors import Busy, InvalidArgument
-from holdfast_gateways.grpc.call import check_data_size
+from holdfast_gateways.grpc.messages import check_data_size
 from holdfast_gateways.runtime.rpc.service import Call, Methods
 from holdfast_proto import storage_pb2 as pb
 

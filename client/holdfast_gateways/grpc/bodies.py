@@ -8,8 +8,7 @@ from typing import Any, cast
 
 from holdfast import ReadableFile, Volume
 from holdfast.errors import ConditionFailed, InvalidArgument
-from holdfast_gateways.grpc.call import check_data_size
-from holdfast_gateways.grpc.messages import attributes_of, message_of, optional
+from holdfast_gateways.grpc.messages import attributes_of, check_data_size, message_of, optional
 from holdfast_gateways.runtime.rpc.service import Call, Methods
 from holdfast_proto import storage_pb2 as pb
 

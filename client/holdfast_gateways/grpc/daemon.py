@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from holdfast_gateways.grpc import batches, blocks, bodies, files, keys, uploads, volumes
-from holdfast_gateways.grpc.call import DATA_BYTES_MAX
+from holdfast_gateways.grpc.messages import DATA_BYTES_MAX
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.rpc.server import RpcGateway
 from holdfast_gateways.runtime.rpc.service import Service

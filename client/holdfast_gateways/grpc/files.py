@@ -6,8 +6,7 @@ import asyncio
 from collections.abc import Iterator
 
 from holdfast import ChangePage, Entry, Volume
-from holdfast_gateways.grpc.call import on_volume
-from holdfast_gateways.grpc.messages import attributes_of, message_of, optional
+from holdfast_gateways.grpc.messages import attributes_of, message_of, on_volume, optional
 from holdfast_gateways.runtime.rpc.service import Call, Methods
 from holdfast_kvstore.objects.limits import PAGE_MAX
 from holdfast_proto import storage_pb2 as pb

@@ -1,19 +1,24 @@
-"""Converts between the messages of the contract and the values of the public API."""
+"""What the methods share: the limit on data, and conversions between messages and public values."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from google.protobuf.message import Message
 
-from holdfast import Attributes
+from holdfast import Attributes, Volume
+from holdfast.errors import InvalidArgument
+from holdfast_gateways.runtime.rpc.service import Call
 from holdfast_proto import storage_pb2 as pb
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
 Reply = TypeVar("Reply", bound=Message)
+DATA_BYTES_MAX = 16 << 20
+"""The data in one request, and the blocks in one reply."""
 
 
 def message_of(kind: type[Reply], value: DataclassInstance) -> Reply:
@@ -42,3 +47,21 @@ def attributes_of(message: pb.Attributes) -> Attributes:
         mtime_ns=optional(message, "mtime_ns"),
         atime_ns=optional(message, "atime_ns"),
     )
+
+
+def check_data_size(nbytes: int, advice: str) -> None:
+    """Raises InvalidArgument, which ends with `advice`, for more data than one message holds."""
+    if nbytes > DATA_BYTES_MAX:
+        raise InvalidArgument(
+            f"the call has {nbytes} bytes of data, and the limit is {DATA_BYTES_MAX} (16 MiB): "
+            f"{advice}"
+        )
+
+
+def on_volume(method: Callable[[Volume, Any], Any]) -> Callable[[Call, Any], Any]:
+    """Adapts a function that takes the volume which its request names."""
+
+    def adapted(call: Call, request: Any) -> Any:
+        return call.client.volumes.run(request.volume, lambda volume: method(volume, request))
+
+    return adapted

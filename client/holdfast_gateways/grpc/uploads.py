@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from holdfast import Part, Upload, Volume
-from holdfast_gateways.grpc.call import on_volume
-from holdfast_gateways.grpc.messages import attributes_of, message_of, optional
+from holdfast_gateways.grpc.messages import attributes_of, message_of, on_volume, optional
 from holdfast_gateways.runtime.rpc.service import Call, Methods
 from holdfast_proto import storage_pb2 as pb
 

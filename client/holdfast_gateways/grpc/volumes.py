@@ -6,8 +6,7 @@ from collections.abc import Iterator
 
 from holdfast import Volume
 from holdfast.errors import HoldfastError
-from holdfast_gateways.grpc.call import on_volume
-from holdfast_gateways.grpc.messages import given, message_of
+from holdfast_gateways.grpc.messages import given, message_of, on_volume
 from holdfast_gateways.runtime.rpc.service import Call, Methods
 from holdfast_proto import storage_pb2 as pb
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import math
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from time import monotonic
+from typing import cast
 
 import structlog
 from kio.schema.errors import ErrorCode
@@ -16,14 +17,14 @@ from kio.schema.errors import ErrorCode
 from holdfast.errors import HoldfastError
 from holdfast_gateways.kafka import codec
 from holdfast_gateways.kafka.apis import APIS, PRODUCE, Api, api_versions
-from holdfast_gateways.kafka.codec import MalformedError, Request, Response
+from holdfast_gateways.kafka.codec import Buffer, MalformedError, Request, Response
 from holdfast_gateways.kafka.errors import FAILURES
 from holdfast_gateways.kafka.session import Broker, Call, Session
-from holdfast_gateways.kafka.stream import Stream
 from holdfast_gateways.runtime.budget import Reservation
 from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_kvstore.runtime.request_metrics import OK
 
+_READ_AHEAD_BYTES = 32 << 10
 _HEAD = struct.Struct(">ihhi")
 """A frame's size, and the API, version and correlation id with which it starts."""
 _LINGER_S = 0.5
@@ -34,6 +35,85 @@ _ITEMS_MAX = 16_384
 _ITEM_BYTES = 512
 """What an array item of a request takes in memory, once it is read."""
 _LOG = structlog.get_logger("gateway")
+
+
+class Stream(asyncio.BufferedProtocol):
+    """A connection's bytes. A large frame is received straight into its own buffer.
+
+    Has one reader and one writer at a time.
+    """
+
+    def __init__(self) -> None:
+        self.closed = asyncio.Event()
+        self.transport: asyncio.Transport
+        self._ahead = memoryview(bytearray(_READ_AHEAD_BYTES))
+        self._start = self._end = 0
+        self._missing = self._ahead[:0]
+        """The part of the frame being read that has not arrived."""
+        self._is_paused = False
+        self._arrived = asyncio.Event()
+        self._writable = asyncio.Event()
+        self._writable.set()
+
+    async def read(self, size: int) -> bytearray:
+        """Returns exactly `size` bytes. Raises EOFError once all that has arrived is read."""
+        frame = bytearray(size)
+        missing = memoryview(frame)
+        while missing:
+            count = min(len(missing), self._end - self._start)
+            missing[:count] = self._ahead[self._start : self._start + count]
+            missing = missing[count:]
+            self._start += count
+            if self._start < self._end:
+                break
+            self._start = self._end = 0
+            if len(missing) > _READ_AHEAD_BYTES:
+                self._missing, missing = missing, missing[:0]
+            self._arrived.clear()
+            if self._is_paused and not self.closed.is_set():
+                self._is_paused = False
+                self.transport.resume_reading()
+            if missing or self._missing:
+                if self.closed.is_set():
+                    raise EOFError
+                await self._arrived.wait()
+                if self._missing:  # The connection has ended in the middle of the frame.
+                    raise EOFError
+        return frame
+
+    async def write(self, pieces: Sequence[Buffer]) -> None:
+        """Sends data, and returns when little of it is still buffered."""
+        if not self.closed.is_set() and not self.transport.is_closing():
+            self.transport.writelines(pieces)
+            await self._writable.wait()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.closed.set()
+        self._arrived.set()
+        self._writable.set()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._missing or self._ahead[self._end :]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self._missing:
+            self._missing = self._missing[nbytes:] or self._ahead[:0]
+        else:
+            self._end += nbytes
+        if self._end == _READ_AHEAD_BYTES:
+            self._is_paused = True
+            self.transport.pause_reading()
+        if not self._missing:
+            self._arrived.set()
+
+    def pause_writing(self) -> None:
+        self._writable.clear()
+
+    def resume_writing(self) -> None:
+        self._writable.set()
 
 
 @dataclass(slots=True)

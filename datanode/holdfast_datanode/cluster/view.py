@@ -6,24 +6,159 @@ import copy
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import cached_property, lru_cache
 
+import numpy as np
+import numpy.typing as npt
 import structlog
 
 from holdfast_datanode.cluster.assignment import Assignment, assignment_of
-from holdfast_datanode.cluster.left_behind import LeftBehind
-from holdfast_datanode.cluster.spaces import Spaces
 from holdfast_datanode.cluster.tenant_shares import TenantShares
 from holdfast_datanode.native.interface import Serving, SpaceTerms
 from holdfast_kvstore.cluster.cluster_map import ClusterMap
-from holdfast_kvstore.cluster.map_codec import decode_map
-from holdfast_kvstore.cluster.map_delta import patch_map
-from holdfast_kvstore.errors import Corrupt
+from holdfast_kvstore.cluster.map_codec import decode_map, patch_map
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.spaces import DURABLE
+from holdfast_kvstore.errors import Corrupt, InvalidArgument
+from holdfast_kvstore.policies import LIMITS
 from holdfast_proto import meta_pb2
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 
+_parse = lru_cache(maxsize=512)(Redundancy.parse)
+_WRAPS = 2
+"""The release worker moves the same cursor, so the first end may be of a walk begun elsewhere."""
 _log = structlog.get_logger(__name__)
 _NUMBERS_SKIPPED_MAX = 4_096
 _NO_TENANT = meta_pb2.TenantInfo()
+
+
+@dataclass(frozen=True)
+class Spaces:
+    """The cluster's spaces as a data node needs them, kept up to date from views and their deltas.
+
+    Every mapping is by space number, and is never modified once other threads can see it.
+    """
+
+    redundancies: dict[int, str] = field(default_factory=dict)
+    """Of all spaces. The other mappings leave out those whose redundancy this version lacks."""
+    terms: dict[int, SpaceTerms] = field(default_factory=dict)
+    cut: dict[int, int] = field(default_factory=dict)
+    """The number of data shards of each erasure-coded space."""
+    durable: dict[int, int] = field(default_factory=dict)
+    """The write quorum of each durable space."""
+    pooled: set[int] = field(default_factory=set)
+    """The spaces that hold the chunks of files and topics."""
+
+    def updated(self, view: meta_pb2.NodeView) -> Spaces:
+        """Returns the spaces after a view, which may be a delta from the present ones."""
+        if view.base_version and not view.spaces and not view.spaces_deleted:
+            return self
+        old = self if view.base_version else Spaces()
+        new = Spaces(dict(old.redundancies), dict(old.terms), dict(old.cut), dict(old.durable))
+        new.pooled.update(old.pooled.difference(view.spaces_deleted))
+        for number in view.spaces_deleted:
+            for mapping in (new.redundancies, new.terms, new.cut, new.durable):
+                mapping.pop(number, None)
+        for info in view.spaces:
+            new._add(info)
+        return new
+
+    @cached_property
+    def number_max(self) -> int:
+        """The highest number of a space; 0 without spaces."""
+        return max(self.redundancies, default=0)
+
+    @cached_property
+    def places(self) -> tuple[int, frozenset[int]]:
+        """The most owners that a space has, and the owner counts of the erasure-coded ones."""
+        known = [_parse(text) for text in {self.redundancies[number] for number in self.terms}]
+        has_unknown = len(self.terms) < len(self.redundancies)
+        most = LIMITS.owners_max if has_unknown else max((it.owners for it in known), default=1)
+        return most, frozenset(each.owners for each in known if each.is_erasure_coded)
+
+    def _add(self, info: meta_pb2.SpaceInfo) -> None:
+        number = info.number
+        self.redundancies[number] = info.redundancy
+        try:
+            redundancy = _parse(info.redundancy)
+        except InvalidArgument as error:
+            # Of a newer version: served as the tickets say, but not taken over from other nodes.
+            _log.warning(
+                "a space uses a redundancy that this version does not support",
+                space=number,
+                error=error.message,
+            )
+            return
+        stored_bytes = redundancy.chunk_bytes(info.block_bytes)
+        durable = info.storage_class == DURABLE
+        self.terms[number] = (
+            info.tenant_number, stored_bytes, info.ttl_s, info.priority, redundancy.owners, durable,
+        )  # fmt: skip
+        if redundancy.is_erasure_coded:
+            self.cut[number] = redundancy.data
+        if durable:
+            self.durable[number] = info.write_quorum or redundancy.owners
+        if info.holds_slices:
+            self.pooled.add(number)
+
+
+class LeftBehind:
+    """Drops what stayed behind of a group before this node has to do with that group again.
+
+    Nobody tells this node of deletes in groups that it neither owns nor owned before the moves
+    under way. What it keeps of them for callers with older maps would come back as if it had never
+    been deleted, or in place of what was written elsewhere since.
+    """
+
+    def __init__(self, serving: Serving, *, restored: bool) -> None:
+        """restored: the node may have started with blocks of an earlier life, on flash."""
+        self._serving = serving
+        self._restored = restored
+        self._kept: npt.NDArray[np.bool_] | None = None
+        self._left: npt.NDArray[np.bool_] = np.zeros(0, dtype=np.bool_)
+
+    def drop_returning(
+        self, assignment: Assignment, space_known: int, *, is_recovering: bool = False
+    ) -> None:
+        """To be called before the route of `assignment` is installed.
+
+        space_known: highest number of the spaces that were known before. Blocks of a newer one did
+        not stay behind: they were put here just now.
+        is_recovering: nothing is dropped, and a returning group keeps what stayed behind.
+        """
+        if assignment.kept is None:
+            return
+        kept = _groups(assignment.kept, assignment.group_count)
+        if self._kept is None:
+            self._kept = kept
+            self._left = ~kept if self._restored else np.zeros_like(kept)
+            entered = _groups(assignment.entered, assignment.group_count)
+            if self._restored and entered.any() and not is_recovering:
+                # Somebody else had them while this node was away, and was told of deletes.
+                self._drop(entered, assignment.space_last)
+            return
+        if len(self._kept) != len(kept):
+            # Groups were split, each into neighbours.
+            parts = len(kept) // len(self._kept)
+            self._kept, self._left = (np.repeat(each, parts) for each in (self._kept, self._left))
+        self._left |= self._kept & ~kept
+        returning = self._left & kept
+        if returning.any() and not is_recovering:
+            self._drop(returning, space_known)
+        self._left &= ~returning
+        self._kept = kept
+
+    def _drop(self, groups: npt.NDArray[np.bool_], space_last: int) -> None:
+        others = np.packbits(~groups, bitorder="little").tobytes()
+        for _ in range(_WRAPS):
+            while not self._serving.retain_groups(len(groups), others, space_last):
+                pass
+
+
+def _groups(bitmap: bytes, group_count: int) -> npt.NDArray[np.bool_]:
+    bits = np.frombuffer(bitmap, dtype=np.uint8)
+    return np.unpackbits(bits, count=group_count, bitorder="little").astype(np.bool_)
 
 
 class View:

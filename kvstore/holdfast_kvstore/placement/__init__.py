@@ -15,13 +15,12 @@ import numpy as np
 from holdfast_kvstore.cluster.cluster_map import HOLE, Int32Array, Node
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.placement._domains import Domains, Int64Array
-from holdfast_kvstore.placement._replicas.behind import Behind
 from holdfast_kvstore.placement._replicas.chains import Moves
 from holdfast_kvstore.placement._replicas.holes import drop_invalid, fill_holes
 from holdfast_kvstore.placement._replicas.insert import insert_needy
 from holdfast_kvstore.placement._replicas.order import balance_order
 from holdfast_kvstore.placement._replicas.sets import balance_sets
-from holdfast_kvstore.placement._replicas.table import Table, place_loads
+from holdfast_kvstore.placement._replicas.table import Behind, Table, place_loads
 from holdfast_kvstore.placement._replicas.trades import trade
 from holdfast_kvstore.placement._scores import draw
 from holdfast_kvstore.placement._shares import FloatArray, group_shares, whole_goals

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+
+import structlog
 
 from holdfast_kvstore.errors import NotLeader
 from holdfast_kvstore.runtime.jobs import Jobs
@@ -11,14 +14,12 @@ from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.cluster.activity import ActivityHistory
-from holdfast_metanode.cluster.append_notifier import AppendNotifier
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.gateway_registry import GatewayRegistry
 from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.cluster.node_reports import NodeReports
-from holdfast_metanode.cluster.problems import Problems
+from holdfast_metanode.cluster.notifiers import AppendNotifier, WatchNotifier
 from holdfast_metanode.cluster.scan_results import ScanResults
-from holdfast_metanode.cluster.watch_notifier import WatchNotifier
 from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
@@ -27,11 +28,48 @@ from holdfast_metanode.raft.host import RaftHost
 from holdfast_metanode.raft.peers import PeerAddresses
 from holdfast_metanode.raft.proposer import Proposer
 from holdfast_metanode.state.accounting.limits import default_share
+from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Store
 from holdfast_proto.jobs_pb2 import JobReport
+from holdfast_proto.recovery_pb2 import Problem
 
+_LOG = structlog.get_logger("cluster")
 _STORE_FULL_SHARE = 0.8
 """Beyond this share of `raft.state_bytes_max`, the rest is kept for deletes and for operators."""
+
+
+class Problems:
+    """The problems that background jobs have noticed, at most one for each check. Thread-safe.
+
+    `status`, `doctor`, the console and the metric `problem` all show this one list.
+    """
+
+    def __init__(self) -> None:
+        self._by_check: dict[str, Problem] = {}
+        self._checks: set[str] = set()
+
+    def report(self, check: str, found: str, advice: str, *, is_urgent: bool = False) -> None:
+        """Shows a problem until `clear` is called. An urgent one makes the cluster unhealthy."""
+        self._checks.add(check)
+        if check not in self._by_check:
+            _LOG.warning("found a problem", check=check, found=found, advice=advice)
+        self._by_check[check] = Problem(
+            check=check, found=found, advice=advice, is_urgent=is_urgent
+        )
+
+    def clear(self, check: str) -> None:
+        """Ends the problem of a check, if there is one."""
+        self._checks.add(check)
+        if self._by_check.pop(check, None) is not None:
+            _LOG.info("a problem has ended", check=check)
+
+    def current(self) -> list[Problem]:
+        """Returns the problems in the order of their checks."""
+        return sorted(self._by_check.copy().values(), key=lambda problem: problem.check)
+
+    def by_check(self) -> dict[str, bool]:
+        """Returns whether each check that has run has a problem now."""
+        return {check: check in self._by_check for check in self._checks.copy()}
 
 
 def used_bytes(store: Store, machine: StateMachine) -> int:
@@ -83,6 +121,11 @@ class MemberContext:
     def leads(self) -> bool:
         """Whether this member is the leader."""
         return self.host.role_status.leads
+
+    async def confirmed_view(self) -> AbstractContextManager[StateView]:
+        """Waits for a read point, and returns a view that holds every change before the call."""
+        await self.proposer.read_point()
+        return self.machine.view()
 
     def has_level(self, level: int) -> bool:
         """Whether the cluster has reached a feature level, as far as this member has applied."""

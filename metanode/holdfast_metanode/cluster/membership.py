@@ -33,8 +33,7 @@ async def add_member(member: MemberContext, request: meta.MemberRequest) -> None
     `RegisterMember` is refused with.
     """
     _check_address(request.address)
-    await member.proposer.read_point()
-    with member.machine.view() as view:
+    with await member.confirmed_view() as view:
         present = _present(view)
         supported = {known.id: known.level_max for known in view.members()}
         # Only the member itself says its level: an operator does not know the build.
@@ -76,8 +75,7 @@ async def remove_member(member: MemberContext, member_id: int) -> None:
     Raises NotFound for one that never was in; FailedPrecondition for the leader itself, which needs
     a transfer first.
     """
-    await member.proposer.read_point()
-    with member.machine.view() as view:
+    with await member.confirmed_view() as view:
         is_present = member_id in _present(view)
         is_registered = member_id in [known.id for known in view.members()]
         is_former = view.is_former_member(member_id)

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from holdfast_kvstore.cluster.map_delta import diff_maps
+from holdfast_kvstore.cluster.map_codec import diff_maps
 from holdfast_kvstore.cluster.spaces import DURABLE, SpaceSpec
 from holdfast_kvstore.security.tickets import key_id
 from holdfast_metanode.state import tables

@@ -1,6 +1,6 @@
-"""The replicated state machine and its operations, one file per operation.
+"""The replicated state machine and its operations, one file for each concern.
 
-Each file declares its handler and feature level with `operation.declare`, and `registry` lists it.
+A file declares each handler and its level with `operation.declare`, and `registry` lists the file.
 A handler validates first and writes afterwards: a `HoldfastError` that it raises becomes the result
 of the command and must leave the state unchanged. It uses neither the clock nor random numbers; the
 leader puts such values into the command.

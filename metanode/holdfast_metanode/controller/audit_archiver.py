@@ -12,14 +12,13 @@ from holdfast_kvstore.objects.slices import SLICE_ID_BYTES, size_class_for
 from holdfast_metanode.cluster import segment_files
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.segment_files import SegmentFiles
-from holdfast_metanode.commands.audit.change_audit import archive_redundancy
+from holdfast_metanode.commands.audit.logs import archive_redundancy
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.audit.bounds import Bounds
 from holdfast_metanode.state.audit.logs import HASH_BYTES, POSITIONS_PER_MS, is_expired, read_state
 from holdfast_metanode.state.audit.queries import parsed
-from holdfast_metanode.state.topology.durable_requirements import is_durably_placed
-from holdfast_metanode.state.topology.shard_requirements import has_places
+from holdfast_metanode.state.topology.requirements import has_places, is_durably_placed
 from holdfast_metanode.state.view import StateView
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import audit_pb2 as audit

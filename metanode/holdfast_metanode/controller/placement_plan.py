@@ -19,7 +19,7 @@ from holdfast_kvstore.cluster.cluster_map import (
 from holdfast_kvstore.placement import place
 from holdfast_metanode.controller.redirects import Pressure, Redirects
 from holdfast_metanode.state.topology.holders import keeps_holders
-from holdfast_metanode.state.topology.shard_requirements import placed_on
+from holdfast_metanode.state.topology.requirements import placed_on
 from holdfast_proto import command_pb2 as records
 
 _Signature = tuple[object, ...]

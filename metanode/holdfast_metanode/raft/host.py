@@ -24,10 +24,15 @@ from holdfast_kvstore.errors import (
 )
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.commands.machine import Applied, StateMachine
-from holdfast_metanode.raft.inbox import GROUP_BYTES_MAX, Inbox, grouped
 from holdfast_metanode.raft.interfaces import Jobs, Log, Network, RoleStatus, TurnReport
 from holdfast_metanode.raft.lease import Lease
-from holdfast_metanode.raft.outbox import LARGE_COMMIT_BYTES, Outbox
+from holdfast_metanode.raft.queues import (
+    GROUP_BYTES_MAX,
+    LARGE_COMMIT_BYTES,
+    Inbox,
+    Outbox,
+    grouped,
+)
 from holdfast_metanode.raft.requests import (
     CheckpointRead,
     CheckpointTaken,

@@ -19,7 +19,7 @@ from holdfast_kvstore.placement import loads as group_counts
 from holdfast_kvstore.placement import place
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.durable_demand import DurableDemand
-from holdfast_metanode.state.topology.shard_requirements import placed_on
+from holdfast_metanode.state.topology.requirements import placed_on
 from holdfast_proto import meta_pb2 as meta
 
 Loads = Mapping[int, meta.NodeLoad]

@@ -13,7 +13,7 @@ from holdfast.local_cluster.layout import free_ports
 from holdfast_cli.app import app
 from holdfast_cli.commands.blocks.space import short_fingerprint
 from holdfast_cli.commands.cluster.status import is_healthy
-from holdfast_cli.context_file import store_context
+from holdfast_cli.commands.running.up import store_context
 from holdfast_cli.exit_codes import ExitCode, exit_code_of
 from holdfast_proto import meta_pb2 as pb
 

@@ -21,7 +21,7 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.app import app
 from holdfast_cli.commands.blocks.stored_file import HEAD_BYTES, StoredFile
 from holdfast_cli.commands.cluster.status import as_values
-from holdfast_cli.context_file import store_context
+from holdfast_cli.commands.running.up import store_context
 from holdfast_cli.exit_codes import ExitCode
 from tests.client.command_runner import Run, runner
 from tests.patience import PATIENT

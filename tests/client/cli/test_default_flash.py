@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 import holdfast
-from holdfast.local_cluster.durable_flash import prepare_flash
+from holdfast.local_cluster.daemon_configs import prepare_flash
 from holdfast_cli.checks.local_layout import changes_of
 from tests.patience import PATIENT
 

@@ -8,7 +8,7 @@ import typer.main
 
 import holdfast
 from holdfast._volumes.data import reading, writing
-from holdfast_metanode.commands.volumes import collect_garbage, snapshot_volume
+from holdfast_metanode.commands.volumes import collect_garbage, snapshots
 from holdfast_metanode.state.namespace import extent_pages, extent_tree, layer_index
 from tests.client.command_runner import runner
 from tests.client.volumes.in_process import DictTransfer, InProcess
@@ -59,7 +59,7 @@ def in_process(dict_transfers):
 def tiny_steps(monkeypatch):
     """A few rows then take many steps to index or collect, and a few extents a tree of pages."""
     monkeypatch.setattr(collect_garbage, "_BUDGET", 3)
-    monkeypatch.setattr(snapshot_volume, "_INDEXED_AT_ONCE", 4)
+    monkeypatch.setattr(snapshots, "_INDEXED_AT_ONCE", 4)
     monkeypatch.setattr(layer_index, "_LINE_LAYERS_MIN", 1)
     monkeypatch.setattr(extent_tree, "_ROOT_ITEMS_MAX", 1)
     monkeypatch.setattr(extent_tree, "_PAGE_ITEMS_MAX", 3)

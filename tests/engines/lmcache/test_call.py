@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from holdfast.engines.lmcache.batch import Batch, Kind
-from holdfast.engines.lmcache.call import Call
+from holdfast.engines.lmcache.dispatcher import Call
 from holdfast.engines.lmcache.object_name import ObjectName
 from holdfast.engines.lmcache.spaces import Shelf
 from holdfast.engines.lmcache.span import ObjectSize

@@ -11,12 +11,11 @@ import numpy as np
 import pytest
 
 from holdfast.engines._identity.checkpoint import checkpoint_digest
+from holdfast.engines.sglang.backend import PoolPages, restorable_prefix
 from holdfast.engines.sglang.engine import Engine, name_of_weights
-from holdfast.engines.sglang.hits import PoolPages, restorable_prefix
-from holdfast.engines.sglang.host_pages import block_names
 from holdfast.engines.sglang.identity import is_writer, label_of, pool_fields, shard_fields
 from holdfast.engines.sglang.page_layout import layout_of_flat_page, layout_of_pool
-from holdfast.engines.sglang.page_store import KEPT_MAX, Speeds
+from holdfast.engines.sglang.page_store import KEPT_MAX, Speeds, block_names
 from holdfast.engines.sglang.settings import SglangSettings
 from holdfast.errors import ConfigInvalid, Unsupported
 from tests.engines.checkpoints import checkpoint

@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from holdfast.engines.vllm.model.adapter_pins import AdapterPins
-from holdfast.engines.vllm.model.loaded_adapters import LoadedAdapters
+from holdfast.engines.vllm.model.loaded_adapters import AdapterPins, LoadedAdapters
 from holdfast.engines.vllm.step import Adapter
 from tests.engines.checkpoints import checkpoint
 from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, StandInEngine

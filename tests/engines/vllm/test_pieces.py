@@ -16,7 +16,7 @@ from holdfast.engines._core.pending_call import PendingCall
 from holdfast.engines._core.settings import EngineSettings
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.fingerprint import Fingerprint
-from holdfast.engines.vllm.worker.pieces import Pieces
+from holdfast.engines.vllm.worker.kv_memory import Pieces
 from holdfast_kvstore.segments import Plane
 from tests.engines.conftest import region_for
 

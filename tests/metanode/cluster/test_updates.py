@@ -9,8 +9,7 @@ import pytest
 
 from bench.scale.cluster import SimulatedCluster, node_fields
 from holdfast_datanode.cluster.view import View
-from holdfast_kvstore.cluster.map_codec import encode_map
-from holdfast_kvstore.cluster.map_delta import diff_maps, patch_map
+from holdfast_kvstore.cluster.map_codec import diff_maps, encode_map, patch_map
 from holdfast_kvstore.errors import Corrupt, HoldfastError
 from holdfast_metanode.cluster.updates import MapUpdates, NodeUpdates
 from holdfast_proto import command_pb2 as records

@@ -10,12 +10,12 @@ import pytest
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, NodeState
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, SpaceMismatch
-from holdfast_metanode.commands.spaces.create_space import spec_of
+from holdfast_metanode.commands.spaces.manage import spec_of
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.services.operators.node_info import check_durable_rest
 from holdfast_metanode.services.tenants.new_space import check_new_space
 from holdfast_metanode.state import levels
-from holdfast_metanode.state.topology.durable_requirements import is_durably_placed
+from holdfast_metanode.state.topology.requirements import is_durably_placed
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from tests.metanode.rig import MachineRig

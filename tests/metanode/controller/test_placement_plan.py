@@ -7,7 +7,7 @@ import numpy as np
 from holdfast_kvstore.cluster.cluster_map import HOLE, NodeState
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.state import levels
-from holdfast_metanode.state.topology.shard_requirements import has_places
+from holdfast_metanode.state.topology.requirements import has_places
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from tests.metanode.rig import MachineRig

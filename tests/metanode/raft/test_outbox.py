@@ -2,7 +2,7 @@
 
 import pytest
 
-from holdfast_metanode.raft.outbox import DELAY_MS
+from holdfast_metanode.raft.queues import DELAY_MS
 from holdfast_metanode.raft.requests import Proposal, Read
 from holdfast_metanode.store import MemoryStore
 from holdfast_proto import command_pb2 as records

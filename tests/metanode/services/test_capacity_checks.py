@@ -13,7 +13,7 @@ from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.leadership import Leadership
-from holdfast_metanode.commands.spaces.create_space import spec_of
+from holdfast_metanode.commands.spaces.manage import spec_of
 from holdfast_metanode.raft.interfaces import RoleStatus
 from holdfast_metanode.services.capacity_checks import check_block_fits, check_rest_fits
 from holdfast_metanode.state.durable_demand import DurableDemand

@@ -10,7 +10,7 @@ import typer
 from holdfast.errors import NotFound
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson, Yes
-from holdfast_cli.output.console import human_bytes, human_time, print_json, say, table
+from holdfast_cli.output.console import fields_of, human_bytes, human_time, print_json, say, table
 from holdfast_kvstore.checks import check_lookup_name
 from holdfast_kvstore.settings.option_parsers import size, whole_duration
 from holdfast_kvstore.text import printable
@@ -228,19 +228,9 @@ def _storage_class(info: pb.SpaceInfo) -> str:
 def _values(info: pb.SpaceInfo) -> dict[str, object]:
     usage = {"memory_bytes": info.usage.memory_bytes, "flash_bytes": info.usage.flash_bytes}
     return {
-        "name": info.name,
-        "tenant": info.tenant,
-        "tenant_number": info.tenant_number,
-        "number": info.number,
-        "block_bytes": info.block_bytes,
+        **fields_of(info, "name tenant tenant_number number block_bytes write_quorum redundancy"),
+        **fields_of(info, "ttl_s priority fingerprint generation created_at_ms"),
         "storage_class": info.storage_class or "cache",
-        "write_quorum": info.write_quorum,
-        "redundancy": info.redundancy,
-        "ttl_s": info.ttl_s,
-        "priority": info.priority,
-        "fingerprint": info.fingerprint,
-        "generation": info.generation,
-        "created_at_ms": info.created_at_ms,
         "usage": usage if info.HasField("usage") else None,
     }
 

@@ -18,6 +18,7 @@ from holdfast_cli.options import AsJson
 from holdfast_cli.output.backups import backup_values, recovery_lines
 from holdfast_cli.output.console import (
     counted,
+    fields_of,
     human_bytes,
     human_time,
     out,
@@ -122,18 +123,10 @@ def as_values(found: pb.StatusReply) -> dict[str, Any]:
     lookups = hits + sum(node.load.misses for node in found.nodes)
     return {
         "cluster_id": found.cluster_id.hex(),
-        "epoch": found.epoch,
-        "group_count": found.group_count,
-        "leader_id": found.leader_id,
-        "term": found.term,
-        "commit_index": found.commit_index,
-        "applied_index": found.applied_index,
+        **fields_of(found, "epoch group_count leader_id term commit_index applied_index level"),
+        **fields_of(found, "level_max tenants spaces"),
         "recovery_mode": found.recovery.is_recovering,
         "backups": [backup_values(backup) for backup in found.backups],
-        "level": found.level,
-        "level_max": found.level_max,
-        "tenants": found.tenants,
-        "spaces": found.spaces,
         "hit_rate": hits / lookups if lookups else None,
         "healthy": is_healthy(found),
         "data": data_health(found.survivals, found.scan),

@@ -10,9 +10,9 @@ import typer
 from holdfast import AccessKey, AccessRule
 from holdfast.errors import InvalidArgument
 from holdfast_cli.connection import connection_of
-from holdfast_cli.key_file import IssuedKey, KeyFile, issue_key
 from holdfast_cli.options import AsJson, Overwrite, Yes
 from holdfast_cli.output.console import human_time, print_json, say, table
+from holdfast_cli.output_file import IssuedKey, KeyFile, issue_key
 from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.settings.option_parsers import duration
 from holdfast_kvstore.text import printable

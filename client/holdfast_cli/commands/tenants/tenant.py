@@ -9,9 +9,9 @@ import typer
 from holdfast import AdminClient
 from holdfast.errors import InvalidArgument, NotFound
 from holdfast_cli.connection import connection_of
-from holdfast_cli.key_file import IssuedKey, KeyFile, issue_key
 from holdfast_cli.options import AsJson, Overwrite, QuotaBytes, QuotaFiles, Yes, byte_rate
-from holdfast_cli.output.console import human_bytes, human_time, print_json, say, table
+from holdfast_cli.output.console import fields_of, human_bytes, human_time, print_json, say, table
+from holdfast_cli.output_file import IssuedKey, KeyFile, issue_key
 from holdfast_kvstore.checks import check_lookup_name
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.settings.option_parsers import size
@@ -322,19 +322,12 @@ def _cells(tenant: pb.TenantInfo) -> tuple[object, ...]:
 
 def _values(tenant: pb.TenantInfo) -> dict[str, object]:
     usage = {
-        "memory_bytes": tenant.usage.memory_bytes,
-        "node_memory_bytes_max": tenant.usage.node_memory_bytes_max,
-        "flash_bytes": tenant.usage.flash_bytes,
-        "node_flash_bytes_max": tenant.usage.node_flash_bytes_max,
+        **fields_of(tenant.usage, "memory_bytes node_memory_bytes_max flash_bytes"),
+        **fields_of(tenant.usage, "node_flash_bytes_max"),
     }
     account = {it.name: getattr(tenant.account, it.name) for it in tenant.account.DESCRIPTOR.fields}
     return {
-        "name": tenant.name,
-        "number": tenant.number,
-        "spaces": tenant.spaces,
-        "limit_bytes": tenant.limit_bytes,
-        "keys": tenant.keys,
-        "created_at_ms": tenant.created_at_ms,
+        **fields_of(tenant, "name number spaces limit_bytes keys created_at_ms"),
         "usage": usage if tenant.HasField("usage") else None,
         "volumes": _volume_values(tenant.volumes),
         "qos": _qos_values(tenant.qos),
@@ -360,13 +353,7 @@ def _qos_text(settings: pb.TenantQos) -> str:
 
 def _volume_values(usage: pb.VolumeUsage) -> dict[str, int]:
     return {
-        "volumes": usage.volumes,
-        "used_bytes": usage.used_bytes,
-        "topics": usage.topics,
-        "topic_bytes": usage.topic_bytes,
-        "files": usage.files,
-        "quota_bytes": usage.quota_bytes,
-        "quota_files": usage.quota_files,
+        **fields_of(usage, "volumes used_bytes topics topic_bytes files quota_bytes quota_files"),
     }
 
 

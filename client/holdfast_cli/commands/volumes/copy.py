@@ -14,10 +14,9 @@ from holdfast_cli.commands.volumes.files import cat
 from holdfast_cli.connection import connection_of
 from holdfast_cli.files import sync as trees
 from holdfast_cli.files.copying import Destination, copy_source, copy_standard_input, move_source
-from holdfast_cli.files.failures import Failures
 from holdfast_cli.files.locations import Location, check_one_is_url
 from holdfast_cli.files.store import Item, Store
-from holdfast_cli.files.transfer import Copy, Transfer
+from holdfast_cli.files.transfer import Copy, Failures, Transfer
 from holdfast_cli.options import Recursive
 from holdfast_cli.output.console import counted, human_bytes, inform, say
 

@@ -16,8 +16,8 @@ from holdfast import Entry, Volume
 from holdfast.errors import IsADirectory, NotEmpty
 from holdfast_cli.commands.volumes.volume import list_volumes
 from holdfast_cli.connection import connection_of
-from holdfast_cli.files.failures import Failures
 from holdfast_cli.files.store import CHUNK_BYTES, SCHEME, parse_url, url_of
+from holdfast_cli.files.transfer import Failures
 from holdfast_cli.options import AsJson, Recursive, Yes
 from holdfast_cli.output.console import (
     human_bytes,

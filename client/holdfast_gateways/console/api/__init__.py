@@ -7,16 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from holdfast_gateways.console.api import (
-    account,
-    audit,
-    cluster,
-    query,
-    sites,
-    streams,
-    tenants,
-    volumes,
-)
+from holdfast_gateways.console.api import account, audit, cluster, query, streams, tenants, volumes
 from holdfast_gateways.console.api.call import Call
 from holdfast_gateways.console.sessions import Role
 
@@ -29,7 +20,7 @@ ROUTES: dict[str, tuple[tuple[Role, ...], Callable[[Call], object]]] = {
     "GET cluster": (_OPERATOR, cluster.describe),
     "POST nodes/drain": (_OPERATOR, cluster.drain),
     "POST nodes/undrain": (_OPERATOR, cluster.undrain),
-    "GET sites": (_OPERATOR, sites.describe),
+    "GET sites": (_OPERATOR, cluster.describe_sites),
     "GET tenants": (_OPERATOR, tenants.list_all),
     "POST tenants/create": (_OPERATOR, tenants.create),
     "POST tenants/quotas": (_OPERATOR, tenants.set_quotas),

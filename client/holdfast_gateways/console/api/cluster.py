@@ -1,4 +1,4 @@
-"""The operator's view of the cluster: health, nodes and traffic."""
+"""The operator's view of the cluster: health, nodes, traffic and sites."""
 
 from __future__ import annotations
 
@@ -54,3 +54,17 @@ def drain(call: Call) -> None:
 def undrain(call: Call) -> None:
     """Ends a drain."""
     call.admin.undrain_node(call.arguments.number("node"))
+
+
+def describe_sites(call: Call) -> object:
+    """Returns links, shared volumes and policies; no local site in a cluster that is not one."""
+    sites = call.admin.sites.list()
+    if not sites.HasField("local"):
+        return {"local": None}
+    for info in (sites.local, *(peer.info for peer in sites.peers)):
+        info.ClearField("certificate")
+    volumes = sorted(call.admin.sites.sharing().items())
+    return plain(sites) | {
+        "volumes": [plain(status) | {"name": name} for name, status in volumes],
+        "policies": plain(call.admin.policies.list()),
+    }

@@ -1,4 +1,4 @@
-"""An Iceberg table as a source.
+"""An Iceberg table as a source, and its history of snapshots.
 
 Manifests prune its files. DataFusion reads those whose columns only need to be renamed, widened or
 filled with nulls. pyiceberg reads the others, such as those with position deletes.
@@ -10,6 +10,7 @@ import secrets
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from functools import reduce
 
 import pyarrow as pa
@@ -19,14 +20,15 @@ from pyiceberg.expressions.visitors import bind
 from pyiceberg.io.pyarrow import ArrowScan, _read_all_delete_files, schema_to_pyarrow
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat, ManifestContent
 from pyiceberg.schema import Schema
-from pyiceberg.table import DataScan, FileScanTask, ManifestGroupPlanner
+from pyiceberg.table import DataScan, FileScanTask, ManifestGroupPlanner, Table
+from pyiceberg.table.snapshots import Snapshot
 from pyiceberg.types import BinaryType, StringType
 
-from holdfast.errors import ConditionFailed, Unsupported
+from holdfast.errors import ConditionFailed, NotFound, Unsupported
+from holdfast_gateways.sql.sources import system
 from holdfast_gateways.sql.sources.footers import footer_of
 from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.scope import Scope
-from holdfast_gateways.sql.sources.snapshots import SUFFIX, snapshot_of, snapshots_source
 from holdfast_gateways.sql.sources.source import (
     BATCH_ROWS,
     Bound,
@@ -52,6 +54,19 @@ _PREDICATES = {
     "in": expressions.In,
     "prefix": expressions.StartsWith,
 }
+SUFFIX = "$snapshots"
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_SCHEMA = pa.schema(
+    {
+        "committed_at": pa.timestamp("ms", "UTC"),
+        "snapshot_id": pa.int64(),
+        "parent_id": pa.int64(),
+        "operation": pa.string(),
+        "manifest_list": pa.string(),
+        "summary": pa.map_(pa.string(), pa.string()),
+        "is_current": pa.bool_(),
+    }
+)
 
 
 def arrow_schema(schema: Schema) -> pa.Schema:
@@ -223,3 +238,45 @@ def _nested_ids(kind: pa.DataType) -> list[int | None]:
 
 def _is_same_nesting(one: pa.DataType, other: pa.DataType) -> bool:
     return plain_type(one) == plain_type(other) and _nested_ids(one) == _nested_ids(other)
+
+
+def snapshots_source(scope: Scope, table: Table) -> Source:
+    """Returns a row for each snapshot that has not expired."""
+
+    def row(it: Snapshot) -> dict[str, object]:
+        return {
+            "committed_at": it.timestamp_ms,
+            "snapshot_id": it.snapshot_id,
+            "parent_id": it.parent_snapshot_id,
+            "operation": it.summary.operation.value if it.summary is not None else None,
+            "manifest_list": it.manifest_list,
+            "summary": it.summary.additional_properties if it.summary is not None else None,
+            "is_current": it.snapshot_id == table.metadata.current_snapshot_id,
+        }
+
+    return system.row_source(scope, _SCHEMA, lambda _: map(row, table.snapshots()))
+
+
+def snapshot_of(table: Table, version: str) -> int:
+    """Returns the id of the snapshot with that tag, branch or id, or at that ISO 8601 time."""
+    snapshot = table.snapshot_by_name(version)
+    if snapshot is None and version.isdecimal():
+        snapshot = table.snapshot_by_id(int(version))
+    elif snapshot is None and (time := _time_of(version)):
+        snapshot = table.snapshot_as_of_timestamp((time - _EPOCH) // timedelta(milliseconds=1))
+        if snapshot is None:
+            raise NotFound(
+                f"table {table.name()[-1]} has no snapshot of {version}: it had no rows yet, or "
+                f'the snapshot has expired. "{table.name()[-1]}{SUFFIX}" lists the others.'
+            )
+    if snapshot is None:
+        raise NotFound(f"table {table.name()[-1]} has no snapshot, tag or branch {version!r}")
+    return snapshot.snapshot_id
+
+
+def _time_of(text: str) -> datetime | None:
+    try:
+        time = datetime.fromisoformat(text)
+    except ValueError:
+        return None
+    return time if time.tzinfo else time.replace(tzinfo=UTC)

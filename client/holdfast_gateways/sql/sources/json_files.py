@@ -15,9 +15,8 @@ import pyarrow as pa
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.digits import Digits
-from holdfast_gateways.sql.sources.inferred import remembered
 from holdfast_gateways.sql.sources.open_file import OpenFile
-from holdfast_gateways.sql.sources.source import batches_of
+from holdfast_gateways.sql.sources.source import batches_of, remembered
 from holdfast_gateways.sql.sources.text import TextTable, lines_of, malformed
 
 Shape = Any

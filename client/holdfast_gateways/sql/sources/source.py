@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import hashlib
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import pyarrow as pa
 import pyarrow.dataset
 from datafusion import DataFrame
 
+from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_kvstore.runtime.lru import LruCache
 
 BATCH_ROWS = 8192
 _NO_LIMIT = 2**62
+T = TypeVar("T")
+_REMEMBERED_MAX = 4096
+_inferred: LruCache[bytes, tuple[Any]] = LruCache(_REMEMBERED_MAX)
 
 
 class Bound(NamedTuple):
@@ -135,3 +141,23 @@ def plain_type(
 def plain_schema(schema: pa.Schema) -> pa.Schema:
     """Returns nullable columns of plain types."""
     return pa.schema([(field.name, plain_type(field.type)) for field in schema])
+
+
+def once_for(files: Sequence[OpenFile], how: object, infer: Callable[[], T]) -> T:
+    """Returns `infer()`, which runs once for these versions of the files and each `how`.
+
+    A worker serves only one tenant, so it may remember the schemas that it has inferred.
+    """
+    versions = [file.version for file in files]
+    key = hashlib.sha256(repr((how, versions)).encode()).digest()
+    if (found := _inferred.get(key)) is None:
+        _inferred.put(key, found := (infer(),))
+    result: T = found[0]
+    return result
+
+
+def remembered(
+    infer: Callable[[OpenFile, Mapping[str, str]], T], file: OpenFile, options: Mapping[str, str]
+) -> T:
+    """Returns `infer(file, options)` for a text file, which that reads whole."""
+    return once_for([file], (infer.__module__, options), lambda: infer(file, options))

@@ -1,4 +1,7 @@
-"""Recognizes the statements that change something. DataFusion parses queries and expressions."""
+"""Recognizes the syntax that DataFusion lacks: statements that change something, and time travel.
+
+DataFusion parses queries and expressions.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from holdfast.errors import InvalidArgument, Unsupported
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name
@@ -14,8 +17,15 @@ from holdfast_gateways.sql.sources.files import SCHEME
 from holdfast_gateways.sql.sources.scope import refusal
 from holdfast_gateways.sql.syntax.casts import with_working_casts
 from holdfast_gateways.sql.syntax.clauses import refuse_ignored_clauses
-from holdfast_gateways.sql.syntax.time_travel import Version, without_versions
-from holdfast_gateways.sql.syntax.tokens import NAME, PARAMETER, Tokens, quoted, tokens_of
+from holdfast_gateways.sql.syntax.tokens import (
+    NAME,
+    PARAMETER,
+    STRING,
+    Edits,
+    Tokens,
+    quoted,
+    tokens_of,
+)
 
 TARGET, FILE, ROW = "#target", "#file", "#row"
 """In the query of a DELETE or UPDATE: the table, and its columns for the position of a row."""
@@ -38,6 +48,13 @@ Kind = Literal[
     "create_schema",
     "drop_schema",
 ]
+MARK = "@#"
+"""Stands between a table's name and the number of its `Version`. No table has "#" in its name."""
+_AFTER_TABLE = re.compile(
+    "WHERE|JOIN|INNER|LEFT|RIGHT|FULL|CROSS|NATURAL|ON|USING|GROUP|HAVING|WINDOW|QUALIFY|ORDER|"
+    r"LIMIT|OFFSET|UNION|EXCEPT|INTERSECT|SELECT|[^\w\"]?"
+)
+_UNIT = re.compile("(YEAR|MONTH|WEEK|DAY|HOUR|MINUTE|SECOND|MILLISECOND)S?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,3 +304,44 @@ class _Parser:
             raise self._unexpected()
         start, self._at = self._at, len(self._tokens)
         return self._tokens.text(start, self._at)
+
+
+class Version(NamedTuple):
+    """What selects a snapshot."""
+
+    is_time: bool
+    expression: str
+
+
+def without_versions(tokens: Tokens) -> tuple[str, tuple[Version, ...]]:
+    """Takes `FOR TIMESTAMP AS OF` and `FOR VERSION AS OF` out of a query. DataFusion has neither.
+
+    Returns the query, in which each table's name is marked with the number of its version.
+    """
+    edits: Edits = {}
+    versions: list[Version] = []
+    for at in tokens.find("(?:TIMESTAMP|SYSTEM_TIME|VERSION|SYSTEM_VERSION) AS OF"):
+        table = at - 1 - (tokens.word(at - 1) == "FOR")
+        end = _expression_end(tokens, at + 3)
+        if not re.fullmatch(NAME, tokens.word(table)) or end > len(tokens):
+            raise InvalidArgument("write TABLE_NAME FOR TIMESTAMP AS OF '2026-01-31 12:00:00'")
+        name = tokens.name(table)
+        edits |= dict.fromkeys(range(table, end), "")
+        edits[table] = quoted(f"{name}{MARK}{len(versions)}")
+        if _AFTER_TABLE.fullmatch(tokens.word(end)):
+            edits[table] += f" AS {quoted(name)}"
+        versions.append(Version("TIME" in tokens.words[at], tokens.text(at + 3, end)))
+    return tokens.edited(edits), tuple(versions)
+
+
+def _expression_end(tokens: Tokens, at: int) -> int:
+    """Passes over constants and calls that are joined by `+`, `-` or `::`."""
+    while True:
+        is_interval = tokens.word(at) == "INTERVAL"
+        if is_interval or (tokens.word(at).isidentifier() and tokens.word(at + 1) in (STRING, "(")):
+            at += 1
+        at = tokens.partner.get(at, at) + 1 if tokens.word(at) == "(" else at + 1
+        at += is_interval and bool(_UNIT.fullmatch(tokens.word(at)))
+        if tokens.word(at) not in ("+", "-", "::"):
+            return at
+        at += 1

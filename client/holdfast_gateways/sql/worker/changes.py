@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from typing import IO
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 from pyiceberg import exceptions as iceberg
 from pyiceberg.table import Transaction
 from pyiceberg.table.update import SetPropertiesUpdate
@@ -13,16 +17,17 @@ from pyiceberg.types import FixedType, UUIDType
 
 from holdfast.errors import ConditionFailed, InvalidArgument
 from holdfast_gateways.sql.sources.catalog import Name, table_name
+from holdfast_gateways.sql.sources.files import SCHEME
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.syntax.statements import Statement
 from holdfast_gateways.sql.worker.commits import commit
-from holdfast_gateways.sql.worker.copying import copy_to_file
 from holdfast_gateways.sql.worker.definitions import declared_schema, redefine, storable_schema
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.row_changes import change_rows
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import Warehouse
 from holdfast_gateways.tables.maintenance import maintain_table
+from holdfast_kvstore.sql.sql_values import rows_of, text_of
 
 _NOTHING_TO_DO: dict[str, type[Exception]] = {
     "create": iceberg.TableAlreadyExistsError,
@@ -32,6 +37,7 @@ _NOTHING_TO_DO: dict[str, type[Exception]] = {
     "drop_schema": iceberg.NoSuchNamespaceError,
 }
 """What IF EXISTS and IF NOT EXISTS ignore."""
+_ROW_GROUP_BYTES = 64 << 20
 
 
 def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Scalar]]) -> int:
@@ -161,3 +167,67 @@ def _store(
         name = ".".join(transaction._table.name())
         raise iceberg.TableAlreadyExistsError(f"Table already exists: {name}")
     raise ConditionFailed("another writer changed the table, and nothing was stored: try again")
+
+
+def copy_to_file(scope: Scope, query: Query, options: Mapping[str, str]) -> int:
+    """Runs COPY TO, whose file appears whole or not at all. Returns the number of rows."""
+    volume, _, path = (url := options["url"]).removeprefix(SCHEME).partition("/")
+    if not path or path.endswith("/") or "*" in path or "?" in path:
+        raise InvalidArgument(f"COPY writes one file: {url} must be '{SCHEME}VOLUME/PATH.parquet'")
+    if not (write := _WRITERS.get(options.get("format") or path.rpartition(".")[2].lower())):
+        raise InvalidArgument(f"COPY cannot write {url}: its formats are {', '.join(_WRITERS)}")
+    schema, count = query.schema(), 0
+    if len(set(schema.names)) < len(schema):
+        raise InvalidArgument("two columns have the same name: rename one with AS")
+    for field in schema if write is not _write_parquet else ():
+        if re.search(r"(^|[<,:] ?)(fixed_size_)?binary\b", str(field.type)):
+            raise InvalidArgument(
+                f"column {field.name!r} holds bytes, which only Parquet keeps: CAST a UUID to "
+                "TEXT, and use encode(COLUMN, 'hex') for others"
+            )
+
+    def groups() -> Iterator[pa.Table]:
+        nonlocal count
+        held, held_bytes = [], 0
+        for batch in query.batches(schema):
+            held.append(batch)
+            count, held_bytes = count + batch.num_rows, held_bytes + batch.nbytes
+            if held_bytes >= min(_ROW_GROUP_BYTES, scope.limits.memory_bytes // 16):
+                yield pa.Table.from_batches(held)
+                held, held_bytes = [], 0
+        yield pa.Table.from_batches(held, schema)
+
+    with scope.volume(volume).open(path, "wb") as file:
+        write(file, schema, groups())
+        scope.begin_commit()
+    return count
+
+
+def _write_parquet(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
+    with pq.ParquetWriter(file, schema, compression="zstd") as writer:
+        for rows in groups:
+            if rows.num_rows:
+                writer.write_table(rows)
+
+
+def _write_csv(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
+    """Every value is in quotes, so that a null differs from an empty text."""
+
+    def line(values: tuple[object, ...]) -> bytes:
+        cells = (
+            "" if it is None else text_of(it, "").replace('"', '""').join('""') for it in values
+        )
+        return f"{','.join(cells)}\n".encode()
+
+    file.write(line(tuple(schema.names)))
+    for rows in groups:
+        file.write(b"".join(map(line, rows_of(rows))))
+
+
+def _write_json(file: IO[bytes], schema: pa.Schema, groups: Iterator[pa.Table]) -> None:
+    for rows in groups:
+        objects = (dict(zip(schema.names, row, strict=True)) for row in rows_of(rows))
+        file.write("".join(f"{json.dumps(it, ensure_ascii=False)}\n" for it in objects).encode())
+
+
+_WRITERS = {"parquet": _write_parquet, "csv": _write_csv, "jsonl": _write_json, "json": _write_json}

@@ -1,7 +1,15 @@
-"""The calls of Flight SQL."""
+"""The calls of Flight SQL, with their tickets and handles of prepared statements.
+
+They are signed with the caller's key. A ticket grants nothing: files are read with that key too.
+"""
 
 from __future__ import annotations
 
+import base64
+import hmac
+import json
+import time
+import zlib
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import chain, islice
@@ -10,12 +18,11 @@ from typing import Any
 import pyarrow as pa
 from google.protobuf.message import Message
 
-from holdfast.errors import InvalidArgument, Unsupported
+from holdfast.errors import Expired, InvalidArgument, Unsupported
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, table_name
-from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.sources.scope import Scope, refusal
 from holdfast_gateways.sql.sources.source import Share, plain_schema
 from holdfast_gateways.sql.syntax.statements import Statement, parse
-from holdfast_gateways.sql.worker import tickets
 from holdfast_gateways.sql.worker.browsing import BROWSING
 from holdfast_gateways.sql.worker.changes import ingest, run_change
 from holdfast_gateways.sql.worker.query import Query
@@ -25,6 +32,8 @@ from holdfast_kvstore.settings.addresses import is_loopback
 from holdfast_kvstore.sql import flight
 from holdfast_proto import flight_pb2 as pb
 
+_SIGNATURE_BYTES = 32
+_BYTES_MAX = 3 << 20
 Request = dict[str, Any]
 """The content of a ticket or handle: "sql", "volume", "namespace" and "parameters"."""
 _WITH_TEXT = (
@@ -40,6 +49,47 @@ _COUNT = pa.schema([("count", pa.int64())])
 _HANDLE = "prepared statement"
 _SPREAD_FILES_MAX = 10_000
 """More would not fit into one message."""
+
+
+def seal(key: str, purpose: str, content: dict[str, Any], life_s: float | None = None) -> bytes:
+    """Returns signed content."""
+    expires_s = None if life_s is None else time.time() + life_s
+    body = zlib.compress(json.dumps([expires_s, content]).encode(), 1)
+    if len(body) > _BYTES_MAX:
+        raise InvalidArgument("the statement's parameters are larger than 3 MiB: use bulk ingest")
+    return _signature(key, purpose, body) + body
+
+
+def unseal(key: str, purpose: str, sealed: bytes) -> dict[str, Any]:
+    """Returns the content. Raises PermissionDenied or Expired."""
+    signature, body = sealed[:_SIGNATURE_BYTES], sealed[_SIGNATURE_BYTES:]
+    if not hmac.compare_digest(signature, _signature(key, purpose, body)):
+        raise refusal("UseTicket", f"the {purpose} was changed, or was issued for another key")
+    expires_s, content = json.loads(zlib.decompress(body))
+    if expires_s is not None and expires_s < time.time():
+        raise Expired(f"the {purpose} has expired: run the query again")
+    return dict(content)
+
+
+def _signature(key: str, purpose: str, body: bytes) -> bytes:
+    return hmac.digest(key.encode(), f"holdfast sql {purpose} 1\0".encode() + body, "sha256")
+
+
+def encode_parameters(table: pa.Table) -> str:
+    """Returns parameters as text."""
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, table.schema) as writer:
+        writer.write_table(table)
+    return base64.b64encode(sink.getvalue()).decode()
+
+
+def decode_parameters(text: str) -> list[list[pa.Scalar]]:
+    """Returns the rows of parameters. Without parameters, there is one empty row."""
+    if not text:
+        return [[]]
+    table = pa.ipc.open_stream(base64.b64decode(text)).read_all()
+    table.validate(full=True)
+    return [list(row) for row in zip(*table.columns, strict=True)] or [[]]
 
 
 class FlightCall:
@@ -83,7 +133,7 @@ class FlightCall:
     def _request(self, name: str, body: bytes) -> Request:
         if name in _WITH_HANDLE:
             handle = pb.CommandPreparedStatementQuery.FromString(body).prepared_statement_handle
-            return self._adopt(tickets.unseal(self._key, _HANDLE, handle))
+            return self._adopt(unseal(self._key, _HANDLE, handle))
         if name not in _WITH_TEXT:
             raise Unsupported(f"the command {name[:80]!r} is not supported")
         job, sql = self._scope.job, pb.CommandStatementQuery.FromString(body).query
@@ -98,7 +148,7 @@ class FlightCall:
         return request
 
     def _query(self, request: Request) -> Query:
-        values, *more = tickets.decode_parameters(request["parameters"])
+        values, *more = decode_parameters(request["parameters"])
         if more:
             raise InvalidArgument("a query takes one row of parameters")
         share = Share(*request["share"]) if "share" in request else None
@@ -108,10 +158,10 @@ class FlightCall:
         if (statement := parse(request["sql"])).kind == "query":
             raise InvalidArgument("the statement is a query, and was sent as an update")
         self._record("Update", request["sql"])
-        return run_change(self._scope, statement, tickets.decode_parameters(request["parameters"]))
+        return run_change(self._scope, statement, decode_parameters(request["parameters"]))
 
     def _endpoint(self, content: Request, *locations: str) -> pb.FlightEndpoint:
-        ticket = tickets.seal(self._key, "ticket", content, self._scope.limits.ticket_life_s)
+        ticket = seal(self._key, "ticket", content, self._scope.limits.ticket_life_s)
         uris = [pb.Location(uri=uri) for uri in locations]
         return pb.FlightEndpoint(ticket=pb.Ticket(ticket=ticket), location=uris)
 
@@ -162,7 +212,7 @@ class FlightCall:
         return pb.SchemaResult(schema=_serialized(schema))
 
     def _get(self, ticket: bytes) -> Iterator[pb.FlightData]:
-        content = tickets.unseal(self._key, "ticket", ticket)
+        content = unseal(self._key, "ticket", ticket)
         if "sql" in content:
             self._record("Query", self._adopt(content)["sql"])
             query = self._query(content)
@@ -184,7 +234,7 @@ class FlightCall:
         if self._scope.job.is_java:
             parameters = pa.schema(it.with_type(_in_milliseconds(it.type)) for it in parameters)
         result = pb.ActionCreatePreparedStatementResult(
-            prepared_statement_handle=tickets.seal(self._key, _HANDLE, request),
+            prepared_statement_handle=seal(self._key, _HANDLE, request),
             # JDBC takes a statement without columns for an update.
             dataset_schema=b"" if columns is None else _serialized(columns),
             parameter_schema=_serialized(parameters),
@@ -216,9 +266,9 @@ class FlightCall:
             count = self._ingest(pb.CommandStatementIngest.FromString(body), schema, batches)
             return pb.DoPutUpdateResult(record_count=count)
         request, rows = self._request(name, body), pa.Table.from_batches(batches, schema)
-        request["parameters"] = tickets.encode_parameters(rows) if len(schema) else ""
+        request["parameters"] = encode_parameters(rows) if len(schema) else ""
         if name == "CommandPreparedStatementQuery":
-            handle = tickets.seal(self._key, _HANDLE, request)
+            handle = seal(self._key, _HANDLE, request)
             return pb.CommandPreparedStatementQuery(prepared_statement_handle=handle)
         is_empty = len(schema) and not rows.num_rows
         return pb.DoPutUpdateResult(record_count=0 if is_empty else self._change(request))

@@ -28,8 +28,7 @@ from holdfast_gateways.sql.sources.source import (
     conformed,
     plain_schema,
 )
-from holdfast_gateways.sql.syntax.statements import TARGET, Statement
-from holdfast_gateways.sql.syntax.time_travel import MARK
+from holdfast_gateways.sql.syntax.statements import MARK, TARGET, Statement
 from holdfast_gateways.sql.worker import plans
 from holdfast_gateways.sql.worker.rewriting import Rewriter, Values
 

@@ -17,8 +17,7 @@ from holdfast_kvstore.placement._replicas.insert import rank_within
 from holdfast_kvstore.placement._replicas.table import SLACK, place_loads
 from holdfast_kvstore.placement._scores import scores
 from holdfast_kvstore.placement._shares import group_shares, whole_goals
-from holdfast_kvstore.placement._wide.column import Column
-from holdfast_kvstore.placement._wide.column_chains import exchange_by_chains
+from holdfast_kvstore.placement._wide.column import Column, exchange_by_chains
 
 _NOT_LACKING_COST = 3
 """The cost of a node without a deficit. It is below the cost of a new node in `costs_of_all`."""

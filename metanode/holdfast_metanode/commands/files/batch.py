@@ -12,9 +12,9 @@ from holdfast_kvstore.cluster.sites import not_now
 from holdfast_kvstore.errors import HoldfastError, Internal, InvalidArgument, to_wire
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.names import encode_literal
+from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.commands import files
 from holdfast_metanode.commands.files import permissions
-from holdfast_metanode.commands.files.audit import BatchAudit
 from holdfast_metanode.commands.files.context import FILE_OPERATIONS, Batch, FileOperation
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.files.operations import Operation
@@ -23,7 +23,13 @@ from holdfast_metanode.commands.files.small_files import add_small_files
 from holdfast_metanode.commands.files.translation import copy_paths_back, small_puts, translate
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
+from holdfast_metanode.state.audit.bounds import Bounds
+from holdfast_metanode.state.audit.files import append_records, audit_level, file_record
+from holdfast_metanode.state.audit.logs import AuditLogs, log_id
 from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.streams import topics
+from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
@@ -38,6 +44,9 @@ BUGS = (ArithmeticError, AssertionError, LookupError, TypeError, ValueError, str
 # Importing a module of this package declares its operations.
 for _module in pkgutil.iter_modules(files.__path__):
     importlib.import_module(f"{files.__name__}.{_module.name}")
+_WORK_PER_RECORD = 4
+_WORK_THAT_ENDS_A_BATCH = 1 << 30
+"""The client sends the rest again, and is then told to wait for room in the log."""
 
 
 @declare("write_files", level=levels.VOLUMES)
@@ -141,3 +150,52 @@ def set_error(result: ns.OperationResult, error: HoldfastError) -> None:
     code, message, details = to_wire(error)
     result.Clear()
     result.error.CopyFrom(ns.OperationError(code=code, message=message, details=details))
+
+
+class BatchAudit:
+    """Records the changes of a batch in the audit log, within the batch's own command.
+
+    Created only for a batch that has used an audited volume or topic. `save` must end it.
+    """
+
+    def __init__(self, batch: Batch, caller: audit.AuditRecord) -> None:
+        self._batch = batch
+        self._caller = caller
+        self._logs = AuditLogs(batch.writer, batch.now_ms)
+        self._bounds = Bounds.of(batch.writer)
+
+    def record(
+        self, operation: ns.WriteOperation, result: ns.OperationResult, *, is_copy: bool
+    ) -> None:
+        """Records an operation that succeeded. A copy is also a read of its source volume."""
+        batch = self._batch
+        if operation.kind == ns.WriteOperation.APPEND_RECORDS:
+            topic = topics.find_topic(batch.writer, batch.caller.tenant_number, operation.path)
+            if topic is not None and topic.audit:
+                for record in append_records(self._caller, operation, result):
+                    self._append(record, Category.WRITE)
+            return
+        volume = batch.editor(operation.volume).volume
+        record = file_record(self._caller, volume, operation, result)
+        source = None
+        if is_copy and operation.source_volume not in (0, volume.id):
+            source = batch.tree(operation.source_volume).volume
+            record.detail = f"source_volume={catalog.full_name(source)} {record.detail}".strip()
+        if volume.audit:
+            self._append(record, Category.WRITE)
+        if source is not None and audit_level(batch.writer, source) == "all":
+            record.volume, record.detail = catalog.full_name(source), f"to_volume={volume.name}"
+            record.path, record.source, record.target = record.source, "", record.path
+            self._append(record, Category.READ)
+
+    def save(self) -> None:
+        """Writes the heads of the logs."""
+        self._logs.save()
+
+    def _append(self, record: audit.AuditRecord, category: Category) -> None:
+        record.tenant_number, record.category = self._batch.caller.tenant_number, category
+        self._logs.append(record)
+        self._batch.other_work += _WORK_PER_RECORD
+        head = self._logs.head(log_id(record.tenant_number, category))
+        if self._bounds and self._bounds.is_backlog_full(self._batch.writer, head, record.actor):
+            self._batch.other_work += _WORK_THAT_ENDS_A_BATCH

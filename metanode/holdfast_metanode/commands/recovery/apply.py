@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, QuotaExceeded
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.recovery.resume import resume
-from holdfast_metanode.commands.tenants.revoke_access_key import retire
+from holdfast_metanode.commands.tenants.access_keys import retire
 from holdfast_metanode.state import access, backups, flash_marks, levels, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records

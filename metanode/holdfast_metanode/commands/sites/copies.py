@@ -8,8 +8,7 @@ from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
-from holdfast_metanode.commands.spaces.create_space import add_space
-from holdfast_metanode.commands.spaces.delete_space import remove_space
+from holdfast_metanode.commands.spaces.manage import add_space, remove_space
 from holdfast_metanode.commands.volumes.pools import (
     default_redundancy,
     open_pool,

@@ -7,7 +7,7 @@ from typing import Any
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError
 from holdfast_metanode.commands.operation import Operation, declare
 from holdfast_metanode.commands.sites.copies import drop_volume
-from holdfast_metanode.commands.spaces.delete_space import remove_space
+from holdfast_metanode.commands.spaces.manage import remove_space
 from holdfast_metanode.commands.topics import manage as topics
 from holdfast_metanode.commands.volumes import delete_volume
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools

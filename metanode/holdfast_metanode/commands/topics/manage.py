@@ -1,9 +1,10 @@
-"""Creates, changes and deletes topics, and deletes their records and committed offsets."""
+"""Creates, changes and deletes topics, merges their segments, and deletes records and offsets."""
 
 from __future__ import annotations
 
 from holdfast_kvstore.cluster.redundancy import Redundancy
-from holdfast_kvstore.errors import AlreadyExists, InvalidArgument, QuotaExceeded
+from holdfast_kvstore.errors import AlreadyExists, Expired, InvalidArgument, QuotaExceeded
+from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice, strictness
@@ -15,6 +16,7 @@ from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layers import next_id
+from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.state.recovery import first_position
 from holdfast_metanode.state.streams import offsets, topics
 from holdfast_metanode.state.streams.log import TopicLog
@@ -174,3 +176,35 @@ def _apply_settings(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:
         )
     topic.properties.clear()
     topic.properties.update(properties)
+
+
+@declare("merge_segments", level=levels.VOLUMES)
+def merge_segments(change: Change, command: pb.MergeSegments) -> records.Result:
+    """Leases slices to the leader's merger, and replaces runs of segments by what it has written.
+
+    Everything is checked again, so a stale command does no harm. The result lists the slices that
+    were leased: only those may be written.
+    """
+    writer, outcome = change.writer, records.Result()
+    slices = Slices(writer, change.now_ms, command.grace_ms)
+    leased = outcome.batch.results.add().slices
+    for lease in command.leases:
+        if (topic := topics.topic_of_id(writer, lease.topic)) is not None:
+            slices.allocate(lease.slice, topic, lease.shape)
+            catalog.count_in_pool(writer, topic.tenant_number, topic.redundancy, slices=1)
+            leased.append(lease.slice)
+    for merge in command.merges:
+        if (topic := topics.topic_of_id(writer, merge.topic)) is not None:
+            log = TopicLog.of(change, topic, command.grace_ms)
+            replaced = [_replace(log, slices, merge.partition, run) for run in merge.runs]
+            log.end_merge(merge, is_done=all(replaced))
+            log.save()
+    return outcome
+
+
+def _replace(log: TopicLog, slices: Slices, partition: int, run: pb.MergeSegments.Run) -> bool:
+    try:
+        extent = extents.pack(slices.extents_of([run.piece], log.topic.id, 0))
+    except Expired:
+        return False
+    return log.replace(partition, run.start_offset, run.end_offset, run.piece.length, extent)

@@ -1,10 +1,11 @@
-"""Creates, changes, backfills and deletes triggers."""
+"""Creates, changes, backfills and deletes triggers, and publishes their events."""
 
 from __future__ import annotations
 
 from holdfast_kvstore.errors import (
     AlreadyExists,
     FailedPrecondition,
+    HoldfastError,
     PermissionDenied,
     QuotaExceeded,
     Unauthenticated,
@@ -16,7 +17,9 @@ from holdfast_metanode.state import levels, triggers
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.change_log import count_changes
 from holdfast_metanode.state.namespace.layers import next_id
+from holdfast_metanode.state.streams.log import TopicLog
 from holdfast_metanode.state.streams.topics import open_topic
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.triggers_pb2 import TriggerRecord, TriggerScan
@@ -140,3 +143,42 @@ def _has_owner(change: Change, trigger: TriggerRecord) -> bool:
     except Unauthenticated:
         return False
     return True
+
+
+@declare("publish_events", level=levels.VOLUMES)
+def publish_events(change: Change, command: records.PublishEvents) -> records.Result:
+    """Appends a trigger's events and advances it in one command, so each is published exactly once.
+
+    Does nothing if the command is stale, as one of a former leader may be.
+    """
+    writer = change.writer
+    trigger = triggers.find_trigger(writer, command.tenant_number, command.name)
+    if trigger is None or (trigger.id, trigger.revision) != (command.id, command.revision):
+        return records.Result()
+    topic = triggers.target_of(writer, trigger, change.now_ms)
+    if topic.id != command.topic_id:
+        return records.Result()
+    try:
+        with writer.savepoint():
+            if command.batches:
+                if (allowance := change.allowance(topic.tenant_number)).is_full():
+                    raise allowance.refusal()
+                log = TopicLog.of(change, topic, command.grace_ms)
+                for batch in command.batches:
+                    log.append_inline(batch.partition, batch.data)
+                log.save()
+    except HoldfastError as error:
+        if error.message == trigger.problem:
+            raise
+        trigger.problem = error.message
+        triggers.store_trigger(writer, trigger)
+        return records.Result(trigger=trigger)
+    trigger.progress.CopyFrom(command.progress)
+    trigger.problem = ""
+    deleted = trigger.deleted_volume
+    is_done = not count_changes(deleted, trigger.progress.position, deleted.position)
+    if trigger.HasField("deleted_volume") and is_done:
+        triggers.remove_trigger(writer, trigger)
+    else:
+        triggers.store_trigger(writer, trigger)
+    return records.Result()

@@ -7,13 +7,15 @@ from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import DURABLE
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
-from holdfast_metanode.commands.spaces.create_space import add_space, check_places
-from holdfast_metanode.commands.spaces.delete_space import remove_space
+from holdfast_metanode.commands.spaces.manage import add_space, check_places, remove_space
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slices import chunk_redundancy
-from holdfast_metanode.state.topology.durable_requirements import check_owners_have_flash
-from holdfast_metanode.state.topology.shard_requirements import able_nodes, hosts_of
+from holdfast_metanode.state.topology.requirements import (
+    able_nodes,
+    check_owners_have_flash,
+    hosts_of,
+)
 from holdfast_proto import command_pb2 as records
 
 _DEFAULTS = ((6, "ec:4+2"), (4, "ec:2+2"), (3, "mirror:3"), (2, "mirror:2"), (0, "single"))

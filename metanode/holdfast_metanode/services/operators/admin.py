@@ -146,8 +146,7 @@ class AdminService(AdminServicer):
     @audited("name")
     async def RevokeOldKeys(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:
         command = records.Command(revoke_old_keys=records.RevokeOldKeys(name=request.name))
-        result = await self._propose(command, request)
-        return meta.TenantReply(tenant=tenant_info(result.tenant))
+        return await self._change_tenant(command, request)
 
     @audited("name")
     async def SetTenantLimit(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:
@@ -156,8 +155,7 @@ class AdminService(AdminServicer):
                 name=request.name, limit_bytes=request.limit_bytes
             )
         )
-        result = await self._propose(command, request)
-        return meta.TenantReply(tenant=tenant_info(result.tenant))
+        return await self._change_tenant(command, request)
 
     @audited("name")
     async def SetVolumeQuota(
@@ -177,21 +175,21 @@ class AdminService(AdminServicer):
 
     @audited("name")
     async def SetTenantQos(self, request: meta.TenantQosRequest, context: Any) -> meta.TenantReply:
-        result = await self._propose(records.Command(set_tenant_qos=request), request)
-        return meta.TenantReply(tenant=tenant_info(result.tenant))
+        return await self._change_tenant(records.Command(set_tenant_qos=request), request)
 
     @audited("name")
     async def DeleteTenant(self, request: meta.TenantRequest, context: Any) -> meta.TenantReply:
         operation = records.DeleteTenant(name=request.name, with_data=request.with_data)
-        result = await self._propose(records.Command(delete_tenant=operation), request)
-        return meta.TenantReply(tenant=tenant_info(result.tenant))
+        return await self._change_tenant(records.Command(delete_tenant=operation), request)
+
+    async def _change_tenant(self, command: records.Command, request: Any) -> meta.TenantReply:
+        return meta.TenantReply(tenant=tenant_info((await self._propose(command, request)).tenant))
 
     @not_audited
     async def ListTenants(
         self, request: meta.ListTenantsRequest, context: Any
     ) -> meta.ListTenantsReply:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             infos = [described(self._member, view, found) for found in view.tenants()]
             if infos:
                 add_usage(self._member, view.map(), infos)
@@ -201,8 +199,7 @@ class AdminService(AdminServicer):
     async def ListTenantSpaces(
         self, request: meta.TenantSpacesRequest, context: Any
     ) -> meta.ListSpacesReply:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             spaces = view.spaces_of(view.tenant(request.tenant).number)
             infos = [space_info(record) for record in spaces]
         if request.with_usage:
@@ -214,8 +211,7 @@ class AdminService(AdminServicer):
         self, request: meta.DeleteTenantSpaceRequest, context: Any
     ) -> meta.DeleteSpaceReply:
         self._member.require_leader()
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             number = view.tenant(request.tenant).number
         operation = records.DeleteSpace(tenant_number=number, name=request.name)
         result = await self._propose(records.Command(delete_space=operation), request)
@@ -225,8 +221,7 @@ class AdminService(AdminServicer):
 
     @not_audited
     async def ListNodes(self, request: meta.ListNodesRequest, context: Any) -> meta.ListNodesReply:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             cluster_map, demand, counters = view.map(), self._demand.of(view), view.counters()
         return meta.ListNodesReply(
             nodes=node_infos(self._member, cluster_map, demand),

@@ -17,7 +17,7 @@ from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.sites.peers import LABELS_MAX, check_new_peer
 from holdfast_metanode.services.sites import policies
-from holdfast_metanode.services.sites.relay import Relay
+from holdfast_metanode.services.sites.calls import Relay
 from holdfast_metanode.services.sites.status import sharing_status
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.sites import records
@@ -74,8 +74,7 @@ class SiteAdminService(SiteAdminServicer):
         check_site(invitation.site)
         if (act := CALL.get().act) is not None:  # Only the token names the site.
             act.target = f"name={invitation.site.name}"
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             local = records.local_site(view.reader)
             check_new_peer(view.reader, invitation.site)
         await self._relay.call(local, pb.SiteCall(pair=invitation))
@@ -136,15 +135,13 @@ class SiteAdminService(SiteAdminServicer):
     @not_audited
     async def ListPolicies(self, request: PolicyRequest, context: Any) -> PolicyList:
         policies.check_request(request)
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             return policies.list_policies(view, request)
 
     @not_audited
     async def ExplainPolicy(self, request: PolicyRequest, context: Any) -> PolicyExplanation:
         policies.check_request(request)
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             return policies.explain(view, request)
 
     async def _change(

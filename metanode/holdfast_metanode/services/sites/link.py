@@ -68,8 +68,7 @@ class SiteLinkService(SiteLinkServicer):
         kind = request.WhichOneof("call")
         if kind == "join":
             return await self._join(request)
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             peer = _peer_of(view.reader, request.certificate)
         CALL.get().actor = f"site:{peer.info.name}"
         if kind == "poll":

@@ -1,30 +1,40 @@
-"""The `Sites` service: tenants share volumes, and use those whose home is elsewhere."""
+"""The `Sites` service: tenants share volumes, and use those whose home is elsewhere.
+
+While a home is unreachable, this site's replica serves its snapshots.
+"""
 
 from __future__ import annotations
 
 from typing import Any
 
 from holdfast_kvstore.cluster.sites import moved
-from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
+from holdfast_kvstore.errors import (
+    FailedPrecondition,
+    HoldfastError,
+    InvalidArgument,
+    NotFound,
+    Unavailable,
+)
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
-from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.reasons import Reason, reason_of
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.services.calls.callers import authenticate, authenticate_writer
 from holdfast_metanode.services.calls.redaction import redact_volume
-from holdfast_metanode.services.sites import replica_reads
 from holdfast_metanode.services.sites.calls import (
     CHANGES,
     NAMESPACE_CALLS,
+    Relay,
     check_transfer,
     translate_call,
     translate_reply,
 )
-from holdfast_metanode.services.sites.relay import Relay
 from holdfast_metanode.services.sites.status import sharing_status
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.sites import records, residency
 from holdfast_metanode.store.interface import Reader
@@ -34,6 +44,10 @@ from holdfast_proto import sites_pb2 as pb
 from holdfast_proto.sites_pb2_grpc import SitesServicer
 
 _FORWARDED = (*NAMESPACE_CALLS, "fetch", "push", "adopt")
+_Kind = ns.ReadOperation
+_KINDS = (_Kind.STAT, _Kind.OPEN, _Kind.LIST, _Kind.VERSIONS)
+_BYTES_MAX = 4 << 20
+_WORK_MAX = 4000
 
 
 class SitesService(SitesServicer):
@@ -45,8 +59,7 @@ class SitesService(SitesServicer):
 
     @not_audited
     async def Locate(self, request: ns.VolumeRequest, context: Any) -> pb.Location:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             volume, shared = _open(view.reader, authenticate(self._member, view)[1], request.id)
         return pb.Location(
             volume=volume.id,
@@ -58,8 +71,7 @@ class SitesService(SitesServicer):
 
     @not_audited
     async def CheckCopy(self, request: pb.CopyCheck, context: Any) -> pb.CopyCheck:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             _, caller = authenticate(self._member, view)
             volumes = []
             for name in (request.source, request.target):
@@ -77,8 +89,7 @@ class SitesService(SitesServicer):
         kind = request.WhichOneof("call")
         if kind is None or kind not in _FORWARDED:
             raise InvalidArgument("this call cannot be forwarded to another site")
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             tenant, caller = authenticate(self._member, view)
             volume, shared = _open(view.reader, caller, request.volume)
             local = records.local_site(view.reader)
@@ -117,13 +128,13 @@ class SitesService(SitesServicer):
             if not call.HasField("describe"):
                 raise
             with self._member.machine.view() as view:
-                snapshot = replica_reads.describe_snapshot(view.reader, volume, call.describe)
+                snapshot = describe_snapshot(view.reader, volume, call.describe)
             if snapshot is None:
                 raise
             return pb.SiteReply(volume=snapshot)
-        if waiting := replica_reads.waiting_reads(call, reply):
+        if waiting := waiting_reads(call, reply):
             with self._member.machine.view() as view:
-                replica_reads.answer_reads(view.reader, caller, volume.id, waiting)
+                answer_reads(view.reader, caller, volume.id, waiting)
             # A gateway that has never reached the home does not know its grace period.
             grace_ms = self._member.config.volumes.gc_grace_s * 1000
             reply.batch.grace_ms = reply.batch.grace_ms or grace_ms
@@ -212,3 +223,54 @@ def _stored_slices(reader: Reader, volume: ns.VolumeRecord, chunks: pb.Chunks) -
         and record.references
         and (record.tenant_number, record.redundancy) == pool
     ]
+
+
+def describe_snapshot(
+    reader: Reader, volume: ns.VolumeRecord, request: ns.VolumeRequest
+) -> ns.VolumeRecord | None:
+    """Returns the snapshot that a request names, if the replica has it. Ids are between sites."""
+    for snapshot in _snapshots(reader, volume.id).values():
+        if request.name == f"{volume.name}@{snapshot.snapshot}" and request.id in (0, snapshot.id):
+            return snapshot
+    return None
+
+
+def waiting_reads(
+    call: pb.SiteCall, reply: pb.SiteReply
+) -> list[tuple[ns.ReadOperation, ns.OperationResult]]:
+    """Returns the reads of snapshots that the gateway could not answer."""
+    return [
+        (operation, result)
+        for operation, result in zip(call.read.operations, reply.batch.results, strict=False)
+        if operation.volume != call.volume
+        and operation.kind in _KINDS
+        and reason_of(result.error.details) is Reason.WAIT
+    ]
+
+
+def answer_reads(
+    reader: Reader,
+    caller: Caller,
+    volume_id: int,
+    waiting: list[tuple[ns.ReadOperation, ns.OperationResult]],
+) -> None:
+    """Replaces results. The client sends those again that are left when the limits are reached."""
+    snapshots, reads, nbytes = _snapshots(reader, volume_id), Reads(reader, caller), 0
+    for operation, result in waiting:
+        if operation.volume not in snapshots or nbytes > _BYTES_MAX or reads.work > _WORK_MAX:
+            continue
+        reads.admit(snapshots[operation.volume])
+        result.Clear()
+        try:
+            reads.run(operation, result)
+        except HoldfastError as error:
+            set_error(result, error)
+        nbytes += result.ByteSize()
+
+
+def _snapshots(reader: Reader, volume_id: int) -> dict[int, ns.VolumeRecord]:
+    """Returns none of a volume whose home must record every read."""
+    replica = records.replica_of(reader, volume_id)
+    if not replica.HasField("head") or replica.head.record.audit == "all":
+        return {}
+    return {snapshot.id: snapshot for snapshot in replica.snapshots}

@@ -23,7 +23,7 @@ from holdfast_metanode.cluster.segment_files import SegmentFiles
 from holdfast_metanode.services.calls.callers import authenticate, authenticate_writer
 from holdfast_metanode.state.audit import archive, queries
 from holdfast_metanode.state.audit.logs import POSITION_MAX, log_id, read_head
-from holdfast_metanode.state.audit.search import Search
+from holdfast_metanode.state.audit.queries import Search
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import audit_pb2_grpc as stubs
@@ -46,8 +46,7 @@ class _Queries:
 
     @not_audited
     async def ListRecords(self, request: audit.AuditQuery, context: Any) -> audit.AuditPage:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             search = Search(view.reader, self._tenant_number(view), request)
             if not search.segments:
                 return search.stored
@@ -56,14 +55,12 @@ class _Queries:
 
     @not_audited
     async def ListLogs(self, request: audit.AuditLogsRequest, context: Any) -> audit.AuditLogsReply:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             return queries.list_logs(view.reader, self._tenant_number(view), request.cursor)
 
     @not_audited
     async def ReadLog(self, request: audit.AuditReadRequest, context: Any) -> audit.AuditReadReply:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             number = self._tenant_number(view) or request.tenant_number
             check_choice("category", request.category, tuple(Category))
             log, start = log_id(number, request.category), min(request.after + 1, POSITION_MAX)
@@ -115,8 +112,7 @@ class TenantAuditService(_Queries, stubs.TenantAuditServicer):
     async def GetAuditSettings(
         self, request: audit.AuditSettingsRequest, context: Any
     ) -> audit.AuditSettings:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             return _settings(view, self._tenant_number(view))
 
     @audited()
@@ -139,8 +135,7 @@ class TenantAuditService(_Queries, stubs.TenantAuditServicer):
         check_choice("action", request.action, STATEMENT_ACTIONS)
         if len(request.text) > STATEMENT_CHARACTERS_SENT:
             raise InvalidArgument(f"text has more than {STATEMENT_CHARACTERS_SENT} characters")
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             tenant, _ = authenticate(self._member, view)
             if not _settings(view, tenant.number).statements:
                 return audit.AuditAck()

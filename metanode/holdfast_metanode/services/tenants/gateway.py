@@ -29,16 +29,14 @@ class GatewayService(GatewayServicer):
     async def FindAccessKeys(self, request: pb.AccessKeyIds, context: Any) -> pb.AccessKeyIds:
         if len(request.ids) > KEY_IDS_PER_CALL_MAX:
             raise InvalidArgument(f"a call can name at most {KEY_IDS_PER_CALL_MAX} access keys")
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             return pb.AccessKeyIds(ids=[it for it in request.ids if self._valid_key(view, it)])
 
     @audited("id")
     async def GetAccessKeySecret(
         self, request: pb.AccessKeySecretRequest, context: Any
     ) -> pb.AccessKeySecret:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             if (key := self._valid_key(view, request.id)) is None:
                 raise NotFound("the access key is not known: it is wrong, revoked or expired")
             tenant = view.tenant_of_number(key.tenant_number)

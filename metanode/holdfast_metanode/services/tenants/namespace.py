@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import os
 from functools import partial
@@ -9,13 +10,22 @@ from itertools import islice
 from typing import Any
 
 from holdfast_kvstore.cluster.spaces import SpaceSpec
-from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument, StorageFull
-from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX, PAGE_MAX
-from holdfast_kvstore.objects.names import check_volume_name
+from holdfast_kvstore.errors import (
+    FailedPrecondition,
+    HoldfastError,
+    InvalidArgument,
+    PermissionDenied,
+    StorageFull,
+)
+from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, PART_OF, Action
+from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX, DERIVED_KEY_PERIOD_MS, PAGE_MAX
+from holdfast_kvstore.objects.names import check_volume_name, shortened
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.security.secret import Secret
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.auth import access_keys
+from holdfast_metanode.auth.access_keys import checked_rules, stored_scope
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.batch import set_error
 from holdfast_metanode.commands.files.context import STORE_FULL
@@ -29,10 +39,14 @@ from holdfast_metanode.services.calls.file_audit import count_denied, read_recor
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.redaction import redact_results, redact_volume
 from holdfast_metanode.services.capacity_checks import reported_loads
-from holdfast_metanode.services.tenants.derived_keys import derived_id, derived_info
 from holdfast_metanode.services.tenants.new_space import require_ticket_rights, wait_placed
 from holdfast_metanode.state import levels
-from holdfast_metanode.state.access import Caller, access_key_ids, find_access_key
+from holdfast_metanode.state.access import (
+    Caller,
+    access_key_ids,
+    find_access_key,
+    stored_access_key,
+)
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.key_history import last_use
 from holdfast_metanode.state.namespace import catalog
@@ -40,8 +54,10 @@ from holdfast_metanode.state.namespace.catalog import settings_of
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import ORPHAN, Rows
+from holdfast_metanode.state.rights import grants
 from holdfast_metanode.state.sites.gate import check_served
 from holdfast_metanode.state.view import StateView
+from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.audit_pb2 import AuditRecord
@@ -54,6 +70,8 @@ _WAIT_MS_MAX = 30_000
 _READ_WORK_MAX = 2_000
 _READ_BYTES_MAX = 4 << 20
 """A batch of reads ends after this much, because Raft's messages share the event loop."""
+_REVOCATIONS_MAX = 16
+"""In one period, of the keys with one parent and scope."""
 
 
 class NamespaceService(NamespaceServicer):
@@ -166,8 +184,7 @@ class NamespaceService(NamespaceServicer):
 
     @not_audited
     async def DescribeVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             _, caller = authenticate(self._member, view)
             caller.require_volume(request.name)
             volume = catalog.get_volume(view.reader, caller.tenant_number, request.name, request.id)
@@ -258,8 +275,7 @@ class NamespaceService(NamespaceServicer):
     ) -> ns.AccessKeyReply:
         member, secret = self._member, self._member.secret
         member.require_leader()
-        await member.proposer.read_point()
-        with member.machine.view() as view:
+        with await member.confirmed_view() as view:
             tenant, caller = authenticate(member, view)
             now_ms = member.clock.unix_ms()
             info = derived_info(caller, CALL.get().key, request, now_ms)
@@ -342,3 +358,52 @@ def _check_batch(operations: int) -> None:
         raise InvalidArgument(
             f"the batch has {operations} operations, and must have 1 to {BATCH_OPERATIONS_MAX}"
         )
+
+
+def derived_info(
+    caller: Caller, parent: str, request: ns.AccessKeyRequest, now_ms: int
+) -> ns.AccessKeyInfo:
+    """Returns a derived key without its id. Raises InvalidArgument and PermissionDenied.
+
+    A derived key is short-lived and within the caller's own; a catalog hands it to query engines.
+    Its id is a hash of its parent, scope and period. Equal requests therefore find the same key,
+    whichever gateway sends them, and only the first one writes.
+    """
+    if len(request.scope.volumes) != 1 or len(request.scope.prefixes) != 1:
+        raise InvalidArgument("a derived key has one volume and one prefix")
+    (volume,), (prefix,) = request.scope.volumes, request.scope.prefixes
+    check_volume_name("volume", volume)
+    (wanted,), rights = checked_rules(request.scope), caller.rights_in(volume)
+    held = [it for it in Action if grants(wanted, it) and rights.allows(it, prefix)]
+    actions = [it for it in DEFAULT_ACTIONS if it in held]
+    actions += [part for part, whole in PART_OF.items() if part in held and whole not in held]
+    if caller.key is not None and caller.key.parent:
+        raise PermissionDenied("a derived key cannot derive further keys")
+    caller.require_volume(volume)
+    if not actions:
+        raise PermissionDenied(f"access key {parent} permits nothing on {shortened(prefix)}")
+    end_ms = (now_ms // DERIVED_KEY_PERIOD_MS + 2) * DERIVED_KEY_PERIOD_MS
+    scope = stored_scope([ns.AccessScope(volumes=[volume], prefixes=[prefix], actions=actions)])
+    description = f"derived from {parent}"
+    if request.inherit_reads and Action.READ in actions:
+        scope.read_prefixes.extend(rights.prefixes(Action.READ))
+        description += ", and reads what that key reads in the volume"
+    return ns.AccessKeyInfo(
+        parent=parent,
+        description=description,
+        scope=scope,
+        expires_at_ms=min(end_ms, (caller.key and caller.key.expires_at_ms) or end_ms),
+    )
+
+
+def derived_id(reader: Reader, secret: Secret, tenant_number: int, info: ns.AccessKeyInfo) -> str:
+    """Returns the id of the key that `info` describes. It skips the ids that were revoked."""
+    seed = hashlib.blake2b(secret.reveal(), digest_size=32, person=b"hf derived id").digest()
+    described = info.SerializeToString(deterministic=True)
+    for attempt in range(_REVOCATIONS_MAX):
+        digest = hashlib.blake2b(b"%d %d %b" % (tenant_number, attempt, described), key=seed)
+        key_id = "HF" + base64.b32encode(digest.digest()).decode()[:18]
+        stored = stored_access_key(reader, key_id)
+        if stored is None or not stored.is_revoked:
+            return key_id
+    raise PermissionDenied("the keys derived for this prefix were revoked too often: try later")

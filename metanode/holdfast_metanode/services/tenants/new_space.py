@@ -10,13 +10,11 @@ from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded, Unavailable
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.levels import DURABLE
-from holdfast_metanode.state.topology.durable_requirements import (
+from holdfast_metanode.state.topology.requirements import (
     check_durable_requirements,
-    is_durably_placed,
-)
-from holdfast_metanode.state.topology.shard_requirements import (
     check_shard_requirements,
     has_places,
+    is_durably_placed,
     placed_on,
 )
 from holdfast_metanode.state.view import StateView

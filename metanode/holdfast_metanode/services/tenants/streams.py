@@ -100,8 +100,7 @@ class StreamsService(StreamsServicer):
 
     @not_audited
     async def DescribeTopic(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             _, caller = authenticate(self._member, view)
             topic = topics.open_topic(view.reader, caller, request.topic)
             return topics.with_ranges(view.reader, topic)
@@ -120,8 +119,7 @@ class StreamsService(StreamsServicer):
 
     @not_audited
     async def ReadMembership(self, request: pb.TopicQuery, context: Any) -> pb.StoredMembership:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             _, caller = authenticate(self._member, view)
             limits.check_group_name(request.group)
             caller.require_group(request.group)

@@ -18,7 +18,7 @@ from holdfast_metanode.audit.call import CALL, omit_act
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.updates import MapUpdates
-from holdfast_metanode.commands.spaces import create_space
+from holdfast_metanode.commands.spaces.manage import spec_of
 from holdfast_metanode.services.calls.callers import SITE_GATEWAY, authenticate, authenticate_writer
 from holdfast_metanode.services.capacity_checks import check_block_fits, reported_loads
 from holdfast_metanode.services.operators.activity import read_activity
@@ -48,8 +48,7 @@ class TenancyService(TenancyServicer):
     async def Authenticate(
         self, request: meta.AuthenticateRequest, context: Any
     ) -> meta.AuthenticateReply:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             (tenant, caller), cluster = authenticate(self._member, view), view.cluster()
         # A mapping cannot be revoked, so only a gateway is trusted with one for an access key.
         may_map = CALL.get().is_from_gateway and caller.reads_everything
@@ -137,8 +136,7 @@ class TenancyService(TenancyServicer):
         if request.create and await self._is_absent_here(request.name):
             return None
         # The local state may be stale, so look again after a confirmed read point.
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             tenant, caller = authenticate(self._member, view)
             if request.number:
                 found = view.space_of_number(tenant, request.number)
@@ -178,13 +176,12 @@ class TenancyService(TenancyServicer):
             write_quorum=request.write_quorum,
         )
         # What is not valid is refused before it is logged, copied and synced; any number will do.
-        spec = create_space.spec_of(operation, tenant.name, number=1)
+        spec = spec_of(operation, tenant.name, number=1)
         loads: dict[int, meta.NodeLoad] = {}
         if spec.is_durable:
             # A new leader may not have applied the space's creation yet, and a space that exists
             # is opened whatever the nodes report now.
-            await self._member.proposer.read_point()
-            with self._member.machine.view() as view:
+            with await self._member.confirmed_view() as view:
                 found = view.find_space(tenant.number, spec.name)
             if found is not None:
                 return found
@@ -201,8 +198,7 @@ class TenancyService(TenancyServicer):
     async def ListSpaces(
         self, request: meta.ListSpacesRequest, context: Any
     ) -> meta.ListSpacesReply:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             tenant, caller = authenticate(self._member, view)
             spaces = [space_info(record) for record in view.spaces_of(tenant.number)]
         spaces = [space for space in spaces if caller.covers_space(space.name)]
@@ -212,8 +208,7 @@ class TenancyService(TenancyServicer):
 
     @not_audited
     async def DescribeSpace(self, request: meta.SpaceName, context: Any) -> meta.SpaceInfo:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             tenant, caller = authenticate(self._member, view)
             caller.require_space(request.name)
             info = space_info(view.space(tenant, request.name))
@@ -234,8 +229,7 @@ class TenancyService(TenancyServicer):
 
     @not_audited
     async def GetMap(self, request: meta.MapRequest, context: Any) -> meta.MapReply:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             authenticate(self._member, view)
             check_resumed(view.reader)
             return self._maps.reply(view, request.known_epoch, as_delta=False)

@@ -42,8 +42,7 @@ class TriggersService(TriggersServicer):
 
     @not_audited
     async def ListTriggers(self, request: TriggerRequest, context: Any) -> TriggerPage:
-        await self._member.proposer.read_point()
-        with self._member.machine.view() as view:
+        with await self._member.confirmed_view() as view:
             _, caller = authenticate(self._member, view)
             start = request.name.encode()[:128] + b"\0"
             found = triggers.scan_triggers(view.reader, caller.tenant_number, start)

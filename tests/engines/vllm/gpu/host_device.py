@@ -9,8 +9,7 @@ from threading import Event
 import numpy as np
 
 from holdfast.engines._core.counters import Counters
-from holdfast.engines.vllm.gpu.device_memory import DeviceMemory
-from holdfast.engines.vllm.gpu.setup import open_gpu
+from holdfast.engines.vllm.gpu.device_memory import DeviceMemory, open_gpu
 from holdfast.engines.vllm.settings import VllmSettings
 from holdfast.engines.vllm.worker.kv_memory import Page
 from tests.support.host_cupy import HostCupy

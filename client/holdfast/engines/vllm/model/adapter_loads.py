@@ -8,8 +8,7 @@ from weakref import WeakSet
 
 from vllm.lora.request import LoRARequest
 
-from holdfast.engines.vllm.model.adapter_pins import AdapterPins
-from holdfast.engines.vllm.model.loaded_adapters import LoadedAdapters
+from holdfast.engines.vllm.model.loaded_adapters import AdapterPins, LoadedAdapters
 
 
 def watch_adapters(manager: Any, adapters: LoadedAdapters) -> AdapterPins:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from holdfast.engines._identity.checkpoint import checkpoint_digest
 from holdfast.engines._identity.file_watch import Stamp, stamp_of
@@ -13,6 +14,7 @@ from holdfast.errors import HoldfastError
 from holdfast_kvstore.runtime.lru import LruCache
 
 _PATHS_MAX = 16_384
+_ADAPTERS_MAX = 16_384
 
 
 class LoadedAdapters:
@@ -48,3 +50,61 @@ class LoadedAdapters:
     def _note(self, path: str, digest: bytes | None, stamp: Stamp | None) -> None:
         former, _ = self._known.peek(path) or (digest, None)
         self._known.put(path, (digest if digest == former else None, stamp))
+
+
+class AdapterPins:
+    """Keeps a LoRA adapter in a worker's memory for the requests whose KV was loaded for it.
+
+    vLLM reads an adapter in the first step that needs it, and again after evicting it. Both can
+    come after a load, and the files may have been overwritten by then. vLLM knows an adapter by its
+    number alone; block hashes know it by name and path.
+
+    `Any` stands for vLLM's LoRARequest, LoRAModel and WorkerLoRAManager.
+    """
+
+    def __init__(self, manager: Any) -> None:
+        """manager: the worker's. Its reads must pass through `pinned` and `was_read`."""
+        self._manager = manager
+        self._paths: LruCache[int, str | None] = LruCache(_ADAPTERS_MAX)
+        self._models: dict[int, Any] = {}
+        self._requests: dict[str, int] = {}
+
+    def pin(self, request: str, lora: Any) -> None:
+        """Holds the adapter until `request` is released, reading it now if the worker does not
+        have it. Raises what vLLM raises for an adapter that it cannot read."""
+        model = self._manager._adapter_manager.get_adapter(lora.lora_int_id)
+        if model is None:
+            model = self._manager._load_adapter(lora)
+        self._models[lora.lora_int_id] = model
+        self._requests[request] = lora.lora_int_id
+
+    def release(self, requests: Iterable[str]) -> None:
+        """These requests have ended."""
+        for request in requests:
+            number = self._requests.pop(request, None)
+            if number is not None and number not in self._requests.values():
+                self._models.pop(number, None)
+
+    def pinned(self, lora: Any) -> Any:
+        """Returns what vLLM is to use instead of reading the files, or None."""
+        if lora.load_inplace or not self.is_from_path(lora):
+            return None
+        return self._models.get(lora.lora_int_id)
+
+    def was_read(self, lora: Any, model: Any, *, from_files: bool) -> None:
+        """vLLM has read `model` for `lora`."""
+        self._paths.put(lora.lora_int_id, lora.lora_path if from_files else None)
+        if lora.lora_int_id in self._models:
+            self._models[lora.lora_int_id] = model
+
+    def was_unloaded(self, number: int) -> None:
+        """The operator unloaded an adapter, and expects the files to be read for its next use."""
+        self._models.pop(number, None)
+
+    def all_were_unloaded(self) -> None:
+        """vLLM unloaded every adapter, as it does when the base weights change."""
+        self._models.clear()
+
+    def is_from_path(self, lora: Any) -> bool:
+        """Whether the adapter with the number of `lora` was read from the path of `lora`."""
+        return bool(self._paths.peek(lora.lora_int_id) == lora.lora_path)

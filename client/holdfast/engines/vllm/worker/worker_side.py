@@ -10,9 +10,8 @@ import numpy as np
 
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.space_handle import SpaceHandle
-from holdfast.engines.vllm.model.adapter_pins import AdapterPins
 from holdfast.engines.vllm.model.heads import Shard
-from holdfast.engines.vllm.model.loaded_adapters import LoadedAdapters
+from holdfast.engines.vllm.model.loaded_adapters import AdapterPins, LoadedAdapters
 from holdfast.engines.vllm.step import Adapter, Blocks, Load, Report, Save, Saved, SpaceNames, Step
 from holdfast.engines.vllm.worker.kv_memory import KvMemory, Moving
 from holdfast.engines.vllm.worker.retried import Deferred, Retried

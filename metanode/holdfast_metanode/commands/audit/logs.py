@@ -1,0 +1,192 @@
+"""The operations on the audit logs: their records, settings and retention."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.errors import Expired, QuotaExceeded
+from holdfast_kvstore.objects import extents
+from holdfast_kvstore.objects.slices import chunks_for
+from holdfast_kvstore.security.audit import AUDIT_LEVELS, Category, check_choice
+from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.volumes import pools
+from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.audit import archive
+from holdfast_metanode.state.audit.bounds import Bounds
+from holdfast_metanode.state.audit.logs import AuditLogs, is_expired, log_id
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.slices import Slices
+from holdfast_metanode.state.view import ARCHIVE_TENANT, StateView
+from holdfast_proto import audit_pb2 as audit
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
+
+_REFUSALS_BACKLOG_FACTOR = 4
+"""Refusals cannot be slowed down, so they get more room while they wait for the archive."""
+_OWNER = 2**64 - 1
+"""Stands in the place of a volume's id in the leases of the archive's slices."""
+_EXPIRED_PER_COMMAND_MAX = 256
+_RANGES = {
+    # At least a day, so that the record of this change outlives what the change deletes.
+    "max_age_s": (86_400, 100 * 365 * 86_400),
+    "max_log_bytes": (64 << 10, 1 << 40),
+    "max_total_bytes": (1 << 20, 1 << 40),
+    "max_archive_bytes": (1 << 20, 1 << 50),
+}
+
+
+@declare("append_audit", level=levels.VOLUMES)
+def append_audit(change: Change, operation: records.AppendAudit) -> records.Result:
+    """Stores the audit records that belong to no change: reads and refusals.
+
+    The leader's maintenance step also drops expired records. Raises Busy for reads.
+    """
+    logs, bounds = AuditLogs(change.writer, change.now_ms), Bounds.of(change.reader)
+    if bounds and operation.records and not (first := operation.records[0]).count:
+        head = logs.head(log_id(first.tenant_number, first.category))
+        bounds.check_backlog(change.reader, head, first.actor)
+    if operation.HasField("is_store_full"):
+        logs.state.is_store_full = operation.is_store_full
+        logs.expire()
+    for record in operation.records:
+        head = logs.head(log_id(record.tenant_number, record.category))
+        if bounds and record.count and not _has_room(change, bounds, head, record):
+            head.omitted += record.count
+        else:
+            logs.append(record)
+    logs.save()
+    return records.Result()
+
+
+def _has_room(
+    change: Change, bounds: Bounds, head: audit.AuditLogHead, record: audit.AuditRecord
+) -> bool:
+    if record.category == Category.OPERATOR:
+        return True
+    try:
+        bounds.check_share(change.reader, head, record.actor)
+    except QuotaExceeded:
+        return False
+    return head.used_bytes < _REFUSALS_BACKLOG_FACTOR * bounds.backlog_bytes
+
+
+@declare("change_audit", level=levels.RECOVERY)
+def change_audit(change: Change, command: audit.AuditCommand) -> records.Result:
+    """Moves records to the archive and expires them there, and changes a tenant's audit settings.
+
+    Everything is checked again, so a stale command does no harm.
+    """
+    slices = Slices(change.writer, change.now_ms, command.grace_ms)
+    match command.WhichOneof("step"):
+        case "lease":
+            _lease(change, slices, command.lease)
+        case "archive":
+            _archive(change, slices, command.archive.log, command.archive.segment)
+        case "expire":
+            _expire(change, slices, command.expire)
+        case "capacity":
+            change.writer.put(archive.CAPACITY, command.capacity.SerializeToString())
+        case "settings":
+            _configure(change, command.settings.tenant_number, command.settings.request)
+    return records.Result()
+
+
+def archive_redundancy(view: StateView) -> Redundancy:
+    """Returns a mirror that survives as many failures as a new volume. Segments are small."""
+    return Redundancy(Redundancy.parse(pools.default_redundancy(view.map())).failures + 1)
+
+
+def _lease(change: Change, slices: Slices, segment: audit.AuditSegment) -> None:
+    redundancy = str(archive_redundancy(change))
+    pools.open_pool(change, ARCHIVE_TENANT, redundancy, chunk_bytes_max=1, force=True)
+    owner = ns.VolumeRecord(id=_OWNER, tenant_number=ARCHIVE_TENANT, redundancy=redundancy)
+    chunks = chunks_for(segment.length, segment.size_class)
+    shape = ns.SliceShape(size_class=segment.size_class, chunks=chunks)
+    slices.allocate(segment.slice, owner, shape)
+    catalog.count_in_pool(change.writer, ARCHIVE_TENANT, redundancy, slices=1)
+
+
+def _archive(change: Change, slices: Slices, log: bytes, segment: audit.AuditSegment) -> None:
+    writer = change.writer
+    rows = list(islice(writer.scan(tables.AUDIT_RECORDS + log), segment.records))
+    ends = [int.from_bytes(key[-8:], "big") for key, _ in rows[:1] + rows[-1:]]
+    if ends != [segment.first_position, segment.last_position]:
+        raise Expired("the records have expired or were archived meanwhile")
+    slices.extents_of([ns.SlicePiece(slice=segment.slice, length=segment.length)], _OWNER, 0)
+    slices.exchange(b"", _extent(segment))
+    writer.put(archive.segment_key(log, segment), segment.SerializeToString())
+    logs = AuditLogs(writer, change.now_ms)
+    logs.remove_rows(log, rows)
+    _count(change, logs.head(log), log, segment, 1)
+    logs.save()
+
+
+def _expire(change: Change, slices: Slices, log: bytes) -> None:
+    logs = AuditLogs(change.writer, change.now_ms)
+    for segment in list(islice(archive.segments(change.writer, log), _EXPIRED_PER_COMMAND_MAX)):
+        if not is_expired(segment.last_position, logs.state, change.now_ms):
+            break
+        slices.exchange(_extent(segment), b"")
+        change.writer.delete(archive.segment_key(log, segment))
+        head = logs.head(log)
+        head.expired += segment.records
+        head.dropped_hash = segment.last_hash
+        _count(change, head, log, segment, -1)
+    logs.save()
+
+
+def _extent(segment: audit.AuditSegment) -> bytes:
+    length, size_class = segment.length, segment.size_class
+    chunks = chunks_for(length, size_class)
+    return extents.pack([extents.Extent(0, length, 0, segment.slice, size_class, chunks)])
+
+
+def _count(
+    change: Change, head: audit.AuditLogHead, log: bytes, segment: audit.AuditSegment, sign: int
+) -> None:
+    head.segments += sign
+    head.archived += sign * segment.records
+    head.archived_bytes += sign * archive.stored_bytes(segment)
+    for share in segment.shares:
+        key = archive.account_key(log, share.account)
+        nbytes = archive.account_bytes(change.writer, log, share.account) + sign * share.bytes
+        if nbytes > 0:
+            change.writer.put(key, nbytes.to_bytes(8, "big"))
+        else:
+            change.writer.delete(key)
+
+
+def _configure(change: Change, tenant_number: int, request: audit.AuditSettingsRequest) -> None:
+    tenant = change.tenant_of_number(tenant_number)
+    if request.HasField("default_level"):
+        check_choice("default_level", request.default_level, AUDIT_LEVELS)
+        change.audit_note = f"old_default_level={tenant.default_audit or 'off'}"
+        tenant.default_audit = "" if request.default_level == "off" else request.default_level
+        change.put_tenant(tenant)
+    if request.statements:
+        change.writer.put(archive.statements_key(tenant_number), b"\x01")
+    elif request.HasField("statements"):
+        change.writer.delete(archive.statements_key(tenant_number))
+
+
+def _level(request: audit.AuditRetentionRequest) -> int:
+    return levels.RECOVERY if request.HasField("max_archive_bytes") else levels.VOLUMES
+
+
+@declare("set_audit_retention", level=_level)
+def set_audit_retention(change: Change, request: audit.AuditRetentionRequest) -> records.Result:
+    """Changes for how long, and up to what size, audit records are kept.
+
+    Raises InvalidArgument. A log that is now too large shrinks as it gets new records.
+    """
+    logs = AuditLogs(change.writer, change.now_ms)
+    for field, value in request.ListFields():
+        if field.name in _RANGES:
+            if (field.name, value) != ("max_archive_bytes", 0):
+                check_integer(field.name, value, *_RANGES[field.name])
+            setattr(logs.state.retention, field.name, value)
+    logs.save()
+    return records.Result(audit_retention=logs.state.retention)

@@ -1,0 +1,104 @@
+"""The operations on a data node's state and weight."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from holdfast_kvstore.cluster.cluster_map import NodeState
+from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, StaleEpoch
+from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.topology.moving import settle, with_node
+from holdfast_proto import command_pb2 as records
+
+_FROM = {
+    NodeState.UP: (NodeState.DOWN,),
+    NodeState.DOWN: (NodeState.UP,),
+    NodeState.OUT: (NodeState.DOWN, NodeState.DRAINING),
+}
+
+
+@declare("set_node_state", level=levels.INITIAL)
+def set_node_state(change: Change, operation: records.SetNodeState) -> records.Result:
+    """Marks a data node up, down or out, as decided by the leader's failure detector.
+
+    A state that does not follow from the present one changes nothing. An out node stays out until
+    it joins again. Raises NotFound, InvalidArgument, and StaleEpoch when the node has another
+    incarnation than the one that was judged.
+    """
+    before = change.map()
+    node = before.node(operation.node)
+    if operation.state not in [int(state) for state in _FROM]:
+        raise InvalidArgument(f"node state {operation.state} cannot be set")
+    wanted = NodeState(operation.state)
+    if node.incarnation != operation.incarnation:
+        raise StaleEpoch(before.epoch, before.epoch)
+    if node.state not in _FROM[wanted]:
+        return records.Result(node=records.NodeResult(id=node.id, epoch=before.epoch))
+    after = with_node(before, replace(node, state=wanted))
+    if wanted is NodeState.OUT:
+        after = settle(change, after)
+    change.put_map(after)
+    return records.Result(node=records.NodeResult(id=node.id, epoch=after.epoch))
+
+
+@declare("drain_node", level=levels.INITIAL)
+def drain_node(change: Change, operation: records.DrainNode) -> records.Result:
+    """Starts draining a data node: its groups are rebalanced to other nodes.
+
+    Draining twice is fine. Raises NotFound; FailedPrecondition for the last owner or one out.
+    """
+    before = change.map()
+    node = before.node(operation.node)
+    if node.state is NodeState.DRAINING:
+        return records.Result(node=records.NodeResult(id=node.id, epoch=before.epoch))
+    if node.state is NodeState.OUT:
+        raise FailedPrecondition(
+            f"cannot drain node {node.id}: it is out and owns no groups; remove it instead"
+        )
+    if not any(other.owns and other.id != node.id for other in before.nodes):
+        raise FailedPrecondition(
+            f"cannot drain node {node.id}: it is the only one that can own groups; add another "
+            "data node first"
+        )
+    after = with_node(before, replace(node, state=NodeState.DRAINING))
+    change.put_map(after)
+    return records.Result(node=records.NodeResult(id=node.id, epoch=after.epoch))
+
+
+@declare("undrain_node", level=levels.HANDOVER)
+def undrain_node(change: Change, operation: records.UndrainNode) -> records.Result:
+    """Stops draining a data node, so that groups are assigned to it again.
+
+    Undraining twice is fine. Raises NotFound; FailedPrecondition for a node that is out. One that
+    is silent is marked down at the leader's next look, before groups are given anew.
+    """
+    before = change.map()
+    node = before.node(operation.node)
+    if node.state is NodeState.OUT:
+        raise FailedPrecondition(
+            f"cannot undrain node {node.id}: it is out; start it, and groups are assigned to it "
+            "automatically"
+        )
+    if node.state is not NodeState.DRAINING:
+        return records.Result(node=records.NodeResult(id=node.id, epoch=before.epoch))
+    after = with_node(before, replace(node, state=NodeState.UP))
+    change.put_map(after)
+    return records.Result(node=records.NodeResult(id=node.id, epoch=after.epoch))
+
+
+@declare("set_weight", level=levels.INITIAL)
+def set_weight(change: Change, operation: records.SetWeight) -> records.Result:
+    """Sets a data node's weight, which determines its share of the placement groups.
+
+    Raises NotFound.
+    """
+    before = change.map()
+    node = before.node(operation.node)
+    epoch = before.epoch
+    if node.weight != operation.weight:
+        after = with_node(before, replace(node, weight=operation.weight))
+        change.put_map(after)
+        epoch = after.epoch
+    return records.Result(node=records.NodeResult(id=node.id, epoch=epoch))

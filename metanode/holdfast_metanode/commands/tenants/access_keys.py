@@ -1,0 +1,100 @@
+"""The operations on a tenant's access keys."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from holdfast_kvstore.errors import AlreadyExists, NotFound, QuotaExceeded
+from holdfast_kvstore.objects.limits import ACCESS_KEYS_MAX, DERIVED_KEY_PERIOD_MS, DERIVED_KEYS_MAX
+from holdfast_kvstore.objects.names import shortened
+from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.state import access, key_history, levels
+from holdfast_metanode.state.change import Change
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2
+
+_SEARCHED_FOR_EXPIRY = 8
+
+
+@declare("create_access_key", level=levels.VOLUMES)
+def create_access_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
+    """Creates an access key within a tenant.
+
+    Also removes a few expired keys, so that short-lived ones do not pile up.
+    """
+    tenant, writer = change.tenant_of_number(key.tenant_number), change.writer
+    if (existing := access.stored_access_key(writer, key.info.id)) is not None:
+        if key.info.parent:  # Another gateway has just derived the same key.
+            return records.Result(access_key=existing)
+        raise AlreadyExists(f"access key {key.info.id} already exists")
+    if parent := access.stored_access_key(writer, key.info.parent):
+        _count_derived(change, parent)
+    # Ids are random, so the ones behind the new id are a random sample.
+    ids = access.access_key_ids(writer, tenant.number, after=key.info.id)
+    for key_id in list(islice(ids, _SEARCHED_FOR_EXPIRY)):
+        other = access.stored_access_key(writer, key_id)
+        if other is not None and 0 < other.info.expires_at_ms <= change.now_ms:
+            retire(change, tenant, key_id, is_revoked=False)
+    if tenant.access_keys >= ACCESS_KEYS_MAX:
+        raise QuotaExceeded(
+            f"tenant {tenant.name!r} has {ACCESS_KEYS_MAX} access keys, which is the limit: revoke "
+            "some"
+        )
+    tenant.access_keys += 1
+    access.put_access_key(writer, key)
+    change.put_tenant(tenant)
+    change.audit_note = f"id={key.info.id}"
+    return records.Result(access_key=key)
+
+
+def _count_derived(change: Change, parent: records.AccessKeyRecord) -> None:
+    """Keeps one access key from using up its tenant's limit."""
+    period = change.now_ms // DERIVED_KEY_PERIOD_MS
+    count = parent.derived_keys if parent.derived_period == period else 0
+    if count >= DERIVED_KEYS_MAX:
+        raise QuotaExceeded(
+            f"access key {parent.info.id} has derived {DERIVED_KEYS_MAX} keys in this half hour, "
+            "which is the limit"
+        )
+    parent.derived_period, parent.derived_keys = period, count + 1
+    access.put_access_key(change.writer, parent)
+
+
+@declare("revoke_access_key", level=levels.VOLUMES)
+def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand) -> records.Result:
+    """Revokes an access key. Raises NotFound."""
+    tenant = change.tenant_of_number(operation.tenant_number)
+    key = access.find_access_key(change.reader, operation.id)
+    if key is None or key.tenant_number != tenant.number:
+        raise NotFound(f"tenant {tenant.name!r} has no access key {shortened(operation.id)}")
+    if key.info.parent:  # Deriving it again must not bring it back.
+        key.is_revoked = True
+        access.put_access_key(change.writer, key)
+        return records.Result(access_key=key)
+    retire(change, tenant, operation.id, is_revoked=True)
+    change.put_tenant(tenant)
+    return records.Result(access_key=key)
+
+
+def retire(change: Change, tenant: records.TenantRecord, key_id: str, *, is_revoked: bool) -> None:
+    """Removes a revoked or expired key, and leaves a tombstone. The caller stores `tenant`."""
+    access.delete_access_key(change.writer, tenant.number, key_id)
+    tenant.access_keys -= 1
+    if change.cluster().level >= levels.RECOVERY:
+        key_history.remember_key(change.writer, tenant.number, key_id, is_revoked=is_revoked)
+
+
+@declare("note_key_uses", level=levels.RECOVERY)
+def note_key_uses(change: Change, command: namespace_pb2.KeyUses) -> records.Result:
+    """Stores when access keys were last used.
+
+    The use of a derived key is also one of its parent. A refused attempt is not a use.
+    """
+    for key_id, at_ms in sorted(command.used_at_ms.items()):
+        key = access.find_access_key(change.reader, key_id)
+        if key is None or 0 < key.info.expires_at_ms <= at_ms:
+            continue
+        key_history.note_use(change.writer, key.tenant_number, key_id, at_ms)
+        if access.stored_access_key(change.reader, key.info.parent) is not None:
+            key_history.note_use(change.writer, key.tenant_number, key.info.parent, at_ms)
+    return records.Result()

@@ -1,0 +1,118 @@
+"""Takes snapshots of volumes, clones them and rolls them back, each in constant time."""
+
+from __future__ import annotations
+
+from holdfast_kvstore.errors import AlreadyExists, QuotaExceeded
+from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.objects.limits import SNAPSHOTS_MAX
+from holdfast_kvstore.objects.names import check_volume_name
+from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.sites.policies import enforce
+from holdfast_metanode.commands.volumes.requests import (
+    caller_of,
+    draft_volume,
+    managed_volume,
+    require_history_right,
+    store_volume,
+)
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace import catalog, layers
+from holdfast_metanode.state.namespace.change_log import ChangeLog
+from holdfast_metanode.state.namespace.editor import queue_orphans
+from holdfast_metanode.state.namespace.layer_index import index_beneath
+from holdfast_metanode.state.sites.diverged import check_may_spread
+from holdfast_metanode.state.sites.gate import check_served
+from holdfast_metanode.state.sites.residency import own_rules
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
+
+_INDEXED_AT_ONCE = 128
+"""Rows. Garbage collection indexes the rest."""
+
+
+@declare("snapshot_volume", level=levels.VOLUMES)
+def snapshot_volume(change: Change, command: records.VolumeCommand) -> records.Result:
+    """Takes a read-only snapshot of a volume, in constant time.
+
+    The snapshot notes the position of the volume's change log.
+    """
+    volume, name, writer = managed_volume(change, command), command.request.target, change.writer
+    check_volume_name("snapshot", name)
+    if catalog.find_volume(writer, volume.tenant_number, f"{volume.name}@{name}"):
+        raise AlreadyExists(f"volume {volume.name!r} already has a snapshot {name!r}")
+    if volume.snapshots >= SNAPSHOTS_MAX:
+        raise QuotaExceeded(
+            f"volume {volume.name!r} has {SNAPSHOTS_MAX} snapshots, which is the limit: delete one"
+        )
+    layer = layers.freeze(writer, volume)
+    layers.add_reference(writer, layer, 1)
+    index_beneath(writer, volume.layer, volume.tenant_number, _INDEXED_AT_ONCE)
+    snapshot = ns.VolumeRecord(
+        id=layers.next_id(writer),
+        tenant_number=volume.tenant_number,
+        name=volume.name,
+        snapshot=name,
+        redundancy=volume.redundancy,
+        spaces=volume.spaces,
+        created_at_ms=change.now_ms,
+        layer=layer,
+        inode_last=volume.inode_last,
+        used_bytes=volume.used_bytes,
+        files=volume.files,
+        position=volume.position,
+        versioning=volume.versioning,
+    )
+    catalog.add_volume(writer, snapshot)
+    volume.snapshots += 1
+    catalog.put_volume(writer, volume)
+    return records.Result(volume=snapshot)
+
+
+@declare("clone_volume", level=levels.VOLUMES)
+def clone_volume(change: Change, command: records.VolumeCommand) -> records.Result:
+    """Creates a writable copy of a volume or snapshot, in constant time.
+
+    The caller must be allowed to read all of the source, and to manage the clone.
+    """
+    caller, request, writer = caller_of(change, command), command.request, change.writer
+    caller.require_volume(request.name, Action.READ)
+    source = catalog.get_volume(writer, caller.tenant_number, request.name, request.id)
+    check_served(writer, source, change.now_ms)
+    check_may_spread(writer, source)
+    live = catalog.find_volume(writer, caller.tenant_number, source.name)
+    clone = draft_volume(change, caller, request.target, request, live)
+    usage = catalog.usage_of(writer, caller.tenant_number)
+    catalog.check_quotas(clone, usage, source.used_bytes, source.files)
+    frozen = layers.freeze(writer, source)
+    catalog.put_volume(writer, source)
+    clone.origin, clone.redundancy = request.name, source.redundancy
+    clone.spaces.extend(source.spaces)
+    clone.inode_last, clone.versioning = source.inode_last, source.versioning
+    clone.used_bytes, clone.files = source.used_bytes, source.files
+    clone.residency.extend(own_rules(writer, source))
+    store_volume(change, clone, frozen)
+    queue_orphans(writer, clone)
+    enforce(change, clone)
+    return records.Result(volume=catalog.volume_of_id(writer, clone.id))
+
+
+@declare("rollback_volume", level=levels.VOLUMES)
+def rollback_volume(change: Change, command: records.VolumeCommand) -> records.Result:
+    """Returns a volume to the content of one of its snapshots, in constant time.
+
+    All snapshots stay, later ones too. The change log goes on, with a `rollback` entry.
+    """
+    volume, name, writer = managed_volume(change, command), command.request.target, change.writer
+    require_history_right(caller_of(change, command), volume.name, "roll a volume back")
+    snapshot = catalog.get_volume(writer, volume.tenant_number, f"{volume.name}@{name}")
+    usage = catalog.usage_of(writer, volume.tenant_number)
+    nbytes, files = snapshot.used_bytes - volume.used_bytes, snapshot.files - volume.files
+    catalog.charge(volume, usage, nbytes, files)
+    layers.add_reference(writer, volume.layer, -1)
+    volume.layer = layers.create_layer(writer, snapshot.layer)
+    queue_orphans(writer, volume)
+    ChangeLog(writer, volume, change.now_ms).append("rollback", source=name)
+    catalog.put_volume(writer, volume)
+    catalog.put_usage(writer, volume.tenant_number, usage)
+    return records.Result(volume=volume)
