@@ -45,8 +45,6 @@ _MERGED = {
     "holdfast.engines.vllm.scheduler.record": "lookup",
     "holdfast.engines.vllm.worker.kv_memory": "pages pieces",
     "holdfast.engines.vllm.worker.retried": "deferred",
-    "holdfast.engines.vllm.worker.tensors": "canary",
-    "holdfast.engines.vllm_tier.adapter": "weight_orders",
     "holdfast.engines.vllm_tier.rows": "identity",
     "holdfast.engines.vllm_tier.tier": "settings",
     "holdfast.local_cluster.daemon_configs": "durable_flash",

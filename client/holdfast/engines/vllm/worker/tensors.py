@@ -1,4 +1,4 @@
-"""The location of each block in the engine's KV tensors, and the layout of its bytes."""
+"""The location of each block in the engine's KV tensors."""
 
 from __future__ import annotations
 
@@ -15,13 +15,9 @@ from holdfast.engines._core.space_handle import CLOSE_S
 from holdfast.engines.vllm.gpu.device_memory import device_memory_of
 from holdfast.engines.vllm.model.heads import Heads
 from holdfast.engines.vllm.settings import VllmSettings
+from holdfast.engines.vllm.worker.canary import CANARY_BLOCK, write_pattern
 from holdfast.engines.vllm.worker.kv_memory import HostMemory, KvMemory, Page, TensorView, page_of
 from holdfast.errors import Unsupported
-
-CANARY_BLOCK = 1
-"""Written into and restored before any request; the engine never uses block 0."""
-_INDEXER_GROUP = 128
-"""Values of an indexer's key that share one scale."""
 
 
 class KvTensors:
@@ -121,62 +117,3 @@ class KvTensors:
             empty = torch.empty(0, dtype=torch.uint8, device=tensor.device)
             self._storages.append(empty.set_(whole))
         return number
-
-
-def write_pattern(
-    layer: Any, cache: torch.Tensor, tokens: int, dtype: torch.dtype, heads: Heads
-) -> None:
-    """Writes a fixed pattern with the engine's cache operation, to find the real byte layout.
-
-    Tensors of equal shape and type can hold different bytes: kernels pack by instruction set, fp8
-    depends on scales. Who gets the same digest from the same pattern can read the other's blocks.
-
-    Fills the slice `heads` of the canary's block with the pattern, and its other heads with zeros.
-    A slice gets the pattern of a rank that has only those heads.
-    """
-    slots = torch.arange(tokens, device=cache.device, dtype=torch.int64) + CANARY_BLOCK * tokens
-    if type(layer).__name__ == "DeepseekV32IndexerCache":  # Its subclasses have other kernels.
-        _write_indexer(layer, cache.squeeze(1) if cache.dim() == 4 else cache, slots, dtype)
-        return
-    latent = getattr(layer, "kv_lora_rank", None)
-    if latent is not None:
-        # As the layer binds it: CUDA's kernel takes [blocks, tokens, width] and checks that.
-        cache = cache.squeeze(1) if cache.dim() == 4 else cache
-        content = _pattern((tokens, latent), 1, dtype, cache.device)
-        rope = _pattern((tokens, 1, layer.qk_rope_head_dim), 2, dtype, cache.device)
-        layer.impl.do_kv_cache_update(
-            content, rope, cache, slots, layer.kv_cache_dtype, layer._k_scale
-        )
-        return
-    value_size = getattr(layer, "head_size_v", None) or layer.head_size
-    count = layer.num_kv_heads // heads.slices
-    before = heads.index * count
-    padding = (0, 0, before, layer.num_kv_heads - before - count)
-    key, value = (
-        torch.nn.functional.pad(_pattern((tokens, count, size), seed, dtype, cache.device), padding)
-        for seed, size in ((1, layer.head_size), (2, value_size))
-    )
-    layer.impl.do_kv_cache_update(layer, key, value, cache, slots)
-
-
-def _write_indexer(
-    layer: Any, cache: torch.Tensor, slots: torch.Tensor, dtype: torch.dtype
-) -> None:
-    """The cache of DeepSeek V3.2's sparse-attention indexer has no attention backend to write it.
-    Its `head_dim` counts the bytes of a token: fp8 values, and a float32 scale for each group."""
-    from vllm import _custom_ops
-
-    values = layer.head_dim // (_INDEXER_GROUP + 4) * _INDEXER_GROUP
-    keys = _pattern((len(slots), values), 1, dtype, cache.device)
-    _custom_ops.indexer_k_quant_and_cache(keys, cache, slots, _INDEXER_GROUP, "ue8m0")
-
-
-def _pattern(
-    shape: tuple[int, ...], seed: int, dtype: torch.dtype, device: torch.device
-) -> torch.Tensor:
-    """Multiples of 1/64 below 2: exact in every type that keys and values have."""
-    count = 1
-    for size in shape:
-        count *= size
-    steps = torch.arange(count, dtype=torch.int64) * (36 + seed) % 255 - 127
-    return (steps.to(torch.float32) / 64).reshape(shape).to(dtype).to(device)
