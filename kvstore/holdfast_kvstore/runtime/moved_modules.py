@@ -46,7 +46,6 @@ _MERGED = {
     "holdfast.engines.vllm.worker.kv_memory": "pages pieces",
     "holdfast.engines.vllm.worker.retried": "deferred",
     "holdfast.engines.vllm_tier.rows": "identity",
-    "holdfast.engines.vllm_tier.tier": "settings",
     "holdfast.local_cluster.daemon_configs": "durable_flash",
     "holdfast.local_cluster.security": "certificates",
     "holdfast.worker.worker": "registration",

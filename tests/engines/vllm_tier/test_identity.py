@@ -10,7 +10,7 @@ import pytest
 
 from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.engines.vllm_tier.rows import kernel_fields, row_fields
-from holdfast.engines.vllm_tier.tier import TierSettings
+from holdfast.engines.vllm_tier.settings import TierSettings
 from holdfast.errors import ConfigInvalid
 
 

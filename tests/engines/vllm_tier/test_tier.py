@@ -19,7 +19,8 @@ from holdfast.engines._core.counters import Counters
 from holdfast.engines._identity.lazy_fields import LazyFields, Opening
 from holdfast.engines.vllm_tier.lookup_cache import LookupState
 from holdfast.engines.vllm_tier.rows import Rows, RowShape
-from holdfast.engines.vllm_tier.tier import Tier, TierSettings
+from holdfast.engines.vllm_tier.settings import TierSettings
+from holdfast.engines.vllm_tier.tier import Tier
 from holdfast.engines.vllm_tier.transfers import JobEnd
 from holdfast.local_cluster.waiting import wait_for
 from tests.engines.conftest import settings_for

@@ -52,7 +52,8 @@ from holdfast.engines.vllm.model.model_info import (
 )
 from holdfast.engines.vllm_tier.lookup_cache import LookupState
 from holdfast.engines.vllm_tier.rows import Rows, RowShape, kernel_fields, row_fields
-from holdfast.engines.vllm_tier.tier import Tier, TierSettings
+from holdfast.engines.vllm_tier.settings import TierSettings
+from holdfast.engines.vllm_tier.tier import Tier
 from holdfast.engines.vllm_tier.weight_orders import engine_digest, watch_orders
 from holdfast.errors import ConfigInvalid, Unsupported
 

@@ -11,45 +11,23 @@ import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Literal
 
 import numpy as np
 import numpy.typing as npt
-from pydantic import Field
 
 from holdfast import PackedKeys, Segments
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.pending_call import Outcome, PendingCall
-from holdfast.engines._core.settings import HostCacheSettings, Milliseconds
 from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines.vllm_tier.lookup_cache import LookupCache, LookupState
 from holdfast.engines.vllm_tier.rows import Rows
+from holdfast.engines.vllm_tier.settings import TierSettings
 from holdfast.engines.vllm_tier.transfers import NO_HOLE, JobEnd, Piece, Transfers
 from holdfast_kvstore.policies import LIMITS
 
-Bytes = Annotated[int, Field(ge=1 << 20, le=1 << 40)]
 GENERATION_BYTES = 16
 _LOOKED_UP = frozenset({"absent"})
 """Why a key was not found although the cluster looked for it."""
-
-
-class TierSettings(HostCacheSettings):
-    """The tier's settings, in addition to the common ones."""
-
-    lookup_keys_max: Annotated[int, Field(ge=1_024, le=1 << 24)] = 131_072
-    """The number of cached lookup results, which take about 200 bytes each."""
-    lookup_life_ms: Milliseconds = 5_000
-    """How long a lookup result is reused for later requests."""
-    save_bytes_max: Bytes = 1 << 30
-    """The most bytes being saved at a time, up to half the primary tier. The rest is dropped."""
-    load_bytes_max: Bytes = 1 << 30
-    """The most bytes being loaded at a time. Further loads wait."""
-    keep_on_reset: bool = False
-    """Whether blocks stay valid after a reset of the engine's caches, which follows sleep and
-    weight updates. Set it only if the weights never change in place.
-    """
-    locality: Literal["LOCAL", "REMOTE"] = "REMOTE"
-    """The locality that is reported to the engine, for requests that select tiers."""
 
 
 @dataclass(slots=True)

@@ -307,7 +307,7 @@ def tier(asked: dict[str, Any]) -> Checks:
     from vllm.v1.kv_cache_interface import KVCacheConfig
 
     from holdfast.engines.vllm_tier.adapter import _slow_fields
-    from holdfast.engines.vllm_tier.tier import TierSettings
+    from holdfast.engines.vllm_tier.settings import TierSettings
     from holdfast.errors import Unsupported
 
     def fields(**media: Any) -> Any:

@@ -7,7 +7,7 @@ import torch
 
 from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.engines.vllm_tier.adapter import _slow_fields
-from holdfast.engines.vllm_tier.tier import TierSettings
+from holdfast.engines.vllm_tier.settings import TierSettings
 from holdfast.errors import Unsupported
 from tests.engines.vllm.contents.check_refusals import TWO_RANKS, drafting, setting, with_field
 from tests.engines.vllm.contents.configs import (
