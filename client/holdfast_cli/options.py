@@ -10,7 +10,7 @@ from typer.core import TyperGroup
 
 from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_kvstore.settings.config_section import both_names_given
-from holdfast_kvstore.settings.option_parsers import duration, size
+from holdfast_kvstore.settings.option_parsers import size, time_option
 from holdfast_kvstore.settings.units import parse_size
 from holdfast_kvstore.version import VERSION
 
@@ -134,11 +134,10 @@ ContextPath = Annotated[
 ]
 Deadline = Annotated[
     float,
-    typer.Option(
-        "--deadline",
-        help="Timeout of a metadata call, such as 30s.",
-        parser=duration(0.1),
-        metavar="TIME",
+    time_option(
+        "Timeout of a metadata call, such as 30s.",
+        0.1,
+        names=["--deadline"],
         rich_help_panel=CONNECTION_PANEL,
     ),
 ]

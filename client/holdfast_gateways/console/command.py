@@ -4,32 +4,19 @@ from __future__ import annotations
 
 from typing import Annotated
 
-import typer
-
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 
 
 def create(
     config: GatewayConfig,
     session_idle: Annotated[
         float,
-        typer.Option(
-            help="End a session after this long without a request.",
-            parser=duration(10),
-            metavar="TIME",
-            show_default="30m",
-        ),
+        time_option("End a session after this long without a request.", 10, show_default="30m"),
     ] = 1800.0,
     session_life: Annotated[
-        float,
-        typer.Option(
-            help="End a session after this long in any case.",
-            parser=duration(10),
-            metavar="TIME",
-            show_default="12h",
-        ),
+        float, time_option("End a session after this long in any case.", 10, show_default="12h")
     ] = 43_200.0,
 ) -> Gateway:
     """Serve the web console until SIGTERM.

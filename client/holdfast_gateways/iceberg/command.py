@@ -8,7 +8,7 @@ import typer
 
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
-from holdfast_kvstore.settings.option_parsers import size
+from holdfast_kvstore.settings.option_parsers import size_option
 
 S3Url = Annotated[
     str,
@@ -20,19 +20,15 @@ S3Url = Annotated[
 ]
 MaintenanceMemory = Annotated[
     int,
-    typer.Option(
-        help="Memory for the maintenance of a table, such as 8GiB.",
-        parser=size(least=256 << 20),
-        metavar="SIZE",
-        show_default="2GiB",
+    size_option(
+        "Memory for the maintenance of a table, such as 8GiB.", least=256 << 20, show_default="2GiB"
     ),
 ]
 WorkerMemory = Annotated[
     int,
-    typer.Option(
-        help="Memory for the processes that run tenants' requests; one tenant gets half.",
-        parser=size(least=512 << 20),
-        metavar="SIZE",
+    size_option(
+        "Memory for the processes that run tenants' requests; one tenant gets half.",
+        least=512 << 20,
         show_default="4GiB",
     ),
 ]

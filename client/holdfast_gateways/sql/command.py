@@ -10,30 +10,23 @@ import typer
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
 from holdfast_gateways.runtime.options import Advertise
-from holdfast_kvstore.settings.option_parsers import duration, size
+from holdfast_kvstore.settings.option_parsers import size_option, time_option
 
 QueriesMax = Annotated[
     int, typer.Option(help="Statements that run at once; further ones wait.", min=1, max=256)
 ]
 QueryMemory = Annotated[
     int,
-    typer.Option(
-        help="Memory that one statement may use, such as 8GiB.",
-        parser=size(least=256 << 20),
-        metavar="SIZE",
-        show_default="2GiB",
+    size_option(
+        "Memory that one statement may use, such as 8GiB.", least=256 << 20, show_default="2GiB"
     ),
 ]
-QueryTimeout = Annotated[
-    float,
-    typer.Option(help="Time that one statement may take.", parser=duration(0.1), metavar="TIME"),
-]
+QueryTimeout = Annotated[float, time_option("Time that one statement may take.", 0.1)]
 QuerySpill = Annotated[
     int,
-    typer.Option(
-        help="Disk space that one statement may spill to, encrypted; 0 for none.",
-        parser=size(most=100 << 30),
-        metavar="SIZE",
+    size_option(
+        "Disk space that one statement may spill to, encrypted; 0 for none.",
+        most=100 << 30,
         show_default="32GiB",
     ),
 ]

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from typing import Annotated
 
-import typer
-
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
-from holdfast_kvstore.settings.option_parsers import size
+from holdfast_kvstore.settings.option_parsers import size_option
 
 WorkerMemory = Annotated[
     int | None,
-    typer.Option(
-        help="Memory for the processes that run tenants' requests; one tenant gets half.",
-        parser=size(least=512 << 20),
-        metavar="SIZE",
+    size_option(
+        "Memory for the processes that run tenants' requests; one tenant gets half.",
+        least=512 << 20,
         show_default="8GiB",
     ),
 ]

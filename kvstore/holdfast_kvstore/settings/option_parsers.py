@@ -1,15 +1,35 @@
-"""Parsers of the sizes and durations in command-line options."""
+"""Command-line options whose values are sizes or durations."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TypeVar
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
 
 import typer
 
 from holdfast_kvstore.settings.units import parse_duration, parse_size, parse_whole_duration
 
 _Number = TypeVar("_Number", int, float)
+
+
+def size_option(
+    text: str,
+    unit: str = "B",
+    least: int = 0,
+    most: int | None = None,
+    names: Sequence[str] = (),
+    **more: Any,
+) -> Any:
+    """Returns a `typer.Option` with the help `text`, whose value `size` parses."""
+    return typer.Option(*names, help=text, parser=size(unit, least, most), metavar="SIZE", **more)
+
+
+def time_option(
+    text: str, least_s: float | None = None, names: Sequence[str] = (), **more: Any
+) -> Any:
+    """As `size_option`, for a `duration`. Without `least_s`, it is a whole number of seconds."""
+    parser = _bounded(parse_whole_duration, "s", 0, None) if least_s is None else duration(least_s)
+    return typer.Option(*names, help=text, parser=parser, metavar="TIME", **more)
 
 
 def size(unit: str = "B", least: int = 0, most: int | None = None) -> Callable[[str], int]:
@@ -20,11 +40,6 @@ def size(unit: str = "B", least: int = 0, most: int | None = None) -> Callable[[
 def duration(least_s: float) -> Callable[[str], float]:
     """Returns a parser of durations such as `1h`. Its result, and a plain number, are seconds."""
     return _bounded(_seconds, "s", least_s, None)
-
-
-def whole_duration() -> Callable[[str], int]:
-    """Like `duration`, for a whole number of seconds."""
-    return _bounded(parse_whole_duration, "s", 0, None)
 
 
 def _seconds(text: str) -> float:

@@ -19,7 +19,7 @@ from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
 from holdfast_cli.output.console import inform, print_json, progress_bars, table
 from holdfast_kvstore.checks import check_integer
-from holdfast_kvstore.settings.option_parsers import duration, size
+from holdfast_kvstore.settings.option_parsers import size_option, time_option
 
 app = typer.Typer(help="Run quick benchmarks against a cluster.", no_args_is_help=True)
 KEY_BYTES = 32
@@ -35,32 +35,22 @@ def bench() -> None:
 def kv(
     context: typer.Context,
     block_kib: Annotated[
-        int,
-        typer.Option(
-            help="Block size, such as 1MiB; a plain number is KiB.",
-            parser=size("KiB", 1, 16384),
-            metavar="SIZE",
-        ),
+        int, size_option("Block size, such as 1MiB; a plain number is KiB.", "KiB", 1, 16384)
     ] = 1024,
     batch: Annotated[int, typer.Option(help="Blocks in one call, from 1 to 4096.")] = 32,
     mib: Annotated[
         int,
-        typer.Option(
-            "--size",
-            "--mib",
-            help="Size of the data set, such as 1GiB; a plain number is MiB.",
-            parser=size("MiB", 1),
-            metavar="SIZE",
+        size_option(
+            "Size of the data set, such as 1GiB; a plain number is MiB.",
+            "MiB",
+            1,
+            names=["--size", "--mib"],
         ),
     ] = 256,
     seconds: Annotated[
         float,
-        typer.Option(
-            "--duration",
-            "--seconds",
-            help="Duration of each read test, such as 10s.",
-            parser=duration(0.1),
-            metavar="TIME",
+        time_option(
+            "Duration of each read test, such as 10s.", 0.1, names=["--duration", "--seconds"]
         ),
     ] = 3.0,
     transport: Annotated[str, typer.Option(help="auto, tcp, shm or rdma.")] = "auto",

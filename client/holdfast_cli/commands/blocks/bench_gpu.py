@@ -18,7 +18,7 @@ from holdfast.errors import Corrupt, HoldfastError, InvalidArgument, Unavailable
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
 from holdfast_cli.output.console import inform, print_json, table
-from holdfast_kvstore.settings.option_parsers import size
+from holdfast_kvstore.settings.option_parsers import size_option
 
 _BLOCK_BYTES = 1 << 20
 _KEY_BYTES = 16
@@ -34,11 +34,12 @@ def gpu(
     index: Annotated[int, typer.Option("--gpu", help="The GPU's number.", metavar="N")] = 0,
     mib: Annotated[
         int,
-        typer.Option(
-            "--size",
-            help="Size of the array, such as 1GiB; a plain number is MiB.",
-            parser=size("MiB", 1, 65536),
-            metavar="SIZE",
+        size_option(
+            "Size of the array, such as 1GiB; a plain number is MiB.",
+            "MiB",
+            1,
+            65536,
+            names=["--size"],
         ),
     ] = 128,
     redundancy: Annotated[str, typer.Option(help="single, mirror:N or ec:K+M.")] = "single",

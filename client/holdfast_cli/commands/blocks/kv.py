@@ -21,7 +21,7 @@ from holdfast_cli.options import AsJson, Overwrite
 from holdfast_cli.output.console import human_bytes, inform, print_json, progress_bars, table
 from holdfast_cli.output_file import output_file
 from holdfast_kvstore.settings.config_file import expand_home
-from holdfast_kvstore.settings.option_parsers import size
+from holdfast_kvstore.settings.option_parsers import size_option
 
 app = typer.Typer(
     help="Put and get files as blocks of a space, to try things out.", no_args_is_help=True
@@ -39,12 +39,10 @@ def put(
     file: Annotated[str, typer.Argument(help="File to store; - for standard input.")] = "-",
     block_bytes: Annotated[
         int | None,
-        typer.Option(
-            "--block-size",
-            "--block-bytes",
-            help="Create the space with this block size, such as 64KiB, if it is missing.",
-            parser=size(least=1),
-            metavar="SIZE",
+        size_option(
+            "Create the space with this block size, such as 64KiB, if it is missing.",
+            least=1,
+            names=["--block-size", "--block-bytes"],
         ),
     ] = None,
 ) -> None:

@@ -12,7 +12,7 @@ from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson, Yes
 from holdfast_cli.output.console import fields_of, human_bytes, human_time, print_json, say, table
 from holdfast_kvstore.checks import check_lookup_name
-from holdfast_kvstore.settings.option_parsers import size, whole_duration
+from holdfast_kvstore.settings.option_parsers import size_option, time_option
 from holdfast_kvstore.text import printable
 from holdfast_proto import meta_pb2 as pb
 
@@ -20,21 +20,14 @@ app = typer.Typer(help="Manage spaces, the KV namespaces of a tenant.", no_args_
 Name = Annotated[str, typer.Argument(help="The space's name.")]
 BlockSize = Annotated[
     int,
-    typer.Option(
-        "--block-size",
-        "--block-bytes",
-        help="Size of every block, such as 2MiB; at most 16 MiB for each data shard.",
-        parser=size(least=1),
-        metavar="SIZE",
+    size_option(
+        "Size of every block, such as 2MiB; at most 16 MiB for each data shard.",
+        least=1,
+        names=["--block-size", "--block-bytes"],
     ),
 ]
 TimeToLive = Annotated[
-    int,
-    typer.Option(
-        help="Time from a block's write until it expires, such as 12h; 0 means never.",
-        parser=whole_duration(),
-        metavar="TIME",
-    ),
+    int, time_option("Time from a block's write until it expires, such as 12h; 0 means never.")
 ]
 _COLUMNS = ("space", "number", "block", "class", "redundancy", "ttl", "priority", "fingerprint")
 _USAGE_COLUMNS = ("memory used", "flash used")

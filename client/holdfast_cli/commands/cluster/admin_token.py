@@ -10,18 +10,13 @@ import typer
 from holdfast_cli.connection import connection_of
 from holdfast_kvstore.security.bearer import issue_admin_token
 from holdfast_kvstore.security.secret import load_secret
-from holdfast_kvstore.settings.option_parsers import whole_duration
+from holdfast_kvstore.settings.option_parsers import time_option
 
 
 def admin_token(
     context: typer.Context,
     expires_in: Annotated[
-        int,
-        typer.Option(
-            help="The token's lifetime, such as 1h; at most 30 days.",
-            parser=whole_duration(),
-            metavar="TIME",
-        ),
+        int, time_option("The token's lifetime, such as 1h; at most 30 days.")
     ] = 3600,
 ) -> None:
     """Print a bearer token for gRPC calls to holdfast.v1.Admin.

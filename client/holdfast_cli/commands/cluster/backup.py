@@ -17,7 +17,6 @@ from holdfast_cli.output.console import human_bytes, human_time, print_json, say
 from holdfast_cli.output.nodes import is_responsive
 from holdfast_cli.output.scans import show_scan
 from holdfast_kvstore import backup_file
-from holdfast_kvstore.settings.option_parsers import whole_duration
 
 app = typer.Typer(help="Back up and restore the metadata (operators).", no_args_is_help=True)
 

@@ -12,7 +12,7 @@ from holdfast_cli.options import AsJson
 from holdfast_cli.output.console import inform, print_json, say, table
 from holdfast_cli.output.durable_capacity import durable_warnings
 from holdfast_cli.output.nodes import node_table, node_values
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 
 app = typer.Typer(help="Manage data nodes (operators).", no_args_is_help=True)
 Node = Annotated[int, typer.Argument(help="The node's id, as `node list` shows it.", min=1)]
@@ -41,10 +41,7 @@ def drain(
     wait: Annotated[
         bool, typer.Option("--wait/--no-wait", help="Wait until the node is empty.")
     ] = True,
-    deadline: Annotated[
-        float,
-        typer.Option(help="How long to wait, such as 2h.", parser=duration(1), metavar="TIME"),
-    ] = 3600.0,
+    deadline: Annotated[float, time_option("How long to wait, such as 2h.", 1)] = 3600.0,
 ) -> None:
     """Migrate all blocks off a data node, which keeps serving until it is empty.
 

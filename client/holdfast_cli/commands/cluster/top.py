@@ -22,14 +22,12 @@ from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
 from holdfast_cli.output.activity import Sample, as_values, print_sample, screen
 from holdfast_cli.output.console import out, print_json, styled
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 
 
 def top(
     context: typer.Context,
-    interval: Annotated[
-        float, typer.Option(help="Time between refreshes.", parser=duration(0.2), metavar="TIME")
-    ] = 2.0,
+    interval: Annotated[float, time_option("Time between refreshes.", 0.2)] = 2.0,
     once: Annotated[bool, typer.Option("--once", help="Print one sample and exit.")] = False,
     as_json: AsJson = False,
 ) -> None:

@@ -18,7 +18,7 @@ from holdfast_cli.options import AsJson, home_expanded
 from holdfast_cli.output.console import counted, print_json, say, styled, table
 from holdfast_cli.output.findings import finding_values, show_findings
 from holdfast_kvstore.settings.addresses import split_address
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 
 if TYPE_CHECKING:
     from holdfast_cli.deploy.inventory import Inventory
@@ -45,16 +45,8 @@ DataNodes = Annotated[int, typer.Option(help="Data nodes that must have joined."
 Rdma = Annotated[
     bool, typer.Option("--rdma", help="Measure RDMA instead of TCP, and require it of each node.")
 ]
-Duration = Annotated[
-    float,
-    typer.Option(
-        "--duration", help="Measuring time for each node.", parser=duration(0), metavar="TIME"
-    ),
-]
-Wait = Annotated[
-    float,
-    typer.Option(help="How long daemons may take to start.", parser=duration(0), metavar="TIME"),
-]
+Duration = Annotated[float, time_option("Measuring time for each node.", 0, names=["--duration"])]
+Wait = Annotated[float, time_option("How long daemons may take to start.", 0)]
 OutlierFactor = Annotated[
     float, typer.Option(help="An outlier is this many times slower than the others.", min=1.1)
 ]

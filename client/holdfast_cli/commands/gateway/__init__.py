@@ -17,7 +17,7 @@ from holdfast_cli.commands.gateway.shared import with_shared_options
 from holdfast_cli.connection import connection_of
 from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.security.secret import load_secret
-from holdfast_kvstore.settings.option_parsers import whole_duration
+from holdfast_kvstore.settings.option_parsers import time_option
 
 app = typer.Typer(help="Serve the cluster through another protocol.", no_args_is_help=True)
 for _name, _kind in GATEWAYS.items():
@@ -30,12 +30,7 @@ def gateway_token(
     context: typer.Context,
     expires_in: Annotated[
         int,
-        typer.Option(
-            help="The token's lifetime, such as 90d; at most 3650 days.",
-            parser=whole_duration(),
-            metavar="TIME",
-            show_default="365d",
-        ),
+        time_option("The token's lifetime, such as 90d; at most 3650 days.", show_default="365d"),
     ] = 365 * 86_400,
 ) -> None:
     """Print a token with which a gateway looks up the secrets of access keys.

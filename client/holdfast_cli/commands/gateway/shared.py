@@ -17,7 +17,7 @@ from holdfast_cli.connection import connection_of
 from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded
 from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream, default_workers
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 
 Listen = Annotated[
     str,
@@ -45,18 +45,11 @@ ClientsMax = Annotated[
 ]
 StallTimeout = Annotated[
     float,
-    typer.Option(
-        help="Cancel a call whose caller sends or reads nothing for this long, such as 2m.",
-        parser=duration(0.1),
-        metavar="TIME",
+    time_option(
+        "Cancel a call whose caller sends or reads nothing for this long, such as 2m.", 0.1
     ),
 ]
-Grace = Annotated[
-    float,
-    typer.Option(
-        help="How long calls may continue after SIGTERM.", parser=duration(0), metavar="TIME"
-    ),
-]
+Grace = Annotated[float, time_option("How long calls may continue after SIGTERM.", 0)]
 Workers = Annotated[
     int | None,
     typer.Option(

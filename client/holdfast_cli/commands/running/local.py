@@ -19,7 +19,7 @@ from holdfast_cli.background import UpProcess
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import home_expanded
 from holdfast_cli.output.console import say
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 from holdfast_kvstore.text import printable
 
 _POLL_S = 0.2
@@ -38,9 +38,7 @@ Data = Annotated[
 def down(
     context: typer.Context,
     data: Data = None,
-    deadline: Annotated[
-        float, typer.Option(help="How long to wait for it.", parser=duration(0.1), metavar="TIME")
-    ] = 120.0,
+    deadline: Annotated[float, time_option("How long to wait for it.", 0.1)] = 120.0,
 ) -> None:
     """Stop the cluster that `holdfast up` runs on this machine.
 

@@ -24,31 +24,27 @@ from holdfast_cli.checks.local_layout import changes_of, check_arenas
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import home_expanded
 from holdfast_cli.output.console import inform, say, styled
-from holdfast_kvstore.settings.option_parsers import size
+from holdfast_kvstore.settings.option_parsers import size_option
 
 _POLL_S = 0.5
 
 Arena = Annotated[
     int,
-    typer.Option(
-        "--arena",
-        "--arena-mib",
-        help="Memory for blocks on each data node, such as 4GiB; a plain number is MiB. It must be "
+    size_option(
+        "Memory for blocks on each data node, such as 4GiB; a plain number is MiB. It must be "
         "a multiple of 16 MiB.",
-        parser=size("MiB"),
-        metavar="SIZE",
+        "MiB",
+        names=["--arena", "--arena-mib"],
     ),
 ]
 Flash = Annotated[
     int | None,
-    typer.Option(
-        "--flash",
-        "--flash-mib",
-        help="Size of each data node's flash (SSD) file, such as 16GiB; a plain number is MiB; 0 "
+    size_option(
+        "Size of each data node's flash (SSD) file, such as 16GiB; a plain number is MiB; 0 "
         "means memory only, and no volumes.",
+        "MiB",
+        names=["--flash", "--flash-mib"],
         show_default="up to 8GiB, for volumes and durable spaces only",
-        parser=size("MiB"),
-        metavar="SIZE",
     ),
 ]
 Data = Annotated[

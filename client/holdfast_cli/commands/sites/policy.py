@@ -11,7 +11,7 @@ from holdfast.errors import DeadlineExceeded, FailedPrecondition
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
 from holdfast_cli.output.console import inform, print_json, say, table
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 from holdfast_proto import residency_pb2 as pb
 
 app = typer.Typer(help="Keep data at the sites where it may be (operators).", no_args_is_help=True)
@@ -40,9 +40,7 @@ def set_policy(
     replica: Annotated[
         list[str] | None, _selectors("--replica", "Where a replica must be kept")
     ] = None,
-    wait: Annotated[
-        float, typer.Option(help="How long to wait for purges.", parser=duration(0), metavar="TIME")
-    ] = 60,
+    wait: Annotated[float, time_option("How long to wait for purges.", 0)] = 60,
 ) -> None:
     """Replace a residency policy, and wait until other sites have purged what it forbids.
 

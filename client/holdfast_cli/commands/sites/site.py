@@ -15,7 +15,7 @@ from holdfast_cli.commands.running.env import running_directory
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
 from holdfast_cli.output.console import human_bytes, inform, print_json, say, table
-from holdfast_kvstore.settings.option_parsers import whole_duration
+from holdfast_kvstore.settings.option_parsers import time_option
 from holdfast_proto import sites_pb2 as pb
 
 app = typer.Typer(
@@ -54,12 +54,7 @@ def init(context: typer.Context, name: Name, gateway: Gateway = "", label: Label
 def token(
     context: typer.Context,
     label: Labels = None,
-    expires_in: Annotated[
-        int,
-        typer.Option(
-            help="At most 7 days.", parser=whole_duration(), metavar="TIME", show_default="1h"
-        ),
-    ] = 3600,
+    expires_in: Annotated[int, time_option("At most 7 days.", show_default="1h")] = 3600,
 ) -> None:
     """Print a secret token with which one other site can pair with this one.
 

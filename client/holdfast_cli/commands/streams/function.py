@@ -17,7 +17,7 @@ from holdfast_cli.options import AsJson, Yes, home_expanded
 from holdfast_cli.output.console import counted, print_json, say, table
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.security.secret import load_api_key
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 from holdfast_kvstore.text import printable
 
 app = typer.Typer(help="Run and manage functions, which events call.", no_args_is_help=True)
@@ -98,11 +98,7 @@ def replay(
     name: Name,
     since: Annotated[
         float | None,
-        typer.Option(
-            help="Replay all events of this recent time instead, such as 2h.",
-            parser=duration(0.001),
-            metavar="TIME",
-        ),
+        time_option("Replay all events of this recent time instead, such as 2h.", 0.001),
     ] = None,
 ) -> None:
     """Deliver a function's dead letters again.

@@ -26,7 +26,7 @@ from holdfast_cli.output.console import (
     table,
     until_pipe_closes,
 )
-from holdfast_kvstore.settings.option_parsers import duration, size
+from holdfast_kvstore.settings.option_parsers import duration, size, size_option
 from holdfast_kvstore.text import printable
 
 app = typer.Typer(help="Manage topics, the event streams of a tenant.", no_args_is_help=True)
@@ -52,10 +52,7 @@ RetentionSize = Annotated[
         metavar="SIZE",
     ),
 ]
-MaxBatch = Annotated[
-    int | None,
-    typer.Option(help="The largest record batch; at first 1MiB.", parser=size(), metavar="SIZE"),
-]
+MaxBatch = Annotated[int | None, size_option("The largest record batch; at first 1MiB.")]
 Audit = Annotated[
     str | None,
     typer.Option(help="What the audit log records of its use.", metavar="off|writes|all"),

@@ -34,7 +34,7 @@ from holdfast_cli.output.console import (
     until_pipe_closes,
 )
 from holdfast_kvstore.security.audit import OUTCOMES, Category
-from holdfast_kvstore.settings.option_parsers import size, whole_duration
+from holdfast_kvstore.settings.option_parsers import size_option, time_option
 from holdfast_kvstore.settings.units import parse_duration
 from holdfast_kvstore.text import as_utf8
 
@@ -70,7 +70,7 @@ def _time(help_text: str) -> Any:
 
 
 def _size(help_text: str) -> Any:
-    return typer.Option(help=help_text, parser=size(), metavar="SIZE")
+    return size_option(help_text)
 
 
 @contextmanager
@@ -235,12 +235,7 @@ def _write_checkpoint(path: Path, text: str) -> None:
 @app.command("retention")
 def retention(
     context: typer.Context,
-    max_age: Annotated[
-        int | None,
-        typer.Option(
-            help="How long records are kept, such as 90d.", parser=whole_duration(), metavar="TIME"
-        ),
-    ] = None,
+    max_age: Annotated[int | None, time_option("How long records are kept, such as 90d.")] = None,
     max_log_size: Annotated[int | None, _size("Size of one log in the metadata store.")] = None,
     max_total_size: Annotated[int | None, _size("Size of all logs in the metadata store.")] = None,
     max_archive_size: Annotated[

@@ -14,7 +14,7 @@ from holdfast_cli.options import AsJson, Overwrite, Yes
 from holdfast_cli.output.console import human_time, print_json, say, table
 from holdfast_cli.output_file import IssuedKey, KeyFile, issue_key
 from holdfast_kvstore.objects.access import split_token
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 from holdfast_kvstore.text import printable
 
 app = typer.Typer(
@@ -79,11 +79,8 @@ Rules = Annotated[
 ]
 Lifetime = Annotated[
     float | None,
-    typer.Option(
-        help="Time after which the key stops working, such as 12h.",
-        show_default="never",
-        parser=duration(0.001),
-        metavar="TIME",
+    time_option(
+        "Time after which the key stops working, such as 12h.", 0.001, show_default="never"
     ),
 ]
 

@@ -14,7 +14,7 @@ from holdfast_cli.output.console import fields_of, human_bytes, human_time, prin
 from holdfast_cli.output_file import IssuedKey, KeyFile, issue_key
 from holdfast_kvstore.checks import check_lookup_name
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
-from holdfast_kvstore.settings.option_parsers import size
+from holdfast_kvstore.settings.option_parsers import size, size_option
 from holdfast_kvstore.text import printable
 from holdfast_proto import accounts_pb2
 from holdfast_proto import meta_pb2 as pb
@@ -44,10 +44,7 @@ def create(
     context: typer.Context,
     name: Name,
     quota_mib: Annotated[
-        int,
-        typer.Option(
-            "--quota", "--limit-mib", help=_QUOTA_HELP, parser=size("MiB"), metavar="SIZE"
-        ),
+        int, size_option(_QUOTA_HELP, "MiB", names=["--quota", "--limit-mib"])
     ] = 0,
     key_file: KeyFile = None,
     force: Overwrite = False,
@@ -138,20 +135,18 @@ def limits(
     name: Name,
     storage: Annotated[
         int | None,
-        typer.Option(
-            help="Flash for files, versions, snapshots and topics, with redundancy, such as 20TiB; "
+        size_option(
+            "Flash for files, versions, snapshots and topics, with redundancy, such as 20TiB; "
             "a plain number is MiB; 0 means unlimited.",
-            parser=size("MiB"),
-            metavar="SIZE",
+            "MiB",
         ),
     ] = None,
     metadata: Annotated[
         int | None,
-        typer.Option(
-            help="Its rows in the metadata store, such as 2GiB; a plain number is MiB; 0 means the "
+        size_option(
+            "Its rows in the metadata store, such as 2GiB; a plain number is MiB; 0 means the "
             "default share.",
-            parser=size("MiB"),
-            metavar="SIZE",
+            "MiB",
         ),
     ] = None,
 ) -> None:

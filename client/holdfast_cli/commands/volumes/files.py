@@ -30,7 +30,7 @@ from holdfast_cli.output.console import (
     table,
     until_pipe_closes,
 )
-from holdfast_kvstore.settings.option_parsers import duration, size
+from holdfast_kvstore.settings.option_parsers import size_option, time_option
 from holdfast_kvstore.text import printable
 
 Urls = Annotated[list[str], typer.Argument(help="holdfast:// URLs.", metavar="URL...")]
@@ -97,16 +97,9 @@ def cat(
     urls: Urls,
     offset: Annotated[
         int,
-        typer.Option(
-            help="First byte to print, such as 4KiB; a plain number is bytes.",
-            parser=size(most=2**63 - 1),
-            metavar="SIZE",
-        ),
+        size_option("First byte to print, such as 4KiB; a plain number is bytes.", most=2**63 - 1),
     ] = 0,
-    length: Annotated[
-        int | None,
-        typer.Option(help="Most bytes to print of each file.", parser=size(), metavar="SIZE"),
-    ] = None,
+    length: Annotated[int | None, size_option("Most bytes to print of each file.")] = None,
 ) -> None:
     """Write files of volumes to standard output.
 
@@ -201,11 +194,10 @@ def undelete(
     url: Annotated[str, typer.Argument(help="A holdfast:// URL.", metavar="URL")],
     since: Annotated[
         float | None,
-        typer.Option(
-            help="Undo all deletes of this last stretch of time, such as 10m.",
+        time_option(
+            "Undo all deletes of this last stretch of time, such as 10m.",
+            0.001,
             show_default="only the last delete",
-            parser=duration(0.001),
-            metavar="TIME",
         ),
     ] = None,
 ) -> None:

@@ -19,7 +19,7 @@ from holdfast_cli.options import MetricsListen, MetricsToken, home_expanded
 from holdfast_cli.output.console import inform
 from holdfast_gateways.fuse import mount_points
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 
 _SECONDS_MAX = 600.0
 _EXIT_S = 10.0
@@ -27,19 +27,10 @@ _EXIT_S = 10.0
 Directory = Annotated[Path, typer.Argument(help="The mount point.", callback=home_expanded)]
 Timeout = Annotated[
     float,
-    typer.Option(
-        help="How long a call waits for an unavailable cluster before it fails with EIO.",
-        parser=duration(1),
-        metavar="TIME",
-    ),
+    time_option("How long a call waits for an unavailable cluster before it fails with EIO.", 1),
 ]
 LockLease = Annotated[
-    float,
-    typer.Option(
-        help="How long this mount's file locks outlast it if it dies or is cut off.",
-        parser=duration(1),
-        metavar="TIME",
-    ),
+    float, time_option("How long this mount's file locks outlast it if it dies or is cut off.", 1)
 ]
 Log = Annotated[
     Path | None,

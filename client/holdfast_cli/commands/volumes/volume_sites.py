@@ -21,7 +21,7 @@ from holdfast_cli.output.console import (
     say,
     table,
 )
-from holdfast_kvstore.settings.option_parsers import duration
+from holdfast_kvstore.settings.option_parsers import time_option
 
 app = typer.Typer()
 Site = Annotated[str, typer.Option("--site", help="The other site.")]
@@ -38,11 +38,10 @@ def share(
     ] = None,
     fence_after: Annotated[
         float | None,
-        typer.Option(
-            help="Make the replica the standby, which can be promoted even if the home is only cut "
+        time_option(
+            "Make the replica the standby, which can be promoted even if the home is only cut "
             "off: the home stops serving after this long without word from it. 0 undoes that.",
-            parser=duration(0),
-            metavar="TIME",
+            0,
             show_default="a plain replica",
         ),
     ] = None,

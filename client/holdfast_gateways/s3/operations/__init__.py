@@ -1,35 +1,13 @@
-"""The operations of S3's API. Each is declared with `operation`, in one of these modules."""
+"""The operations of S3's API. Each is declared with `operation`, in a module of this package."""
 
-from holdfast_gateways.s3.operations import (
-    access_control,
-    buckets,
-    cors,
-    delete,
-    get,
-    lifecycle,
-    listing,
-    notifications,
-    parts,
-    put,
-    tagging,
-    uploads,
-)
+from importlib import import_module
+from pkgutil import iter_modules
+
 from holdfast_gateways.s3.routing import Operation
 
-_MODULES = (
-    access_control,
-    buckets,
-    cors,
-    delete,
-    get,
-    lifecycle,
-    listing,
-    notifications,
-    parts,
-    put,
-    tagging,
-    uploads,
-)
 OPERATIONS = [
-    it for module in _MODULES for it in vars(module).values() if isinstance(it, Operation)
+    it
+    for module in iter_modules(__path__)
+    for it in vars(import_module(f"{__name__}.{module.name}")).values()
+    if isinstance(it, Operation)
 ]
