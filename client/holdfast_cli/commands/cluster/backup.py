@@ -17,6 +17,7 @@ from holdfast_cli.output.console import human_bytes, human_time, print_json, say
 from holdfast_cli.output.nodes import is_responsive
 from holdfast_cli.output.scans import show_scan
 from holdfast_kvstore import backup_file
+from holdfast_kvstore.settings.option_parsers import time_option
 
 app = typer.Typer(help="Back up and restore the metadata (operators).", no_args_is_help=True)
 
@@ -29,11 +30,7 @@ def create(
     file: File,
     keep: Annotated[
         int | None,
-        typer.Option(
-            parser=whole_duration(),
-            metavar="DURATION",
-            help="How long the data that the backup refers to is kept. The default is 7d.",
-        ),
+        time_option("How long the data that the backup refers to is kept. The default is 7d."),
     ] = None,
 ) -> None:
     """Write a consistent backup of the running cluster's metadata.

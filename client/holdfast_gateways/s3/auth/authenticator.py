@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from holdfast_gateways.runtime.key_lookup import KeyLookup, KnownKey
 from holdfast_gateways.runtime.sigv4 import ALGORITHM
 from holdfast_gateways.s3.auth import legacy_url, sigv4
-from holdfast_gateways.s3.auth.signature import ChunkVerifier, Signature
+from holdfast_gateways.s3.auth.sigv4 import ChunkChain
 from holdfast_gateways.s3.payload.checksums import is_of_empty_body
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.request import Request
@@ -24,7 +24,7 @@ class Identity:
     """The key that signed a request."""
 
     key: KnownKey
-    chunk_verifier: ChunkVerifier | None
+    chunk_verifier: ChunkChain | None
     is_anonymous: bool = False
     """Whether the request is unsigned, and `key` is the gateway's anonymous key."""
 
@@ -49,7 +49,9 @@ async def authenticate(
     return identity
 
 
-def _signature_of(request: Request, method: str) -> Signature:
+def _signature_of(
+    request: Request, method: str
+) -> sigv4.SignatureV4 | legacy_url.LegacyUrlSignature:
     header, now_s = request.headers.get("authorization"), time.time()
     is_presigned = not _SIGNATURE_PARAMETERS.isdisjoint(request.query)
     if header is None and not is_presigned:

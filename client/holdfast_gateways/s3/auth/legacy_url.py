@@ -28,7 +28,7 @@ def refusal(what: str) -> S3Error:
 
 
 class LegacyUrlSignature:
-    """Implements `Signature`. Raises S3Error."""
+    """The signature of such a URL. Raises S3Error."""
 
     is_presigned = True
 

@@ -9,7 +9,6 @@ from urllib.parse import quote
 from holdfast_gateways.runtime import sigv4
 from holdfast_gateways.runtime.dates import parse_date
 from holdfast_gateways.runtime.sigv4 import ALGORITHM, CONTENT_SHA256, SKEW_S_MAX
-from holdfast_gateways.s3.auth.signature import UNSIGNED_PAYLOAD, URL_LIFE_S_MAX
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.request import Request
 
@@ -17,11 +16,13 @@ PARAMETERS = tuple(
     f"X-Amz-{name}"
     for name in ("Algorithm", "Credential", "Date", "Expires", "SignedHeaders", "Signature")
 )
+UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
+URL_LIFE_S_MAX = 7 * 86_400
 _EMPTY_SHA256 = hashlib.sha256().hexdigest()
 
 
 class SignatureV4(sigv4.Signature):
-    """Implements `Signature`. Raises S3Error."""
+    """A signature in a header or a presigned URL. Raises S3Error."""
 
     service, error = "s3", S3Error
 
@@ -71,7 +72,7 @@ class SignatureV4(sigv4.Signature):
 
 
 class ChunkChain:
-    """Implements `ChunkVerifier`: each signature covers the one before it."""
+    """Verifies the chunks of an `aws-chunked` body: each signature covers the one before it."""
 
     def __init__(self, key: bytes, timestamp_and_scope: str, seed: str) -> None:
         self._key = key

@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import re
 
-from holdfast_gateways.s3.auth.signature import ChunkVerifier
+from holdfast_gateways.s3.auth.sigv4 import ChunkChain
 from holdfast_gateways.s3.protocol.errors import S3Error
 
 _LINE_BYTES_MAX = 1024
@@ -33,7 +33,7 @@ class ChunkDecoder:
         verifier: None if the chunks are not signed.
     """
 
-    def __init__(self, verifier: ChunkVerifier | None) -> None:
+    def __init__(self, verifier: ChunkChain | None) -> None:
         self._verifier = verifier
         self._line = b""
         self._left_bytes = 0

@@ -8,7 +8,7 @@ import hashlib
 import re
 from collections.abc import Sequence
 
-from holdfast_gateways.s3.auth.signature import UNSIGNED_PAYLOAD, ChunkVerifier
+from holdfast_gateways.s3.auth.sigv4 import UNSIGNED_PAYLOAD, ChunkChain
 from holdfast_gateways.s3.payload import checksums
 from holdfast_gateways.s3.payload.aws_chunked import ChunkDecoder
 from holdfast_gateways.s3.payload.checksums import Algorithm, Hash
@@ -39,7 +39,7 @@ class Body:
     calls `verify`. `read_all` does all of that.
     """
 
-    def __init__(self, request: Request, verifier: ChunkVerifier | None) -> None:
+    def __init__(self, request: Request, verifier: ChunkChain | None) -> None:
         self._exchange = request.exchange
         self._headers = headers = request.headers
         self.size = 0
@@ -118,7 +118,7 @@ class Body:
             if expected not in (None, checksums.encoded(self.checksum)):
                 raise S3Error("BadDigest", f"{header} does not match the body")
 
-    def _choose_form(self, form: str, verifier: ChunkVerifier | None) -> ChunkDecoder | None:
+    def _choose_form(self, form: str, verifier: ChunkChain | None) -> ChunkDecoder | None:
         self._expected_sha256 = form.lower()
         if form in _IS_SIGNED:
             if _IS_SIGNED[form] and verifier is None:
