@@ -1,4 +1,4 @@
-"""The configuration files of a local cluster's daemons, and its data nodes' default flash files."""
+"""The configuration files of a local cluster's daemons, its gateways' processes and its flash files."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 
 import tomli_w
 
+from holdfast.local_cluster.daemon_process import DaemonProcess
 from holdfast.local_cluster.directory import ClusterDirectory, Ports
 from holdfast.local_cluster.gateway_kinds import GATEWAYS
 from holdfast.local_cluster.layout import FLASH_MIB_MIN, LocalLayout
@@ -170,3 +171,19 @@ def _create_sparse(path: Path, size_bytes: int) -> None:
         os.ftruncate(descriptor, size_bytes)
     finally:
         os.close(descriptor)
+
+
+def gateway_process(directory: ClusterDirectory, ports: Ports, gateway: str) -> DaemonProcess:
+    """Writes a gateway's configuration, and returns its process, which is not started yet."""
+    name = f"gateway-{gateway}"
+    config = gateway_config(directory, ports, gateway)
+    config.with_name("ready").unlink(missing_ok=True)
+    log = directory.path / f"{name}.log"
+    return DaemonProcess(name, f"holdfast_gateways.{gateway}", config, log)
+
+
+def is_serving(gateway: DaemonProcess) -> bool:
+    """Returns whether the process has written its ready file. Raises Unavailable if it exited."""
+    gateway.check_running()
+    ready = gateway.config_path.with_name("ready")
+    return ready.exists() and ready.read_text() == f"{gateway.pid}\n"

@@ -26,13 +26,14 @@ from holdfast.errors import (
 )
 from holdfast.local_cluster.daemon_configs import (
     data_node_config,
+    gateway_process,
+    is_serving,
     loopback,
     member_config,
     reset_if_removed,
 )
 from holdfast.local_cluster.daemon_process import DaemonProcess
 from holdfast.local_cluster.directory import ClusterDirectory, Ports, write_private
-from holdfast.local_cluster.gateways import gateway_process, is_serving
 from holdfast.local_cluster.layout import LocalLayout
 from holdfast.local_cluster.security import create_credentials
 from holdfast.local_cluster.waiting import wait_for

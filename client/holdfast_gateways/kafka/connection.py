@@ -20,7 +20,7 @@ from holdfast_gateways.kafka.apis import APIS, PRODUCE, Api, api_versions
 from holdfast_gateways.kafka.codec import Buffer, MalformedError, Request, Response
 from holdfast_gateways.kafka.errors import FAILURES
 from holdfast_gateways.kafka.session import Broker, Call, Session
-from holdfast_gateways.runtime.budget import Reservation
+from holdfast_gateways.runtime.call_slots import Reservation
 from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_kvstore.runtime.request_metrics import OK
 

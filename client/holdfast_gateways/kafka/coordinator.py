@@ -13,7 +13,7 @@ from holdfast_gateways.kafka.codec import Request
 from holdfast_gateways.kafka.errors import KafkaError
 from holdfast_gateways.kafka.group import MEMBER_BYTES, Group, Member, Scope, covers
 from holdfast_gateways.kafka.peers import Peers
-from holdfast_gateways.runtime.budget import Budget, Reservation
+from holdfast_gateways.runtime.call_slots import Budget, Reservation
 from holdfast_kvstore.streams.subscriptions import subscribed
 
 _TICK_S = 0.1

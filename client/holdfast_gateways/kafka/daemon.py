@@ -10,7 +10,7 @@ from holdfast_gateways.kafka.connection import Connection
 from holdfast_gateways.kafka.coordinator import Coordinator
 from holdfast_gateways.kafka.peers import Peers
 from holdfast_gateways.kafka.session import Broker
-from holdfast_gateways.runtime.budget import Budget
+from holdfast_gateways.runtime.call_slots import Budget
 from holdfast_gateways.runtime.gateway import Gateway
 from holdfast_kvstore.runtime.sockets import SocketServer
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from holdfast import Fetched
 from holdfast.errors import HoldfastError
 from holdfast_gateways.kafka.backend import Backend, Caller
-from holdfast_gateways.runtime.budget import Budget, Reservation
+from holdfast_gateways.runtime.call_slots import Budget, Reservation
 
 Wanted = tuple[str, int, int, int]
 """A topic, a partition, an offset, and the most bytes."""

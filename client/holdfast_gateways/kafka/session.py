@@ -22,7 +22,7 @@ from holdfast_gateways.kafka.errors import FAILURES, KafkaError, error_fields
 from holdfast_gateways.kafka.fetcher import Fetcher
 from holdfast_gateways.kafka.group import Scope
 from holdfast_gateways.kafka.peers import Peers
-from holdfast_gateways.runtime.budget import Budget, Reservation
+from holdfast_gateways.runtime.call_slots import Budget, Reservation
 from holdfast_gateways.runtime.metrics import GatewayMetrics, is_fault
 from holdfast_gateways.runtime.refusals import RefusalReporter
 

@@ -12,8 +12,7 @@ from urllib.parse import parse_qsl
 
 from holdfast import errors
 from holdfast_gateways.runtime import process, sigv4
-from holdfast_gateways.runtime.budget import Budget, Reservation
-from holdfast_gateways.runtime.call_slots import QueuedCallSlots
+from holdfast_gateways.runtime.call_slots import Budget, QueuedCallSlots, Reservation
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import ADMISSION_S
 from holdfast_gateways.runtime.http_gateway import HttpGateway, Record

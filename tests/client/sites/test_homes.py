@@ -8,7 +8,7 @@ from threading import Event
 import pytest
 
 import holdfast
-from holdfast.local_cluster.gateways import is_serving
+from holdfast.local_cluster.daemon_configs import is_serving
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, RANGES_MAX

@@ -13,7 +13,6 @@ from holdfast._volumes.data.writing import Writer
 from holdfast._volumes.objects.aio import ObjectsAio
 from holdfast._volumes.objects.copying import CopySource, copy_from
 from holdfast._volumes.objects.listing import list_objects
-from holdfast._volumes.objects.settings import request_settings, settings_of
 from holdfast._volumes.objects.uploads import ObjectUploads
 from holdfast._volumes.objects.values import (
     LifecycleRule,
@@ -25,6 +24,8 @@ from holdfast._volumes.objects.values import (
     Versioning,
     checked_key,
     object_of,
+    request_settings,
+    settings_of,
     version_number,
 )
 from holdfast._volumes.objects.writer import ObjectWriter, object_operation

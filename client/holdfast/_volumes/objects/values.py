@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import Any, Literal, NamedTuple
 
 from holdfast._volumes.operations import Attributes
 from holdfast.errors import InvalidArgument
-from holdfast_kvstore.objects.limits import PATH_BYTES_MAX
+from holdfast_kvstore.objects.limits import PATH_BYTES_MAX, SETTINGS_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_literal, shortened, version_id
 from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
 
 Versioning = Literal["off", "enabled", "suspended"]
 _VERSION = re.compile(r"(?!0{16})[0-9a-f]{16}\Z")
+_STATES: tuple[Versioning, ...] = ("off", "enabled", "suspended")
 
 
 class ObjectInfo(NamedTuple):
@@ -157,3 +158,38 @@ class ObjectSettings:
     properties: Mapping[str, str] = field(hash=False)
     """Text that the cluster only stores, such as CORS rules."""
     lifecycle: Sequence[LifecycleRule]
+
+
+_RULE_FIELDS = [each.name for each in fields(LifecycleRule)]
+
+
+def settings_of(record: ns.VolumeRecord) -> ObjectSettings:
+    """Converts the description of a volume."""
+    rules = [
+        LifecycleRule(**{f.name: dict(v) if f.name == "tags" else v for f, v in rule.ListFields()})  # type: ignore[arg-type]
+        for rule in record.settings.lifecycle
+    ]
+    return ObjectSettings(_STATES[record.versioning], dict(record.settings.properties), rules)
+
+
+def request_settings(
+    request: ns.VolumeRequest,
+    versioning: Versioning | None,
+    properties: Mapping[str, str | None] | None,
+    lifecycle: Sequence[LifecycleRule] | None,
+) -> None:
+    """Adds the settings that are given to an update. Raises InvalidArgument."""
+    if versioning is not None:
+        if versioning not in _STATES[1:]:
+            raise InvalidArgument('versioning can only be set to "enabled" or "suspended"')
+        request.versioning = ns.Versioning.ValueType(_STATES.index(versioning))
+    request.set_lifecycle = lifecycle is not None
+    try:
+        for name, value in (properties or {}).items():
+            request.settings.properties[name] = value or ""
+        for rule in lifecycle or ():
+            request.settings.lifecycle.add(**{name: getattr(rule, name) for name in _RULE_FIELDS})
+    except (AttributeError, TypeError, ValueError) as error:
+        raise InvalidArgument(f"a property or lifecycle rule is not valid: {error}") from None
+    if request.settings.ByteSize() > SETTINGS_BYTES_MAX:
+        raise InvalidArgument(f"the properties and rules exceed {SETTINGS_BYTES_MAX} bytes")

@@ -17,7 +17,7 @@ import holdfast
 from holdfast.errors import Busy, Unauthenticated
 from holdfast_gateways.kafka import codec
 from holdfast_gateways.kafka.apis import APIS
-from holdfast_gateways.runtime.budget import Budget
+from holdfast_gateways.runtime.call_slots import Budget
 from holdfast_proto.gateway_pb2 import GatewayAnnouncement, LiveGateway
 from tests.client.audit.conftest import wait_for_refusals
 from tests.client.gateways.kafka.clients import Wire, frame
