@@ -21,7 +21,7 @@ pub use io_vector::{IO_VECTORS_MAX, IoVector};
 pub use listener::Listener;
 pub use low_water::LowWater;
 pub use memory::{Mapping, MemoryFile, RegionKind, classify_region, read_at};
-pub use stream::{Family, SocketOptions, Stream};
+pub use stream::{Family, Stream};
 pub use tls::{TlsClient, TlsServer, host_and_port};
 pub use wait::{Interest, wait};
 pub use zero_copy::PagePipe;

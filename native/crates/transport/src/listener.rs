@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
-use crate::stream::{Family, SocketOptions, Stream};
+use crate::stream::{Family, Stream};
 
 /// A nonblocking listening socket.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Listener {
     /// # Errors
     /// What the kernel says, for example that no descriptors are left. A connection that was
     /// reset while it waited is passed over.
-    pub fn accept(&self, options: &SocketOptions) -> io::Result<Option<Stream>> {
+    pub fn accept(&self) -> io::Result<Option<Stream>> {
         loop {
             let accepted: io::Result<(OwnedFd, Family)> = match self {
                 Self::Tcp(listener) => listener
@@ -65,7 +65,7 @@ impl Listener {
             };
             match accepted {
                 Ok((descriptor, family)) => {
-                    return Stream::from_descriptor(descriptor, family, options).map(Some);
+                    return Stream::from_descriptor(descriptor, family).map(Some);
                 }
                 Err(error) => match error.kind() {
                     io::ErrorKind::WouldBlock => return Ok(None),

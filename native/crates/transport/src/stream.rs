@@ -20,14 +20,8 @@ pub enum Family {
     Unix,
 }
 
-/// Kernel buffers of a socket. `None` leaves the kernel's own sizing, which on TCP adapts.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct SocketOptions {
-    /// Send buffer, bytes.
-    pub send_buffer_bytes: Option<u32>,
-    /// Receive buffer, bytes.
-    pub receive_buffer_bytes: Option<u32>,
-}
+/// Unix sockets do not tune their buffers as TCP does, and the default stalls a large payload.
+const UNIX_SEND_BUFFER_BYTES: i32 = 2 << 20;
 
 /// A nonblocking stream connection. Every call returns at once; `WouldBlock` says try later.
 ///
@@ -45,7 +39,7 @@ impl Stream {
     ///
     /// # Errors
     /// The kernel refuses the socket or the address at once.
-    pub fn connect_tcp(address: SocketAddr, options: &SocketOptions) -> io::Result<Self> {
+    pub fn connect_tcp(address: SocketAddr) -> io::Result<Self> {
         let domain = if address.is_ipv4() {
             libc::AF_INET
         } else {
@@ -55,7 +49,7 @@ impl Stream {
         // SAFETY: sockaddr_storage is plain data for which all zeroes is a valid value.
         let mut storage: libc::sockaddr_storage = unsafe { zeroed() };
         let bytes = encode_address(address, &mut storage);
-        let stream = Self::from_descriptor(descriptor, Family::Tcp, options)?;
+        let stream = Self::from_descriptor(descriptor, Family::Tcp)?;
         stream.connect(&storage, bytes)?;
         Ok(stream)
     }
@@ -65,12 +59,12 @@ impl Stream {
     ///
     /// # Errors
     /// The path is too long for a socket, nobody listens there, or the kernel refuses.
-    pub fn connect_unix(path: &Path, options: &SocketOptions) -> io::Result<Self> {
+    pub fn connect_unix(path: &Path) -> io::Result<Self> {
         let descriptor = socket(libc::AF_UNIX)?;
         // SAFETY: sockaddr_storage is plain data for which all zeroes is a valid value.
         let mut storage: libc::sockaddr_storage = unsafe { zeroed() };
         let bytes = encode_path(path, &mut storage)?;
-        let stream = Self::from_descriptor(descriptor, Family::Unix, options)?;
+        let stream = Self::from_descriptor(descriptor, Family::Unix)?;
         stream.connect(&storage, bytes)?;
         Ok(stream)
     }
@@ -79,25 +73,21 @@ impl Stream {
     ///
     /// # Errors
     /// The kernel refuses an option.
-    pub fn from_descriptor(
-        descriptor: OwnedFd,
-        family: Family,
-        options: &SocketOptions,
-    ) -> io::Result<Self> {
+    pub fn from_descriptor(descriptor: OwnedFd, family: Family) -> io::Result<Self> {
         let raw = descriptor.as_raw_fd();
         // SAFETY: plain calls on a descriptor that this value owns.
         unsafe {
             let flags = check(libc::fcntl(raw, libc::F_GETFL))?;
             check(libc::fcntl(raw, libc::F_SETFL, flags | libc::O_NONBLOCK))?;
         }
-        if family == Family::Tcp {
-            set_option(raw, libc::IPPROTO_TCP, libc::TCP_NODELAY, 1)?;
-        }
-        if let Some(bytes) = options.send_buffer_bytes {
-            set_option(raw, libc::SOL_SOCKET, libc::SO_SNDBUF, bytes as i32)?;
-        }
-        if let Some(bytes) = options.receive_buffer_bytes {
-            set_option(raw, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes as i32)?;
+        match family {
+            Family::Tcp => set_option(raw, libc::IPPROTO_TCP, libc::TCP_NODELAY, 1)?,
+            Family::Unix => set_option(
+                raw,
+                libc::SOL_SOCKET,
+                libc::SO_SNDBUF,
+                UNIX_SEND_BUFFER_BYTES,
+            )?,
         }
         Ok(Self {
             descriptor,
@@ -138,10 +128,9 @@ impl Stream {
     /// The kernel refuses the pair.
     pub fn pair() -> io::Result<(Self, Self)> {
         let (one, other) = std::os::unix::net::UnixStream::pair()?;
-        let options = SocketOptions::default();
         Ok((
-            Self::from_descriptor(one.into(), Family::Unix, &options)?,
-            Self::from_descriptor(other.into(), Family::Unix, &options)?,
+            Self::from_descriptor(one.into(), Family::Unix)?,
+            Self::from_descriptor(other.into(), Family::Unix)?,
         ))
     }
 

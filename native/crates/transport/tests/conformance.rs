@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use holdfast_transport::{
-    Family, Interest, IoVector, Listener, LowWater, Mapping, MemoryFile, RegionKind, SocketOptions,
-    Stream, classify_region, read_at, wait,
+    Family, Interest, IoVector, Listener, LowWater, Mapping, MemoryFile, RegionKind, Stream,
+    classify_region, read_at, wait,
 };
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -19,19 +19,18 @@ fn socket_path(name: &str) -> PathBuf {
 
 /// Both ends of a connection, made by listening and connecting.
 fn connected(family: Family, name: &str) -> (Stream, Stream) {
-    let options = SocketOptions::default();
     let (listener, caller) = match family {
         Family::Tcp => {
             let listener = Listener::bind_tcp("127.0.0.1:0".parse().expect("an address"));
             let listener = listener.expect("a listener");
             let address = listener.tcp_address().expect("an address");
-            let caller = Stream::connect_tcp(address, &options).expect("a socket");
+            let caller = Stream::connect_tcp(address).expect("a socket");
             (listener, caller)
         }
         Family::Unix => {
             let path = socket_path(name);
             let listener = Listener::bind_unix(&path).expect("a listener");
-            let caller = Stream::connect_unix(&path, &options).expect("a connection");
+            let caller = Stream::connect_unix(&path).expect("a connection");
             (listener, caller)
         }
     };
@@ -40,13 +39,13 @@ fn connected(family: Family, name: &str) -> (Stream, Stream) {
     // The caller may hear of its connection a moment before the listener does.
     let end = Instant::now() + PATIENCE;
     let accepted = loop {
-        if let Some(accepted) = listener.accept(&options).expect("a connection") {
+        if let Some(accepted) = listener.accept().expect("a connection") {
             break accepted;
         }
         assert!(Instant::now() < end, "nobody waits");
         std::thread::yield_now();
     };
-    assert!(listener.accept(&options).expect("no error").is_none());
+    assert!(listener.accept().expect("no error").is_none());
     assert_eq!((caller.family(), accepted.family()), (family, family));
     (caller, accepted)
 }
@@ -122,16 +121,16 @@ fn connecting_to_nobody_fails() {
         .expect("a listener")
         .tcp_address()
         .expect("an address");
-    let stream = Stream::connect_tcp(address, &SocketOptions::default());
+    let stream = Stream::connect_tcp(address);
     let refused = stream.and_then(|stream| {
         assert!(wait(stream.as_fd(), Interest::Writable, PATIENCE).expect("a poll"));
         stream.connect_result()
     });
     assert!(refused.is_err());
-    let nobody = Stream::connect_unix(&socket_path("nobody"), &SocketOptions::default());
+    let nobody = Stream::connect_unix(&socket_path("nobody"));
     assert!(nobody.is_err());
     let long = PathBuf::from("/".repeat(200));
-    let error = Stream::connect_unix(&long, &SocketOptions::default()).expect_err("too long");
+    let error = Stream::connect_unix(&long).expect_err("too long");
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
 }
 

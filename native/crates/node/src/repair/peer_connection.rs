@@ -5,7 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use holdfast_transport::{Interest, SocketOptions, Stream, host_and_port, wait};
+use holdfast_transport::{Interest, Stream, host_and_port, wait};
 use holdfast_wire::limits::{DEADLINE_MS_MAX, KEYS_PER_REQUEST_MAX};
 use holdfast_wire::{
     AnswerStatus, BlockAnswer, BlockId, FEATURE_STAMPS, GET_CHECKED, GetAnswer, HEADER_BYTES,
@@ -129,7 +129,7 @@ impl<'a> PeerConnection<'a> {
         address: SocketAddr,
         deadline_us: u64,
     ) -> Result<Self, PeerError> {
-        let stream = Stream::connect_tcp(address, &SocketOptions::default())?;
+        let stream = Stream::connect_tcp(address)?;
         let connection = Self {
             stream,
             origin,

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use foldhash::HashMap;
-use holdfast_transport::{Listener, SocketOptions, Stream};
+use holdfast_transport::{Listener, Stream};
 use holdfast_verbs::Completion;
 use holdfast_wire::{AnswerStatus, Header, Kind, Refusal};
 use mio::event::Event;
@@ -314,7 +314,6 @@ impl Reactor {
         if self.shared.is_stopping() {
             self.listeners.clear();
         }
-        let options = SocketOptions::default();
         let mut accepted = Vec::new();
         self.accepting = false;
         for listener in &self.listeners {
@@ -323,7 +322,7 @@ impl Reactor {
                     self.accepting = true;
                     break;
                 }
-                match listener.accept(&options) {
+                match listener.accept() {
                     Ok(Some(stream)) => accepted.push(stream),
                     Ok(None) => break,
                     // Out of descriptors or memory: the next tick tries again.

@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Instant;
 
-use holdfast_transport::{SocketOptions, Stream};
+use holdfast_transport::Stream;
 use holdfast_wire::{FEATURE_RAILS, FEATURE_RDMA, TransportKind, Welcome};
 
 use super::{ConnectionPool, PoolTimer};
@@ -15,8 +15,6 @@ use crate::cluster::peer::Health;
 use crate::connection::{Connection, ConnectionFailure, ConnectionIdentity};
 use crate::rdma::RdmaState;
 
-/// Unix sockets do not tune their buffers as TCP does, and the default stalls a large put.
-const UNIX_SEND_BUFFER_BYTES: u32 = 2 << 20;
 const RDMA_NOT_OFFERED: &str = "the node does not offer RDMA; check its log and its setting \
     rdma.enabled (`holdfast up` needs --rdma-device)";
 
@@ -71,7 +69,6 @@ impl ConnectionPool {
 
     /// Returns a connecting stream with its TCP address, or with `None` for shared memory.
     fn connect(&mut self, node: u64, place: usize) -> io::Result<(Stream, Option<SocketAddr>)> {
-        let options = SocketOptions::default();
         let unknown = || io::Error::other("the node is not in the cluster map");
         let peer = self.peers.get_mut(&node).ok_or_else(unknown)?;
         let transport = peer.transport(&self.config).ok_or_else(|| {
@@ -79,11 +76,7 @@ impl ConnectionPool {
         })?;
         if transport == TransportKind::SharedMemory {
             let path = Path::new(&peer.entry.unix_path);
-            let options = SocketOptions {
-                send_buffer_bytes: Some(UNIX_SEND_BUFFER_BYTES),
-                ..options
-            };
-            match Stream::connect_unix(path, &options) {
+            match Stream::connect_unix(path) {
                 Ok(stream) => return Ok((stream, None)),
                 Err(error) if self.config.transport != TransportChoice::Auto => return Err(error),
                 Err(error) => {
@@ -97,11 +90,11 @@ impl ConnectionPool {
         }
         let secure = |stream| self.tls.secure(stream, &peer.entry.tcp_address);
         if let Some(rail) = peer.rail(place) {
-            return Ok((secure(Stream::connect_tcp(rail, &options)?)?, Some(rail)));
+            return Ok((secure(Stream::connect_tcp(rail)?)?, Some(rail)));
         }
         loop {
             let address = self.resolver.find(&peer.entry.tcp_address)?;
-            match Stream::connect_tcp(address, &options) {
+            match Stream::connect_tcp(address) {
                 Err(_) if self.resolver.skip(&peer.entry.tcp_address, address) => {}
                 connected => return Ok((secure(connected?)?, Some(address))),
             }

@@ -1,7 +1,7 @@
 use std::os::unix::net::UnixStream;
 
 use holdfast_checksum::crc32c;
-use holdfast_transport::{Family, SocketOptions};
+use holdfast_transport::Family;
 
 use super::*;
 use crate::memory::segments::Plane;
@@ -76,11 +76,14 @@ impl Bed {
         sender.payload(1, HEAD.to_vec(), segments, order, known, zero_copy);
         let (stream, node) = UnixStream::pair().expect("a pair of sockets");
         let socket = |socket: UnixStream| {
-            let options = SocketOptions {
-                send_buffer_bytes: Some(SOCKET_BYTES),
-                receive_buffer_bytes: None,
-            };
-            Stream::from_descriptor(socket.into(), Family::Unix, &options).expect("options")
+            let stream = Stream::from_descriptor(socket.into(), Family::Unix).expect("a socket");
+            let (level, name, bytes) = (libc::SOL_SOCKET, libc::SO_SNDBUF, SOCKET_BYTES);
+            let raw = std::os::fd::AsRawFd::as_raw_fd(&stream);
+            // SAFETY: the value is a four-byte integer of this frame.
+            let status =
+                unsafe { libc::setsockopt(raw, level, name, (&raw const bytes).cast(), 4) };
+            assert_eq!(status, 0);
+            stream
         };
         Self {
             memory,

@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::time::Instant;
 
-use holdfast_transport::{Interest, Mapping, SocketOptions, Stream, wait};
+use holdfast_transport::{Interest, Mapping, Stream, wait};
 use holdfast_wire::{
     AnswerStatus, BindRequest, HEADER_BYTES, Header, Hello, Kind, Refusal, TICKET_BYTES,
     TransportKind, VERSION_MAX, VERSION_MIN, ViewAnnounce, Welcome,
@@ -44,14 +44,14 @@ pub struct Caller {
 
 impl Caller {
     pub fn tcp(address: SocketAddr) -> Self {
-        let stream = Stream::connect_tcp(address, &SocketOptions::default()).expect("a socket");
+        let stream = Stream::connect_tcp(address).expect("a socket");
         assert!(wait(stream.as_fd(), Interest::Writable, WAIT_MAX).expect("a poll"));
         stream.connect_result().expect("a connection");
         Self::new(stream)
     }
 
     pub fn unix(path: &Path) -> Self {
-        Self::new(Stream::connect_unix(path, &SocketOptions::default()).expect("a connection"))
+        Self::new(Stream::connect_unix(path).expect("a connection"))
     }
 
     fn new(stream: Stream) -> Self {
