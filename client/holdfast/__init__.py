@@ -111,38 +111,7 @@ from holdfast._volumes.values import (
     VolumeInfo,
 )
 from holdfast._volumes.volume import Volume
-from holdfast.errors import (
-    AlreadyExists,
-    Busy,
-    Closed,
-    ConditionFailed,
-    ConfigInvalid,
-    Corrupt,
-    DeadlineExceeded,
-    Expired,
-    FailedPrecondition,
-    ForkedError,
-    HoldfastError,
-    Internal,
-    InvalidArgument,
-    IsADirectory,
-    NotADirectory,
-    NotEmpty,
-    NotFound,
-    NotLeader,
-    OutcomeUnknown,
-    PermissionDenied,
-    QuotaExceeded,
-    SpaceMismatch,
-    StaleEpoch,
-    StorageFull,
-    Unauthenticated,
-    Unavailable,
-    Unsupported,
-    VersionSkew,
-    WrongCluster,
-    WrongNode,
-)
+from holdfast.errors import *
 from holdfast.local_cluster import DaemonProcess, LocalCluster, LocalLayout, local
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.segments import Plane

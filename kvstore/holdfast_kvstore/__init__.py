@@ -10,38 +10,7 @@ from holdfast_kvstore.cluster.cluster_map import HOLE, Capacity, ClusterMap, Nod
 from holdfast_kvstore.cluster.map_codec import decode_map, encode_map
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import SpaceSpec, check_name
-from holdfast_kvstore.errors import (
-    AlreadyExists,
-    Busy,
-    Closed,
-    ConditionFailed,
-    ConfigInvalid,
-    Corrupt,
-    DeadlineExceeded,
-    Expired,
-    FailedPrecondition,
-    ForkedError,
-    HoldfastError,
-    Internal,
-    InvalidArgument,
-    IsADirectory,
-    NotADirectory,
-    NotEmpty,
-    NotFound,
-    NotLeader,
-    OutcomeUnknown,
-    PermissionDenied,
-    QuotaExceeded,
-    SpaceMismatch,
-    StaleEpoch,
-    StorageFull,
-    Unauthenticated,
-    Unavailable,
-    Unsupported,
-    VersionSkew,
-    WrongCluster,
-    WrongNode,
-)
+from holdfast_kvstore.errors import *
 from holdfast_kvstore.policies import LIMITS, TIMES, Limits, Times
 from holdfast_kvstore.runtime import moved_modules as _moved_modules  # noqa: F401
 from holdfast_kvstore.security import secret, tickets

@@ -15,6 +15,40 @@ from typing import ClassVar
 
 from holdfast_kvstore.reasons import Reason, reason_of
 
+__all__ = [
+    "AlreadyExists",
+    "Busy",
+    "Closed",
+    "ConditionFailed",
+    "ConfigInvalid",
+    "Corrupt",
+    "DeadlineExceeded",
+    "Expired",
+    "FailedPrecondition",
+    "ForkedError",
+    "HoldfastError",
+    "Internal",
+    "InvalidArgument",
+    "IsADirectory",
+    "NotADirectory",
+    "NotEmpty",
+    "NotFound",
+    "NotLeader",
+    "OutcomeUnknown",
+    "PermissionDenied",
+    "QuotaExceeded",
+    "SpaceMismatch",
+    "StaleEpoch",
+    "StorageFull",
+    "Unauthenticated",
+    "Unavailable",
+    "Unsupported",
+    "VersionSkew",
+    "WrongCluster",
+    "WrongNode",
+]
+"""The classes that `holdfast.errors` offers."""
+
 
 class HoldfastError(Exception):
     """The base of all Holdfast errors. It is raised itself only for a newer peer's unknown code.

@@ -18,7 +18,7 @@ from holdfast._volumes.namespace import Namespace
 from holdfast.errors import Corrupt, HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import extents
-from holdfast_kvstore.runtime.waiting import current_loop, in_thread
+from holdfast_kvstore.runtime.waiting import off_loop
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import frames
 from holdfast_kvstore.streams.records import first_since
@@ -80,7 +80,7 @@ def offset_for_time(
         if isinstance(fetched, HoldfastError):
             raise fetched
         search = partial(first_since, fetched.data, asked.offset, timestamp_ms)
-        if found := in_thread(search) if current_loop() else search():  # It decompresses.
+        if found := off_loop(search):  # It decompresses.
             return found
         if item.searched_offset >= item.end_offset:
             return None

@@ -15,7 +15,7 @@ from holdfast.errors import HoldfastError, Unauthenticated
 from holdfast_gateways.runtime.claims import is_well_formed, loggable_tenant, with_loggable_id
 from holdfast_gateways.runtime.client import Client
 from holdfast_kvstore.objects.access import ANY_TENANT
-from holdfast_kvstore.runtime.waiting import current_loop, in_thread, on_loop
+from holdfast_kvstore.runtime.waiting import off_loop, on_loop
 
 IDLE_S_MAX = 300.0
 """A client that no call has used for this long is closed."""
@@ -66,13 +66,15 @@ class ClientCache:
 
         Raises Unauthenticated, InvalidArgument, and the errors of connecting to the cluster.
         """
-        if not is_well_formed(key):
+        if (tenant, key) not in self._entries and not is_well_formed(key):
             raise Unauthenticated(
                 "the bearer token is malformed: pass a tenant's API key or an access key's token"
             )
         name = "" if tenant == ANY_TENANT else tenant
         is_quotable = loggable_tenant(tenant) == name
-        entry = self._acquire((name, with_loggable_id(key)))
+        entry = self._acquire(
+            (name, key if (name, key) in self._entries else with_loggable_id(key))
+        )
         try:
             self._authenticate(entry)
             yield entry.client
@@ -115,10 +117,10 @@ class ClientCache:
     def _authenticate(self, entry: _Entry) -> None:
         try:
             # Reading the tenant connects, or raises what has ended the connection.
-            if current_loop() is None or self._entries.get(entry.name) is entry:
+            if self._entries.get(entry.name) is entry:
                 _ = entry.client.cluster.tenant
-            else:  # Connecting can only block.
-                in_thread(lambda: entry.client.cluster.tenant)
+                return
+            off_loop(lambda: entry.client.cluster.tenant)
         except HoldfastError:
             self._forget(entry)
             raise

@@ -7,6 +7,7 @@ supervises the gateway sees the failure.
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import os
 import resource
@@ -30,6 +31,7 @@ from holdfast_kvstore.settings.addresses import split_address
 
 Create = Callable[[GatewayConfig], Gateway]
 _START, _REPORT, _STOP = b"start", b"report", b"stop"
+_GC_ALLOCATIONS = 10_000
 _START_S = 120.0
 _REPORT_S = 1.0
 _EXIT_S = 30.0
@@ -49,6 +51,9 @@ def serve(create: Create, config: GatewayConfig, ready_path: Path | None = None)
     configure_logging()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # The soft limit is often 1,024.
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    # Modules are never garbage, and most of a request's objects are freed without a collection.
+    gc.freeze()
+    gc.set_threshold(_GC_ALLOCATIONS)
     with ExitStack() as running:
         if config.workers > 1:
             address = running.enter_context(_reserved(config.listener.address))

@@ -216,6 +216,11 @@ def in_thread(call: Callable[[], Result], timeout_s: float | None = None) -> Res
     return outcome.result(0)
 
 
+def off_loop(call: Callable[[], Result]) -> Result:
+    """Runs what can only block: on a new thread if the caller is on a loop, and otherwise here."""
+    return call() if _running.task is None else in_thread(call)
+
+
 class Slots:
     """Limits how many calls of each loop do something at once. Threads pass freely.
 
