@@ -16,9 +16,8 @@ from typing import Any
 import structlog
 
 from holdfast_datanode.cluster.catch_up import CatchUp
-from holdfast_datanode.cluster.knowledge import store_knowledge
 from holdfast_datanode.cluster.load import load_of
-from holdfast_datanode.cluster.membership import Description, Membership
+from holdfast_datanode.cluster.membership import Description, Membership, store_knowledge
 from holdfast_datanode.cluster.membership_client import MembershipClient, PeerTickets
 from holdfast_datanode.cluster.old_image import OldImage
 from holdfast_datanode.cluster.trust import SyncState, Trust

@@ -68,7 +68,7 @@ class IcebergGateway(HttpGateway):
     def listen(self) -> str:
         """See `Gateway.listen`."""
         self.run_job(self._maintainer, 10)
-        self.run(self._workers)
+        self.run(self._workers.start, self._workers.stop)
         return super().listen()
 
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from contextlib import ExitStack, closing
-from typing import ClassVar, Protocol
+from typing import ClassVar
 
 from holdfast import GatewayClient
 from holdfast.errors import ConfigInvalid
@@ -18,16 +19,6 @@ from holdfast_kvstore.runtime.sockets import ConnectionLimits, SocketServer
 
 ADMISSION_S = 10.0
 """How long a request may wait for a slot."""
-
-
-class Part(Protocol):
-    """Something that runs for as long as its gateway does."""
-
-    def start(self) -> None:
-        """Starts it."""
-
-    def stop(self) -> None:
-        """Stops it."""
 
 
 class Gateway(ABC):
@@ -71,7 +62,7 @@ class Gateway(ABC):
         try:
             self.running.callback(self.clients.close)
             self.running.callback(self.jobs.every("sweep", self.sweep, self.sweep_s).stop, 0)
-            self.run(self.metrics)
+            self.run(self.metrics.start, self.metrics.stop)
             if has_token := self.upstream.token is not None:
                 self.refusals.client = self.connect_as_gateway(self.upstream.metadata_s)
                 self.run_job(self.refusals)
@@ -87,10 +78,10 @@ class Gateway(ABC):
         """Refuses new requests, and cancels those that outlast the grace period."""
         self.running.close()
 
-    def run(self, part: Part) -> None:
+    def run(self, start: Callable[[], object], stop: Callable[[], object]) -> None:
         """Starts a part. `stop` ends the parts in the reverse order."""
-        part.start()
-        self.running.callback(part.stop)
+        start()
+        self.running.callback(stop)
 
     def run_job(self, job: Job, stop_s: float = 1.0) -> None:
         """As `run`, for a background job. `stop` waits for up to `stop_s` for its end."""

@@ -3,26 +3,33 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator
-from contextlib import ExitStack
+import re
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, closing
 from functools import partial
 
 from google.protobuf.message import Message
 
-from holdfast.errors import InvalidArgument, PermissionDenied
+from holdfast import GatewayClient
+from holdfast.errors import InvalidArgument, PermissionDenied, Unauthenticated
 from holdfast_gateways.runtime.announcer import Announcer
 from holdfast_gateways.runtime.call_slots import CallSlots
-from holdfast_gateways.runtime.config import GatewayConfig, check_advertised
+from holdfast_gateways.runtime.config import GatewayConfig, Upstream, check_advertised
 from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_gateways.runtime.rpc.requests import parsed
 from holdfast_gateways.runtime.rpc.server import RpcGateway
 from holdfast_gateways.runtime.rpc.service import Call, Methods, Service
 from holdfast_gateways.sql.pool import WorkerPool
 from holdfast_gateways.sql.protocol import Job, QueryLimits
-from holdfast_gateways.sql.relays import Relays
 from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
 from holdfast_kvstore.objects.access import split_token, token_of
-from holdfast_kvstore.security.audit import host_of_peer
+from holdfast_kvstore.security.audit import (
+    ADDRESS_PATTERN,
+    CLIENT_ADDRESS_HEADER,
+    GATEWAY_HEADER,
+    host_of_peer,
+)
 from holdfast_kvstore.security.bearer import AUTHORIZATION, bearer_token
 from holdfast_kvstore.sql import flight
 from holdfast_proto import flight_pb2 as pb
@@ -34,6 +41,8 @@ _ACTIONS_MAX = 8
 """That are being read, or are large and wait for a worker."""
 _SMALL_ACTION_BYTES = 1 << 20
 _ACTION_WAIT_S = 30.0
+_VALID_S = 60.0
+_TOKENS_MAX = 256
 
 
 class SqlGateway(RpcGateway):
@@ -78,7 +87,7 @@ class SqlGateway(RpcGateway):
     def listen(self) -> str:
         """See `Gateway.listen`."""
         self.run_job(self._maintainer, 10)
-        self.run(self._pool)
+        self.run(self._pool.start, self._pool.stop)
         return super().listen()
 
     def _reply(self, method: str, call: Call, bodies: Iterator[bytes]) -> bytes:
@@ -143,3 +152,33 @@ def _key_of(header: object) -> str | None:
         return None
     is_id = user.startswith("HF") and not split_token(password)
     return token_of(user, password) if is_id else password
+
+
+class Relays:
+    """Believes the client address that another gateway passes on with its token. Thread-safe."""
+
+    def __init__(self, upstream: Upstream) -> None:
+        self._upstream = upstream
+        self._valid_until_s: dict[str, float] = {}
+
+    def client_of(self, headers: Mapping[str, str], peer: str) -> str:
+        """Returns the address of a call's client. It is `peer` unless a gateway says otherwise."""
+        address, token = headers.get(CLIENT_ADDRESS_HEADER, ""), headers.get(GATEWAY_HEADER)
+        is_relayed = token and re.fullmatch(ADDRESS_PATTERN, address) and self._is_valid(token)
+        return address if is_relayed else peer
+
+    def _is_valid(self, token: str) -> bool:
+        if self._valid_until_s.get(token, 0.0) < time.monotonic():
+            upstream = self._upstream
+            client = GatewayClient(
+                upstream.address, lambda: token, upstream.metadata_s, upstream.tls
+            )
+            try:
+                with closing(client):
+                    client.find_access_keys(())
+            except (InvalidArgument, Unauthenticated):
+                return False
+            if len(self._valid_until_s) >= _TOKENS_MAX:
+                self._valid_until_s.clear()
+            self._valid_until_s[token] = time.monotonic() + _VALID_S
+        return True

@@ -72,7 +72,7 @@ class VectorGateway(HttpGateway):
     def listen(self) -> str:
         """See `Gateway.listen`."""
         self.keys.check()
-        self.run(self._workers)
+        self.run(self._workers.start, self._workers.stop)
         return super().listen()
 
     def common_headers(self) -> dict[str, str]:

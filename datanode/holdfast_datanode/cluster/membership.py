@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
+import hashlib
 import math
 import threading
 import time
 from collections.abc import Callable, Generator
 from contextlib import closing
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import structlog
 
-from holdfast_datanode.cluster.knowledge import load_knowledge
 from holdfast_datanode.cluster.load import USAGE_ROWS_PER_HEARTBEAT, space_loads, tenant_loads
 from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_datanode.cluster.traffic import Denial, Denials, TrafficMeter
 from holdfast_datanode.cluster.view import View
-from holdfast_datanode.identity import DataDirectory, Identity
+from holdfast_datanode.identity import DataDirectory, Identity, write_durably
 from holdfast_kvstore.errors import HoldfastError, Internal, NotFound, Unavailable, WrongCluster
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.reasons import Reason
@@ -27,6 +28,7 @@ from holdfast_kvstore.version import VERSION
 from holdfast_proto import meta_pb2
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 
+_DIGEST_BYTES = 32
 _log = structlog.get_logger(__name__)
 _WATCH_MS = 60_000
 """A stream is opened anew after this time, so that one that died silently is not trusted."""
@@ -47,6 +49,25 @@ _LOAD_FIELDS = tuple(
 OnHeard = Callable[[float, float, int], None]
 """(when a heartbeat was sent, seconds from then in which the node cannot be marked down, the
 cluster's epoch)."""
+
+
+def store_knowledge(path: Path, known: NodeKnowledge) -> None:
+    """Stores the map from which a restored cluster learns the placement. Raises OSError."""
+    data = known.SerializeToString()
+    write_durably(path, hashlib.sha256(data).digest() + data)
+
+
+def load_knowledge(path: Path) -> NodeKnowledge:
+    """Returns what is stored, or an empty record if the file is missing or damaged."""
+    try:
+        stored = path.read_bytes()
+    except FileNotFoundError:
+        return NodeKnowledge()
+    digest, data = stored[:_DIGEST_BYTES], stored[_DIGEST_BYTES:]
+    if hashlib.sha256(data).digest() != digest:
+        _log.warning("ignoring a damaged copy of the cluster map", path=str(path))
+        return NodeKnowledge()
+    return NodeKnowledge.FromString(data)
 
 
 @dataclass(frozen=True, slots=True)

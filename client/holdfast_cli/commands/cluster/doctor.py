@@ -10,12 +10,11 @@ import typer
 from holdfast.errors import HoldfastError
 from holdfast_cli import checks
 from holdfast_cli.checks import Finding, Level
-from holdfast_cli.checks.finding import note
+from holdfast_cli.checks.finding import finding_values, note, show_findings
 from holdfast_cli.connection import ConnectionOptions, connection_of
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.options import AsJson, home_expanded
 from holdfast_cli.output.console import print_json
-from holdfast_cli.output.findings import finding_values, show_findings
 
 
 def doctor(

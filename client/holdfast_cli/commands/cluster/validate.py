@@ -12,11 +12,11 @@ from holdfast import Context, Tls
 from holdfast.errors import InvalidArgument
 from holdfast.local_cluster.daemon_configs import loopback
 from holdfast.local_cluster.gateway_kinds import GATEWAYS
+from holdfast_cli.checks.finding import finding_values, show_findings
 from holdfast_cli.connection import ConnectionOptions, connection_of
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.options import AsJson, home_expanded
 from holdfast_cli.output.console import counted, print_json, say, styled, table
-from holdfast_cli.output.findings import finding_values, show_findings
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_kvstore.settings.option_parsers import time_option
 
