@@ -111,8 +111,8 @@ from holdfast._volumes.values import (
     VolumeInfo,
 )
 from holdfast._volumes.volume import Volume
-from holdfast.errors import *
 from holdfast.local_cluster import DaemonProcess, LocalCluster, LocalLayout, local
+from holdfast_kvstore.errors import *
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.segments import Plane
 from holdfast_kvstore.streams.records import Record, decode_batches, encode_batch

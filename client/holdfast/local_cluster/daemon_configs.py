@@ -1,4 +1,4 @@
-"""The configuration files of a local cluster's daemons, its gateways' processes and its flash files."""
+"""The configuration files, gateway processes and flash files of a local cluster."""
 
 from __future__ import annotations
 

@@ -8,8 +8,6 @@ from enum import Enum
 
 from holdfast_cli.output.console import say, styled, table
 
-_COLORS = {Level.FINE: "green", Level.NOTE: "yellow", Level.PROBLEM: "red"}
-
 
 class Level(Enum):
     """How much it matters."""
@@ -19,6 +17,9 @@ class Level(Enum):
     """Works, could be faster, or is not there and not needed."""
     PROBLEM = "problem"
     """Something will not work."""
+
+
+_COLORS = {Level.FINE: "green", Level.NOTE: "yellow", Level.PROBLEM: "red"}
 
 
 @dataclass(frozen=True, slots=True)
