@@ -13,21 +13,24 @@ from holdfast_kvstore.runtime.waiting import on_loop
 
 _SMALL_BYTES_MAX = 256 << 10
 _ITEMS_MAX = 128
+_GATHER_S_MAX = 0.05
+"""A slow batch holds up the next one for no longer than this."""
 _Many = Callable[[list[Any]], list[Any]]
 """Returns the result or the error of each item."""
 _Calls = list[tuple[Any, asyncio.Future[Any]]]
+_Group = tuple[object, ...]
 
 
 class ObjectsAio:
-    """`await volume.objects.aio.stat(key)`. Calls from one turn of a loop run as one `_many` call.
+    """`await volume.objects.aio.stat(key)`. Concurrent calls of a kind run as one `_many` call.
 
-    They then share their round trips and their transfer of chunks, without waiting for each other.
+    Calls gather while the batch before them runs, and then share round trips and chunk transfers.
     """
 
     def __init__(self, stat: _Many, open_: _Many, read: _Many, put: _Many, delete: _Many) -> None:
         self._stat, self._open, self._read, self._put, self._delete = stat, open_, read, put, delete
-        self._turns: dict[tuple[object, ...], _Calls] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._gathering: dict[_Group, _Calls] = {}
+        self._last: dict[_Group, asyncio.Task[None]] = {}
 
     def stat(self, key: str, version: str | None = None) -> Awaitable[ObjectInfo]:
         """See `Objects.stat`."""
@@ -50,21 +53,28 @@ class ObjectsAio:
     def _join(self, many: _Many, item: object) -> asyncio.Future[Any]:
         loop = asyncio.get_running_loop()
         # The calls run in the context of the first one, so they must be for the same client.
-        turn = (loop, many, CLIENT_ADDRESS.get(), CLIENT_HOPS.get())
-        if (calls := self._turns.get(turn)) is None or len(calls) == _ITEMS_MAX:
-            calls = self._turns[turn] = []
-            self._tasks.add(task := loop.create_task(self._run(turn, many, calls)))
-            task.add_done_callback(self._tasks.discard)
+        group = (loop, many, CLIENT_ADDRESS.get(), CLIENT_HOPS.get())
+        if (calls := self._gathering.get(group)) is None or len(calls) == _ITEMS_MAX:
+            calls = self._gathering[group] = []
+            self._last[group] = loop.create_task(
+                self._run(group, many, calls, self._last.get(group))
+            )
         calls.append((item, future := loop.create_future()))
         return future
 
-    async def _run(self, turn: tuple[object, ...], many: _Many, calls: _Calls) -> None:
-        if self._turns.get(turn) is calls:
-            del self._turns[turn]
+    async def _run(
+        self, group: _Group, many: _Many, calls: _Calls, previous: asyncio.Task[None] | None
+    ) -> None:
+        if previous is not None:
+            await asyncio.wait([previous], timeout=_GATHER_S_MAX)
+        if self._gathering.get(group) is calls:
+            del self._gathering[group]
         try:
             outcomes = await on_loop(lambda: many([item for item, _ in calls]))
         except Exception as error:
             outcomes = [error] * len(calls)
+        if self._last.get(group) is asyncio.current_task():
+            del self._last[group]
         for (_, future), outcome in zip(calls, outcomes, strict=True):
             if not future.done():
                 is_error = isinstance(outcome, Exception)

@@ -12,7 +12,7 @@ from holdfast import ObjectInfo, PinnedFile
 from holdfast_gateways.s3.call import Call
 from holdfast_kvstore.runtime.waiting import on_loop
 
-_PIECE_BYTES = 8 << 20
+_PIECE_BYTES = 16 << 20
 """A multiple of the largest chunk, so that chunks arrive without a copy."""
 
 
