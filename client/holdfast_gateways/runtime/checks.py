@@ -19,7 +19,7 @@ from typing import Protocol
 
 from holdfast import AccessKey, AdminClient, Cluster, Volume
 from holdfast.errors import Corrupt, Unavailable
-from holdfast_gateways.runtime.sigv4 import ALGORITHM
+from holdfast_gateways.runtime.sigv4 import ALGORITHM, signing_key
 from holdfast_kvstore.security.tls_files import read_certificates
 from holdfast_kvstore.settings.addresses import split_address
 
@@ -97,8 +97,6 @@ def signed_headers(
     lines = (f"{name}:{value}" for name, value in headers.items())
     request = "\n".join((method, path, "", *lines, "", names, digest))
     text = "\n".join((ALGORITHM, now, scope, hashlib.sha256(request.encode()).hexdigest()))
-    code = f"AWS4{key.secret}".encode()
-    for part in (*scope.split("/"), text):
-        code = hmac.digest(code, part.encode(), "sha256")
+    code = hmac.digest(signing_key(key.secret, scope), text.encode(), "sha256")
     claims = f"Credential={key.id}/{scope}, SignedHeaders={names}, Signature={code.hex()}"
     return headers | {"authorization": f"{ALGORITHM} {claims}"}

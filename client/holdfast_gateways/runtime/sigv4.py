@@ -120,7 +120,7 @@ def mismatch(what: str) -> tuple[str, str]:
 
 def is_signed(key: bytes, text: str, signature: str) -> bool:
     """Returns whether `signature` is that of `text`."""
-    expected = hmac.new(key, text.encode(), "sha256").hexdigest()
+    expected = hmac.digest(key, text.encode(), "sha256").hex()
     return signature.isascii() and hmac.compare_digest(expected, signature)
 
 

@@ -54,6 +54,8 @@ def clip(extents: Sequence[Extent], start: int, end: int) -> list[Extent]:
     """Returns the parts of `extents` that lie from `start` to `end`."""
     if start >= end:
         return []
+    if extents and start <= extents[0].offset and extents[-1].end <= end:
+        return list(extents)
     first = bisect_right(extents, start, key=lambda extent: extent.end)
     found = list(extents[first : bisect_left(extents, end, key=lambda extent: extent.offset)])
     if found and (cut := start - found[0].offset) > 0:

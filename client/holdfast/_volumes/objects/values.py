@@ -46,9 +46,9 @@ def object_of(named: ns.NamedInode) -> ObjectInfo:
         version_id(inode.version),
         named.is_latest,
         inode.delete_marker,
-        dict(inode.metadata),
-        dict(inode.tags),
-        dict(inode.xattrs),
+        dict(inode.metadata) if inode.metadata else {},
+        dict(inode.tags) if inode.tags else {},
+        dict(inode.xattrs) if inode.xattrs else {},
     )
 
 

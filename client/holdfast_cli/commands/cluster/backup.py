@@ -12,12 +12,13 @@ from holdfast.errors import FailedPrecondition, InvalidArgument
 from holdfast_cli.commands.running.daemons import Config
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.backups import backup_values, recovery_lines
-from holdfast_cli.output.console import human_bytes, human_time, print_json, say, table
+from holdfast_cli.output.console import counted, human_bytes, human_time, print_json, say, table
 from holdfast_cli.output.nodes import is_responsive
 from holdfast_cli.output.scans import show_scan
 from holdfast_kvstore import backup_file
 from holdfast_kvstore.settings.option_parsers import time_option
+from holdfast_proto import meta_pb2 as pb
+from holdfast_proto.recovery_pb2 import BackupRecord
 
 app = typer.Typer(help="Back up and restore the metadata (operators).", no_args_is_help=True)
 
@@ -177,3 +178,29 @@ def revoke_keys(
             if tenant.number <= restored.tenant_last:
                 say(f"{tenant.name} {admin.rotate_key(tenant.name).api_key}")
                 admin.revoke_old_keys(tenant.name)
+
+
+def backup_values(backup: BackupRecord) -> dict[str, int]:
+    """Returns a backup as JSON values."""
+    names = ("id", "created_at_ms", "expires_at_ms", "held_bytes", "member")
+    return {name: getattr(backup, name) for name in names} | {"complete": bool(backup.sealed)}
+
+
+def recovery_lines(found: pb.StatusReply) -> list[str]:
+    """Returns what an operator must know about recovery mode and the kept backups."""
+    lines = []
+    if found.recovery.is_recovering:
+        lines.append(
+            f"recovery mode: restored to the state of {human_time(found.recovery.state_of_ms)}; "
+            "nothing is deleted until `holdfast backup finish`"
+        )
+    if found.recovery.awaits_nodes:
+        lines.append("the cluster does not serve until its data nodes have reported")
+    if found.backups:
+        held = sum(backup.held_bytes for backup in found.backups)
+        advice = f"; to free space, start with `holdfast backup release {found.backups[0].id}`"
+        lines.append(
+            f"{counted(len(found.backups), 'backup')} kept, holding {human_bytes(held)} of deleted "
+            f"data{advice if held else ''}"
+        )
+    return lines

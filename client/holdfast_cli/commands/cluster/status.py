@@ -12,10 +12,10 @@ from rich.live import Live
 
 from holdfast import AdminClient
 from holdfast.errors import HoldfastError, InvalidArgument
+from holdfast_cli.commands.cluster.backup import backup_values, recovery_lines
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.backups import backup_values, recovery_lines
 from holdfast_cli.output.console import (
     counted,
     fields_of,

@@ -35,7 +35,7 @@ class SignatureV4(sigv4.Signature):
         request = self._request
         query = [pair for pair in request.query.items() if pair[0] != "X-Amz-Signature"]
         self.check(secret, self._method, request.exchange.path, query, self._payload_hash)
-        if self.is_presigned:
+        if self.is_presigned or not request.headers.get(CONTENT_SHA256, "").startswith("STREAMING"):
             return None
         key = sigv4.signing_key(secret, self.scope)
         return ChunkChain(key, f"{self.timestamp}\n{self.scope}", self.signature)

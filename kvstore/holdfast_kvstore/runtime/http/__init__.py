@@ -7,7 +7,7 @@ server = HttpServer(PlainEndpoint("127.0.0.1:0"), handle)
 address = server.start()
 """
 
+from holdfast_kvstore.runtime.http.connection import HttpLimits, HttpServer
 from holdfast_kvstore.runtime.http.exchange import Disconnected, Exchange, Response
-from holdfast_kvstore.runtime.http.server import HttpLimits, HttpServer
 
 __all__ = ["Disconnected", "Exchange", "HttpLimits", "HttpServer", "Response"]

@@ -1,4 +1,4 @@
-"""One client's connection: parses its requests, and runs their handler one after another."""
+"""The HTTP server, whose connections parse their requests and handle them one after another."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import structlog
 
 from holdfast_kvstore.runtime.http.bulk import BULK_BYTES_MIN, send_while_ready
 from holdfast_kvstore.runtime.http.exchange import Disconnected, Exchange, Response
+from holdfast_kvstore.runtime.sockets import ConnectionLimits, Endpoint, SocketServer
 
 Handler = Callable[[Exchange], Awaitable[None]]
 HEAD_BYTES_MAX = 64 << 10
@@ -23,6 +24,7 @@ _UNASKED_BYTES_MAX = 64 << 10
 """Likewise, until the handler first asks for it. Its sender may be anyone."""
 _PIPELINED_MAX = 64
 _LOG = structlog.get_logger("server")
+HttpLimits = ConnectionLimits
 
 
 class _RefusedError(Exception):
@@ -319,3 +321,18 @@ class Connection(asyncio.Protocol):
 
 def _plain(status: int, text: str) -> Response:
     return Response(status, {"Content-Type": "text/plain; charset=utf-8"}, f"{text}\n".encode())
+
+
+class HttpServer(SocketServer):
+    """Calls `handler` for each request. Raises ConfigInvalid for the listener's TLS files.
+
+    The handler runs on the server's event loop, so it must not block. It must call `respond` once.
+    """
+
+    def __init__(self, listener: Endpoint, handler: Handler, limits: HttpLimits | None = None):
+        limits = limits or HttpLimits()
+
+        def connect(peer: str) -> Connection:
+            return Connection(handler, limits.stall_s, peer, self.is_tls)
+
+        super().__init__(listener, connect, limits, ("http/1.1",))
