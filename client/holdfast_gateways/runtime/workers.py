@@ -71,11 +71,13 @@ def serve(create: Create, config: GatewayConfig, ready_path: Path | None = None)
         for worker in workers:
             running.callback(worker.send, _STOP)
         gateway = create(config)
-        gateway.metrics.other_workers = lambda: [worker.values() for worker in workers]
+        gateway.metrics.other_workers = lambda: [worker.report() for worker in workers]
         address = gateway.start()
         stop_gateway.callback(gateway.stop)
         for worker in workers:
-            worker.start()
+            worker.ask(_START, 0)
+        if not all(worker.ask(_START, _START_S) for worker in workers if not worker.values):
+            raise Unavailable("a worker process of the gateway has not started: see the log")
         _LOG.info("serving", gateway=gateway.name, listen=address, workers=config.workers)
         if ready_path is not None:
             ready_path.write_text(f"{os.getpid()}\n")
@@ -88,10 +90,13 @@ def serve(create: Create, config: GatewayConfig, ready_path: Path | None = None)
 def _reserved(address: str) -> Iterator[str]:
     """Yields the address with its port. Workers would otherwise join another gateway's port."""
     host, port = split_address(address)
-    with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as reserving:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with socket.socket(family) as reserving, socket.socket(socket.AF_UNIX) as claim:
         reserving.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             reserving.bind((host, port))
+            # This name also keeps out a gateway that starts at the same time, and is not listening.
+            claim.bind(f"\0holdfast-gateway {reserving.getsockname()[:2]}")
         except OSError as error:
             raise Unavailable(f"cannot listen on {address}: {error.strerror}") from None
         yield f"{address.rpartition(':')[0]}:{reserving.getsockname()[1]}"
@@ -109,21 +114,15 @@ class _Worker:
         self.process.start()
         theirs.close()
         self._lock = Lock()
-        self._values: Values = {}
+        self.values: Values = {}
+        """Its metrics, as of its last response. They are empty until it serves."""
         self._is_asked = False
 
-    def start(self) -> None:
-        """Returns when the worker serves. Raises Unavailable."""
-        with self._lock:
-            if not self._ask(_START, _START_S):
-                raise Unavailable("a worker process of the gateway has not started: see the log")
-
-    def values(self) -> Values:
+    def report(self) -> Values:
         """Returns the worker's metrics, or its previous ones if it is slow to respond."""
-        with self._lock:
-            if self._values:
-                self._ask(_REPORT, _REPORT_S)
-            return self._values
+        if self.values:
+            self.ask(_REPORT, _REPORT_S)
+        return self.values
 
     def send(self, order: bytes) -> None:
         with suppress(OSError):  # The worker has ended.
@@ -131,15 +130,18 @@ class _Worker:
 
     def join(self, timeout_s: float) -> None:
         self.process.join(timeout_s)
-        self.process.kill()
+        if self.process.is_alive():
+            _LOG.warning("killed a worker that did not stop", pid=self.process.pid)
+            self.process.kill()
 
-    def _ask(self, order: bytes, timeout_s: float) -> bool:
-        if not self._is_asked:
-            self.send(order)
-        self._is_asked = True
-        with suppress(EOFError, OSError):
+    def ask(self, order: bytes, timeout_s: float) -> bool:
+        """Sends an order unless one is outstanding. Returns whether the worker has responded."""
+        with self._lock, suppress(EOFError, OSError):
+            if not self._is_asked:
+                self._is_asked = True
+                self.send(order)
             if self._channel.poll(timeout_s):
-                self._values, self._is_asked = self._channel.recv(), False
+                self.values, self._is_asked = self._channel.recv(), False
         return not self._is_asked
 
     def _work(self, create: Create, config: GatewayConfig, channel: Connection) -> None:

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -102,3 +103,19 @@ def test_status_lists_the_jobs_of_each_gateway(served, tmp_path):
         )
 
     wait_for("the gateways' jobs", are_listed, WAIT_S)
+
+
+def test_gateways_that_start_together_cannot_share_a_port(tmp_path):
+    """The metadata node is silent, so the first gateway has its port long before it listens."""
+    (tmp_path / "secret").write_text(os.urandom(32).hex())
+    with socket.create_server(("127.0.0.1", 0)) as silent, ExitStack() as stack:
+        silent.settimeout(WAIT_S)
+        command = [sys.executable, "-m", "holdfast", "gateway", "s3", "--workers", "2"]
+        command += ["--listen", f"127.0.0.1:{free_ports(1)[0]}", "--deadline", str(WAIT_S)]
+        command += ["--address", f"127.0.0.1:{silent.getsockname()[1]}"]
+        command += ["--secret", f"file:{tmp_path / 'secret'}"]
+        first = stack.enter_context(subprocess.Popen(command))
+        stack.callback(first.kill)
+        stack.enter_context(silent.accept()[0])
+        second = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S / 2)
+        assert "cannot listen" in second.stderr

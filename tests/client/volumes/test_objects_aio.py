@@ -28,6 +28,9 @@ def test_each_concurrent_call_gets_its_own_outcome(volume):
             with file:
                 assert (data is None) == (len(expected) > 256 << 10)
                 assert (file.read() if data is None else data) == expected
+        good, bad = await together([aio.put(ObjectPut("g", b"x")), aio.put(ObjectPut("b", "text"))])
+        assert good.size == (await asyncio.create_task(aio.stat("g"))).size == 1
+        assert isinstance(bad, holdfast.InvalidArgument)
         await aio.delete(ObjectDelete("k7"))
         gone, kept = await together([aio.stat("k7"), aio.stat("k8")])
         assert isinstance(gone, holdfast.NotFound)

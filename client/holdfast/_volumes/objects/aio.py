@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
 from holdfast._meta.audit.origin import CLIENT_ADDRESS, CLIENT_HOPS
 from holdfast._volumes.data.pinned import PinnedFile
 from holdfast._volumes.objects.values import ObjectDelete, ObjectInfo, ObjectPut
+from holdfast.errors import InvalidArgument
 from holdfast_kvstore.runtime.waiting import on_loop
 
 _SMALL_BYTES_MAX = 256 << 10
@@ -32,23 +33,23 @@ class ObjectsAio:
         self._gathering: dict[_Group, _Calls] = {}
         self._last: dict[_Group, asyncio.Task[None]] = {}
 
-    def stat(self, key: str, version: str | None = None) -> Awaitable[ObjectInfo]:
+    async def stat(self, key: str, version: str | None = None) -> ObjectInfo:
         """See `Objects.stat`."""
-        return self._join(self._stat, (key, version))
+        return await self._join(self._stat, (key, version))  # type: ignore[no-any-return]
 
-    def get(
+    async def get(
         self, key: str, version: str | None = None
-    ) -> Awaitable[tuple[PinnedFile[ObjectInfo], bytes | None]]:
+    ) -> tuple[PinnedFile[ObjectInfo], bytes | None]:
         """As `Objects.open`. An object of up to 256 KiB is returned closed, with its content."""
-        return self._join(self._get, (key, version))
+        return await self._join(self._get, (key, version))  # type: ignore[no-any-return]
 
-    def put(self, put: ObjectPut) -> Awaitable[ObjectInfo]:
+    async def put(self, put: ObjectPut) -> ObjectInfo:
         """See `Objects.put`."""
-        return self._join(self._put, put)
+        return await self._join(self._put, put)  # type: ignore[no-any-return]
 
-    def delete(self, delete: ObjectDelete) -> Awaitable[ObjectInfo | None]:
+    async def delete(self, delete: ObjectDelete) -> ObjectInfo | None:
         """See `Objects.delete`."""
-        return self._join(self._delete, delete)
+        return await self._join(self._delete, delete)  # type: ignore[no-any-return]
 
     def _join(self, many: _Many, item: object) -> asyncio.Future[Any]:
         loop = asyncio.get_running_loop()
@@ -69,10 +70,7 @@ class ObjectsAio:
             await asyncio.wait([previous], timeout=_GATHER_S_MAX)
         if self._gathering.get(group) is calls:
             del self._gathering[group]
-        try:
-            outcomes = await on_loop(lambda: many([item for item, _ in calls]))
-        except Exception as error:
-            outcomes = [error] * len(calls)
+        outcomes = await on_loop(lambda: _outcomes(many, [item for item, _ in calls]))
         if self._last.get(group) is asyncio.current_task():
             del self._last[group]
         for (_, future), outcome in zip(calls, outcomes, strict=True):
@@ -92,3 +90,13 @@ class ObjectsAio:
         outcomes = [contents.get(it) if isinstance(it, PinnedFile) else it for it in files]
         pairs = zip(files, outcomes, strict=True)
         return [it if isinstance(it, Exception) else (file, it) for file, it in pairs]
+
+
+def _outcomes(many: _Many, items: list[Any]) -> list[Any]:
+    try:
+        return many(items)
+    except Exception as error:
+        # One wrong argument is found before anything is sent, and must not fail the other calls.
+        if isinstance(error, TypeError | InvalidArgument) and len(items) > 1:
+            return [_outcomes(many, [item])[0] for item in items]
+        return [error] * len(items)
