@@ -11,7 +11,7 @@ from botocore.exceptions import ClientError
 
 import holdfast
 from holdfast_gateways.grpc.daemon import GrpcGateway
-from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
+from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream, default_workers
 from tests.client.audit.conftest import wait_for_refusals
 from tests.client.gateways.s3.clients import Bucket, boto
 from tests.client.gateways.storage_client import NO_PROXY, Storage, fails
@@ -66,8 +66,9 @@ def test_s3_requests_are_recorded_with_their_callers_address(tenant, key, bucket
     ]
     assert (denied.action, denied.path) == ("Open", "private/a")
     assert origins([*done, denied]) == {(key.id, "s3", CALLER, "", "127.0.0.1")}
-    (lookup,) = tenant.wait_for_refusals(1, action="GetAccessKeySecret")
-    assert (lookup.outcome, lookup.target) == ("done", f"id={key.id}")
+    lookups = tenant.wait_for_refusals(1, action="GetAccessKeySecret")
+    assert len(lookups) <= default_workers()  # Each worker asks for the secret once.
+    assert {(it.outcome, it.target) for it in lookups} == {("done", f"id={key.id}")}
 
 
 def test_wrong_s3_credentials_are_recorded_without_secrets(tenant, admin, key, bucket_as):
