@@ -10,6 +10,7 @@ import holdfast
 from holdfast_kvstore.errors import Expired, Unavailable
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.cluster import segment_files
+from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.audit_archiver import AuditArchiver
 from holdfast_metanode.services.tenants.audit import AdminAuditService
 from holdfast_metanode.state import tables
@@ -76,6 +77,7 @@ class Archived(Logs):
             node_ca=bytes,
             proposer=SimpleNamespace(propose=propose, read_point=at_once),
         )
+        self.member.confirmed_view = lambda: MemberContext.confirmed_view(self.member)
 
     def archive(self):
         while asyncio.run(AuditArchiver(self.member).step()):

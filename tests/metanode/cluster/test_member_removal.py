@@ -64,6 +64,7 @@ class Cluster:
         member = SimpleNamespace(
             proposer=self, machine=self.rig.machine, host=SimpleNamespace(role_status=role_status)
         )
+        member.confirmed_view = lambda: MemberContext.confirmed_view(cast(MemberContext, member))
         asyncio.run(remove_member(cast(MemberContext, member), member_id))
 
 
