@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import re
 import shutil
 from datetime import UTC, datetime
@@ -12,15 +11,15 @@ from pathlib import Path
 import structlog
 
 from holdfast_kvstore import backup_file
-from holdfast_kvstore.errors import FailedPrecondition, HoldfastError
-from holdfast_metanode import identity
+from holdfast_kvstore.errors import HoldfastError
+from holdfast_metanode.cluster.backup_export import export_state
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.store.interface import EXPORTED
 from holdfast_proto import command_pb2 as records
-from holdfast_proto.recovery_pb2 import BackupManifest, BackupRecord, RecoveryCommand
+from holdfast_proto.recovery_pb2 import BackupRecord, RecoveryCommand
 
 _LOG = structlog.get_logger("controller")
 _LOOK_S = 0.5
@@ -148,34 +147,3 @@ def _prune(directory: Path, cluster: str, before_ms: int) -> None:
         taken = datetime.strptime(name["time"], _TIME).replace(tzinfo=UTC)
         if taken.timestamp() < before_ms / 1000:
             (directory / name[0]).unlink(missing_ok=True)
-
-
-def export_state(member: MemberContext, backup: BackupRecord, folder: Path) -> BackupManifest:
-    """Replaces `folder` by one with the file `EXPORTED`. Blocks; raises FailedPrecondition."""
-    own = member.config.member
-    try:
-        shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir(mode=0o700, parents=True)
-        checkpoint = member.store.export(folder)
-        with (folder / EXPORTED).open("rb") as file:
-            digest = hashlib.file_digest(file, "sha256").digest()
-    except Exception as error:
-        shutil.rmtree(folder, ignore_errors=True)
-        raise FailedPrecondition(
-            f"member {own.id} failed to copy its state into {folder}: {error}"
-        ) from error
-    with member.machine.view() as view:
-        cluster = view.cluster()
-    return BackupManifest(
-        id=backup.id,
-        cluster_id=cluster.cluster_id,
-        level=cluster.level,
-        created_at_ms=backup.created_at_ms,
-        expires_at_ms=backup.expires_at_ms,
-        index=checkpoint.index,
-        term=checkpoint.term,
-        content_bytes=checkpoint.length_bytes,
-        content_sha256=digest,
-        checkpoint_sha256=checkpoint.sha256,
-        wrapped_data_key=identity.read_wrapped_key(own.data, own.id) or b"",
-    )
