@@ -6,7 +6,6 @@ from typing import Annotated
 
 import typer
 
-from holdfast_gateways.kafka.config import KafkaConfig
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
 from holdfast_gateways.runtime.options import Advertise, ConnectionsMax
@@ -30,7 +29,7 @@ def create(
 
     Example: [bold]holdfast gateway kafka --address meta-1:7300 --token file:gateway.token[/]
     """
-    from holdfast_gateways.kafka.daemon import KafkaGateway
+    from holdfast_gateways.kafka.daemon import KafkaConfig, KafkaGateway
 
     keep_freed_memory()
     return KafkaGateway(KafkaConfig(config, advertise, max_connections, buffer_mib << 20))

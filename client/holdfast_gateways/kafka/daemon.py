@@ -2,17 +2,37 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import partial
 
 from holdfast_gateways.kafka.backend import Backend
-from holdfast_gateways.kafka.config import KafkaConfig
 from holdfast_gateways.kafka.connection import Connection
 from holdfast_gateways.kafka.coordinator import Coordinator
 from holdfast_gateways.kafka.peers import Peers
 from holdfast_gateways.kafka.session import Broker
 from holdfast_gateways.runtime.call_slots import Budget
+from holdfast_gateways.runtime.config import GatewayConfig, check_advertised
 from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.runtime.sockets import SocketServer
+
+
+@dataclass(frozen=True, slots=True)
+class KafkaConfig:
+    """Raises InvalidArgument or ConfigInvalid for a value that cannot work."""
+
+    gateway: GatewayConfig
+    """Its upstream must have a gateway token."""
+    advertise: str = ""
+    """The `host:port` at which clients reach this very gateway. By default, where it listens."""
+    connections_max: int = 1024
+    buffer_bytes: int = 512 << 20
+    """For requests and responses in progress, half each."""
+
+    def __post_init__(self) -> None:
+        check_integer("connections_max", self.connections_max, 1, 65_536)
+        check_integer("buffer_bytes", self.buffer_bytes, 64 << 20, 1 << 40)
+        check_advertised("kafka", self.gateway, self.advertise)
 
 
 class KafkaGateway(Gateway):

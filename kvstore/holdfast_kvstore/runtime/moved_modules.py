@@ -71,6 +71,7 @@ _MERGED = {
     "holdfast_gateways.grpc.messages": "call",
     "holdfast_gateways.iceberg.operations": "vending",
     "holdfast_gateways.kafka.connection": "stream",
+    "holdfast_gateways.kafka.daemon": "config",
     "holdfast_gateways.kafka.session": "flusher",
     "holdfast_gateways.sql.sources.source": "inferred",
     "holdfast_gateways.sql.worker.flight": "tickets",

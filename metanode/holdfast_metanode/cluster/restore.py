@@ -1,7 +1,8 @@
-"""Implements `holdfast backup restore`: makes a member's data folder from a backup file."""
+"""Copies a member's state for a backup, and makes a member's data folder from a backup file."""
 
 from __future__ import annotations
 
+import hashlib
 import os
 import shutil
 from contextlib import closing
@@ -12,6 +13,7 @@ from holdfast_kvstore.errors import ConfigInvalid, FailedPrecondition, VersionSk
 from holdfast_kvstore.security.master_keys import load_master_keys
 from holdfast_metanode import identity
 from holdfast_metanode.clock import SystemClock
+from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.data_key import open_log, unlock
@@ -19,9 +21,9 @@ from holdfast_metanode.raft.start import recover
 from holdfast_metanode.state.alone import continue_alone
 from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_metanode.store import LmdbStore
-from holdfast_metanode.store.interface import PIECE_BYTES, Checkpoint
+from holdfast_metanode.store.interface import EXPORTED, PIECE_BYTES, Checkpoint
 from holdfast_native import RaftLogError, RaftLogInUseError
-from holdfast_proto.recovery_pb2 import BackupManifest
+from holdfast_proto.recovery_pb2 import BackupManifest, BackupRecord
 
 _SCRATCH = "restoring"
 _PARTS = ("state", "raft")
@@ -100,3 +102,34 @@ def _swap(data: Path, scratch: Path, replaced: Path) -> Path | None:
         return None
     shutil.copy(data / identity.IDENTITY_FILE, replaced)
     return replaced
+
+
+def export_state(member: MemberContext, backup: BackupRecord, folder: Path) -> BackupManifest:
+    """Replaces `folder` by one with the file `EXPORTED`. Blocks; raises FailedPrecondition."""
+    own = member.config.member
+    try:
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(mode=0o700, parents=True)
+        checkpoint = member.store.export(folder)
+        with (folder / EXPORTED).open("rb") as file:
+            digest = hashlib.file_digest(file, "sha256").digest()
+    except Exception as error:
+        shutil.rmtree(folder, ignore_errors=True)
+        raise FailedPrecondition(
+            f"member {own.id} failed to copy its state into {folder}: {error}"
+        ) from error
+    with member.machine.view() as view:
+        cluster = view.cluster()
+    return BackupManifest(
+        id=backup.id,
+        cluster_id=cluster.cluster_id,
+        level=cluster.level,
+        created_at_ms=backup.created_at_ms,
+        expires_at_ms=backup.expires_at_ms,
+        index=checkpoint.index,
+        term=checkpoint.term,
+        content_bytes=checkpoint.length_bytes,
+        content_sha256=digest,
+        checkpoint_sha256=checkpoint.sha256,
+        wrapped_data_key=identity.read_wrapped_key(own.data, own.id) or b"",
+    )

@@ -12,8 +12,8 @@ import structlog
 
 from holdfast_kvstore import backup_file
 from holdfast_kvstore.errors import HoldfastError
-from holdfast_metanode.cluster.backup_export import export_state
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.restore import export_state
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.recovery import recovery_of

@@ -9,8 +9,8 @@ from typing import Any
 
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound
 from holdfast_metanode.audit.rules import audited, not_audited
-from holdfast_metanode.cluster.backup_export import export_state
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.restore import export_state
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.store.interface import EXPORTED

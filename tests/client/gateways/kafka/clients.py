@@ -14,8 +14,7 @@ from kio.schema.sasl_authenticate.v1.request import SaslAuthenticateRequest
 from kio.schema.sasl_handshake.v1.request import SaslHandshakeRequest
 from kio.serial import entity_reader, entity_writer
 
-from holdfast_gateways.kafka.config import KafkaConfig
-from holdfast_gateways.kafka.daemon import KafkaGateway
+from holdfast_gateways.kafka.daemon import KafkaConfig, KafkaGateway
 from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
 from holdfast_gateways.runtime.key_lookup import token_from_secret
 from tests.metanode.member_processes import wait_until

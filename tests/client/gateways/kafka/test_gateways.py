@@ -14,7 +14,7 @@ from kio.schema.metadata.v4.request import MetadataRequest
 from kio.schema.offset_commit.v7 import request as commit
 
 from holdfast.errors import ConfigInvalid, Unavailable
-from holdfast_gateways.kafka.config import KafkaConfig
+from holdfast_gateways.kafka.daemon import KafkaConfig
 from holdfast_gateways.kafka.peers import Peers
 from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
 from holdfast_metanode.cluster.gateway_registry import GatewayRegistry
