@@ -79,7 +79,7 @@ class Gateway(ABC):
         self.running.close()
 
     def run(self, start: Callable[[], object], stop: Callable[[], object]) -> None:
-        """Starts a part. `stop` ends the parts in the reverse order."""
+        """Starts a part. The gateway stops its parts in the reverse order."""
         start()
         self.running.callback(stop)
 

@@ -125,7 +125,7 @@ class ForkGate:
             self._changed.notify_all()
 
     def after_fork_in_child(self) -> None:
-        """Begins anew: none of the parent's threads is here, and nobody frees its locks."""
+        """Resets the state, because the child has no thread that would release the locks."""
         self._changed = Condition()
         self._inside = {}
         self._streams = {}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from threading import Event
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
@@ -36,7 +36,7 @@ from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.metadata.pool import Pool
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.backoff import Backoff
-from holdfast_kvstore.runtime.waiting import Signal, current_loop, in_thread, monotonic
+from holdfast_kvstore.runtime.waiting import Signal, monotonic, off_loop
 from holdfast_kvstore.security.tls_files import is_unknown_issuer
 
 ATTEMPT_S = 2.0
@@ -51,7 +51,6 @@ _GRPC_WAIT_MS_MAX = 1_000
 """A fork must wait for every gRPC call to end."""
 _SIGNS_OF_TLS = (NEEDS_TLS, "Socket closed")
 """The second is what gRPC says, among others, of a server that uses TLS when asked without."""
-_Result = TypeVar("_Result")
 _clients: weakref.WeakSet[MetadataClient] = weakref.WeakSet()
 
 
@@ -195,7 +194,7 @@ class MetadataClient:
         Raises Closed."""
         if failure.reason is Reason.UNREACHED and self._uses_grpc(address):
             self._grpc_until_s.pop(address, None)  # It may come back with a later release.
-            _blocking(partial(self._channels.reconnect, address, timeout_s))
+            off_loop(partial(self._channels.reconnect, address, timeout_s))
 
     def close(self) -> None:
         """Ends the calls in progress, and closes every connection."""
@@ -220,7 +219,7 @@ class MetadataClient:
             if method.is_read:
                 request.wait_ms = min(request.wait_ms, _GRPC_WAIT_MS_MAX)
             body, timeout_s = request.SerializeToString(), end_s - monotonic()
-            reply = _blocking(partial(self._channels.call, address, method.path, body, timeout_s))
+            reply = off_loop(partial(self._channels.call, address, method.path, body, timeout_s))
         try:
             return method.reply.FromString(reply)
         except DecodeError:
@@ -263,10 +262,6 @@ class MetadataClient:
                 "tls=holdfast.Tls(...))"
             )
         return Unavailable(text, reason=Reason.UNREACHED)
-
-
-def _blocking(call: Callable[[], _Result]) -> _Result:
-    return call() if current_loop() is None else in_thread(call)
 
 
 def _after_fork_in_child() -> None:

@@ -71,8 +71,8 @@ def drain_node(change: Change, operation: records.DrainNode) -> records.Result:
 def undrain_node(change: Change, operation: records.UndrainNode) -> records.Result:
     """Stops draining a data node, so that groups are assigned to it again.
 
-    Undraining twice is fine. Raises NotFound; FailedPrecondition for a node that is out. One that
-    is silent is marked down at the leader's next look, before groups are given anew.
+    Undraining twice is fine. Raises NotFound; FailedPrecondition for a node that is out. An
+    unresponsive node is marked down at the leader's next check, before groups are reassigned.
     """
     before = change.map()
     node = before.node(operation.node)
