@@ -13,7 +13,7 @@ from rich.console import Console
 from bench.figure import Figure
 from bench.pairs import PAIRS
 from bench.peers import sites
-from bench.peers.gateways import mount, s3
+from bench.peers.gateways import mount, s3, work_tree
 from bench.peers.kv import comparison as kv
 from bench.peers.servers import enter_private_namespaces
 from bench.peers.sql import tpch
@@ -33,6 +33,7 @@ PARTS: dict[str, Callable[[int], list[Figure]]] = {
     "growth": growth.measure,
     "s3": s3.measure,
     "mount": mount.measure,
+    "work-tree": work_tree.measure,
     "weights": weights.measure,
     "sites": sites.measure,
     "kafka": kafka.measure,

@@ -94,6 +94,7 @@ from holdfast._volumes.objects.values import (
 from holdfast._volumes.objects.writer import ObjectWriter
 from holdfast._volumes.open_files import ReadableFile, WritableFile
 from holdfast._volumes.operations import Attributes
+from holdfast._volumes.posix.cached import CachedPosix
 from holdfast._volumes.posix.locks import FileLock, LockSession
 from holdfast._volumes.posix.posix import Posix
 from holdfast._volumes.posix.values import FileRef, FileStat, FileWrite, NameRef, StagedData
@@ -134,6 +135,7 @@ __all__ = [
     "AuditUsage",
     "BlockStat",
     "Busy",
+    "CachedPosix",
     "Change",
     "ChangePage",
     "CheckReport",

@@ -40,6 +40,7 @@ class Reason(StrEnum):
     NO_XATTR = "no_xattr"
     XATTRS_FULL = "xattrs_full"
     LOCKS_LOST = "locks_lost"
+    LEASE_LOST = "lease_lost"
     TOO_MANY_LOCKS = "too_many_locks"
 
     # Objects

@@ -47,6 +47,7 @@ from holdfast_metanode.controller.backup_schedule import BackupSchedule
 from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.controller.event_publisher import EventPublisher
 from holdfast_metanode.controller.flash_marks import log_flash_marks
+from holdfast_metanode.controller.recalls import RecallTimer
 from holdfast_metanode.controller.reconciler import Reconciler
 from holdfast_metanode.controller.scan.scanner import Scanner
 from holdfast_metanode.controller.sites import SiteJobs
@@ -245,6 +246,7 @@ class Metanode:
         self._spawn(log_flash_marks(member))
         self._spawn(publisher.run())
         self._spawn(SiteJobs(member).run())
+        self._spawn(RecallTimer(member).run())
         self._spawn(record_history(member))
         self._spawn(self._key_uses.run(member, self._channels))
         self._spawn(Registrar(join_client, member, self.address).run())

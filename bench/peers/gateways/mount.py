@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import subprocess
 import tarfile
 import tempfile
@@ -27,7 +28,7 @@ from bench.peers.gateways.store import (
     compare,
     in_turns,
 )
-from bench.peers.gateways.stores import MOUNTABLE
+from bench.peers.gateways.stores import MOUNTABLE, Holdfast
 from ops.programs import find
 
 FILE_MIB, QUICK_FILE_MIB = 512, 256
@@ -35,7 +36,8 @@ FILES, QUICK_FILES = 5000, 500
 FILES_PER_DIRECTORY = 50
 WARM_UP_MIB = 32
 ROUNDS_MAX = 5
-BOUNDS = {"write": Bound(1.0, 2), "read": Bound(1.0, 2), "untar": Bound(0.5, 1.5)}
+BOUNDS = {"write": Bound(1.0, 2), "read": Bound(1.0, 2), "untar": Bound(1.0, 2)}
+WRITE_BACK, WRITE_BACK_BOUND = "untar_write_back", Bound(3, 8)
 GROUPS = ("fio", "untar")
 
 
@@ -59,24 +61,34 @@ class Bed:
         return {"write": write, "read": read}
 
     def untar(self, archive: Path, files: Mapping[str, bytes]) -> dict[str, Measurement]:
-        """Unpacks the archive, and compares all files through another mount."""
+        """Unpacks the archive, in Holdfast also with `--write-back`."""
+        measured = {"untar": self._untar(archive, files)}
+        if isinstance(self.store, Holdfast):
+            return measured | {WRITE_BACK: self._untar(archive, files, "--write-back")}
+        return measured | {WRITE_BACK: measured["untar"]}
+
+    def _untar(self, archive: Path, files: Mapping[str, bytes], *options: str) -> Measurement:
+        """The time includes the last commit. All files are then compared through another mount."""
         self.turn += 1
         name = f"tree-{self.turn}"
 
         def unpack(target: Path) -> tuple[float, float]:
-            options = ("--no-same-owner", "--no-same-permissions", f"--directory={target}")
+            flags = ("--no-same-owner", "--no-same-permissions", f"--directory={target}")
             began_s = time.perf_counter()
-            subprocess.run(("tar", "-xf", archive, *options), check=True, timeout=TIMEOUT_S)
+            subprocess.run(("tar", "-xf", archive, *flags), check=True, timeout=TIMEOUT_S)
+            if options:
+                os.fsync(descriptor := os.open(target, os.O_RDONLY))
+                os.close(descriptor)
             return len(files), time.perf_counter() - began_s
 
-        with self.store.mounted() as directory:
+        with self.store.mounted(*options) as directory:
             (directory / name).mkdir()
             unpacked = self.store.sample(partial(unpack, directory / name))
         with self.store.mounted() as directory:
             for path, content in files.items():
                 if (directory / name / path).read_bytes() != content:
                     raise RuntimeError(f"the unpacked file {path} has wrong bytes")
-        return {"untar": unpacked}
+        return unpacked
 
 
 def _fio(direction: str, file: Path, size_mib: int, seed: int) -> tuple[float, float]:
@@ -129,9 +141,13 @@ def sample(names: Sequence[str], rounds: int, groups: Sequence[str] = GROUPS) ->
 
 
 def measure(rounds: int) -> list[Figure]:
-    """Returns the three figures with bounds, and those of writes beside a peer without syncs."""
+    """Returns the figures with bounds, and those of writes beside a peer without syncs."""
     figures = []
     for load, samples in sample(list(MOUNTABLE), rounds).items():
+        if load == WRITE_BACK:
+            name = f"mount_{load}_vs_unsynced"
+            figures.append(compare(name, samples, [UNSYNCED], WRITE_BACK_BOUND, False))
+            continue
         is_write, is_bytes = load != "read", load != "untar"
         peers = [it for it in MOUNTABLE if it != HOLDFAST and not (is_write and it == UNSYNCED)]
         figures.append(compare(f"mount_{load}_vs_peer", samples, peers, BOUNDS[load], is_bytes))

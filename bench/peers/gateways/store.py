@@ -114,8 +114,8 @@ class MountableStore(Store):
         """Starts the system, with an empty file system."""
 
     @abstractmethod
-    def start_mount(self, directory: Path) -> subprocess.Popen[bytes]:
-        """Mounts the file system with an empty cache."""
+    def start_mount(self, directory: Path, *options: str) -> subprocess.Popen[bytes]:
+        """Mounts the file system with an empty cache, and with further options of its command."""
 
     def drop_caches(self) -> None:
         """Leaves no file data in the memory of the servers or in the page cache."""
@@ -126,11 +126,11 @@ class MountableStore(Store):
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     @contextmanager
-    def mounted(self) -> Iterator[Path]:
+    def mounted(self, *options: str) -> Iterator[Path]:
         """Yields the directory of a new mount."""
         directory = Path(tempfile.mkdtemp(prefix="peer-mount-"))
         try:
-            process = self.start_mount(directory)
+            process = self.start_mount(directory, *options)
             try:
                 yield directory
             finally:

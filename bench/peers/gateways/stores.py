@@ -44,14 +44,16 @@ class Holdfast(MountableStore):
         with self._local.connect() as cluster:
             cluster.volume(BUCKET, create=True)
 
-    def start_mount(self, directory: Path) -> subprocess.Popen[bytes]:
+    def start_mount(self, directory: Path, *options: str) -> subprocess.Popen[bytes]:
         command = (sys.executable, "-m", "holdfast_cli", "mount", f"holdfast://{BUCKET}", directory)
         environment = {
             "HOLDFAST_ADDRESS": self._local.address,
             "HOLDFAST_TENANT": self._local.tenant,
             "HOLDFAST_KEY": f"file:{self._local.directory / 'tenant.key'}",
         }
-        return self.spawn("mount", (*command, "--foreground"), directory.is_mount, environment)
+        return self.spawn(
+            "mount", (*command, "--foreground", *options), directory.is_mount, environment
+        )
 
     def drop_caches(self) -> None:
         self._local.restart()  # The data node's memory tier holds what was written.
@@ -151,13 +153,13 @@ class Seaweed(MountableStore):
     def serve_files(self) -> None:
         self._start()
 
-    def start_mount(self, directory: Path) -> subprocess.Popen[bytes]:
+    def start_mount(self, directory: Path, *options: str) -> subprocess.Popen[bytes]:
         cache = self.folder / "cache"
         shutil.rmtree(cache, ignore_errors=True)
         cache.mkdir()
         command = (
             *(find("weed"), "-logtostderr", "mount", f"-filer={self._filer}", f"-dir={directory}"),
-            *(f"-cacheDir={cache}", f"-localSocket={cache}/mount.sock"),
+            *(f"-cacheDir={cache}", f"-localSocket={cache}/mount.sock", *options),
         )
         return self.spawn("mount", command, directory.is_mount)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextvars import ContextVar
 from math import ceil
 from threading import BoundedSemaphore
 from time import monotonic
@@ -31,6 +32,8 @@ _WAIT_S_MAX = 20.0
 """Of one read that waits. A longer wait takes several, so that a member that hangs is noticed."""
 _WAITING_READS_MAX = 256
 """Each has a connection. Further followers poll, and share batches."""
+OWN_LEASE: ContextVar[int] = ContextVar("own_lease", default=0)
+"""The id of a lease on a subtree, which the operations of this context do not recall."""
 
 
 class Namespace(LocalSite):
@@ -59,17 +62,17 @@ class Namespace(LocalSite):
         if hops := self.hops or CLIENT_HOPS.get():
             for operation in operations:
                 operation.hops = hops
-        return self.router.write_all(_with_client_address(operations))
+        return self.router.write_all(_with_caller(operations))
 
     def read_all(self, operations: Sequence[ns.ReadOperation]) -> list[Outcome]:
         """Returns the result or error of each read."""
         self.session.check_usable()
-        return self.router.read_all(_with_client_address(operations))
+        return self.router.read_all(_with_caller(operations))
 
     def allocate(self, lease: Lease, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
         """As `write_all`, for the allocation of slices that `lease` will hold."""
         self.session.check_usable()
-        return self.router.allocate(lease, _with_client_address(operations))
+        return self.router.allocate(lease, _with_caller(operations))
 
     def leases_of(self, volume: int) -> Leases:
         """Returns the leases at the site that serves a volume or snapshot."""
@@ -97,19 +100,20 @@ class Namespace(LocalSite):
         end_s = monotonic() + wait_s
         while True:
             began_s = monotonic()
-            result = self._read_waiting(query, min(end_s - began_s, _WAIT_S_MAX))
+            result = self.read_waiting(query, min(end_s - began_s, _WAIT_S_MAX))
             if result.changes or result.more or monotonic() >= end_s:
                 return result
             query.position = result.position
             with interruptible():  # There is a pause only if the member has not waited.
                 sleep(min(began_s + POLL_S, end_s) - monotonic())
 
-    def _read_waiting(self, query: ns.ReadOperation, wait_s: float) -> ns.OperationResult:
+    def read_waiting(self, query: ns.ReadOperation, wait_s: float) -> ns.OperationResult:
+        """Lets the member hold a read back while it has no news. It may also return at once."""
         home = self.router.home_of(query.volume)
         may_wait = wait_s > 0 and self._can_wait and (home is None or home.location.is_local)
         if not may_wait or not self._waiting_reads.acquire(blocking=False):
             return self.read(query)
-        batch = ns.ReadBatch(operations=_with_client_address([query]), wait_ms=ceil(1000 * wait_s))
+        batch = ns.ReadBatch(operations=_with_caller([query]), wait_ms=ceil(1000 * wait_s))
         try:
             with interruptible():
                 outcome = outcome_of(self.read_here(batch).results[0])
@@ -145,11 +149,14 @@ class Namespace(LocalSite):
             query.start_after = page.next
 
 
-def _with_client_address(operations: Sequence[Operation]) -> Sequence[Operation]:
+def _with_caller(operations: Sequence[Operation]) -> Sequence[Operation]:
     """A batch gathers the operations of several threads, so each names its own client."""
     if address := CLIENT_ADDRESS.get():
         for operation in operations:
             operation.client_address = address
+    if lease := OWN_LEASE.get():
+        for operation in operations:
+            operation.lease = lease
     return operations
 
 

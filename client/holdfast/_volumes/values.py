@@ -174,6 +174,11 @@ class VolumeInfo:
     """What the audit log records of its files: "off", "writes" or "all"."""
     home: str = ""
     """The home site of a shared volume. Listings at other sites have no usage or redundancy."""
+    free_bytes: int | None = None
+    """What its quota still permits, or None. `Volume.info` also heeds the tenant's quota."""
+    free_files: int | None = None
+    is_versioned: bool = False
+    """Whether versioning was ever enabled, so that a change may keep what it replaces."""
 
 
 def info_of(record: ns.VolumeRecord) -> VolumeInfo:
@@ -194,7 +199,18 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
         record.is_deleting,
         record.audit or "off",
         record.home,
+        _free(record, "free_bytes", record.quota_bytes, record.used_bytes + record.upload_bytes),
+        _free(record, "free_files", record.quota_files, record.files),
+        bool(record.versioning),
     )
+
+
+def _free(
+    record: ns.VolumeRecord, field: Literal["free_bytes", "free_files"], quota: int, used: int
+) -> int | None:
+    if record.HasField(field):
+        return int(getattr(record, field))
+    return max(0, quota - used) if quota else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ import os
 from typing import Any
 
 from holdfast import FileRef
+from holdfast_gateways.fuse.change_feed import LAG_S_MAX
 from holdfast_gateways.fuse.files import Files
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.protocol import NAME_BYTES_MAX, EntryReply, failure, text_of
@@ -14,9 +15,9 @@ from holdfast_gateways.fuse.tree import Node
 from holdfast_native import FuseRequest
 
 _ATTRIBUTES_S = 1.0
-"""How long the kernel keeps attributes. Every path walk needs those of its directories, so the
-kernel uses nothing for longer without asking, and asking makes the mount read the change log."""
-_LOG_LAG_S = 0.5
+"""How long the kernel keeps the attributes of directories and open files. Every path walk needs
+those of its directories, so the kernel uses nothing for longer without asking, and asking makes
+the mount read the change log unless it has a lease."""
 LASTING_S = 3600.0
 """How long the kernel keeps what is expired explicitly, or cannot change."""
 _XATTR_PREFIXES = (b"user.", b"trusted.")
@@ -32,7 +33,7 @@ class Attributes:
     def __init__(self, mount: MountedVolume, files: Files) -> None:
         self._mount = mount
         self._files = files
-        self._valid_s = LASTING_S if mount.volume.is_snapshot else _ATTRIBUTES_S
+        self._is_snapshot = mount.volume.is_snapshot
 
     def reply(self, node: Node, *, is_name_current: bool = True) -> EntryReply:
         """Returns the node's attributes for the kernel."""
@@ -52,7 +53,26 @@ class Attributes:
             entry.ctime_ns,
         )
         name_s = LASTING_S if mount.feed.is_readable else _ATTRIBUTES_S
-        return stat, self._valid_s if node.is_fresh else 0.0, name_s if is_name_current else 0.0
+        return stat, self._valid_s(node), name_s if is_name_current else 0.0
+
+    def _valid_s(self, node: Node) -> float:
+        feed = self._mount.feed
+        if not node.is_fresh:
+            return 0.0
+        if self._is_snapshot:
+            return LASTING_S
+        if not self._is_followed(node):
+            return _ATTRIBUTES_S
+        if (lag_s := feed.lag_s()) or node.handles or node.entry.is_dir:
+            return max(0.0, _ATTRIBUTES_S - max(0.0, lag_s - LAG_S_MAX))
+        node.is_lasting = True
+        return LASTING_S
+
+    def _is_followed(self, node: Node) -> bool:
+        """A hard link may be changed through a name outside the mount, which recalls no lease."""
+        entry, mount = node.entry, self._mount
+        is_linked = entry.links > 1 and bool(mount.tree.prefix) and not entry.is_dir
+        return mount.feed.is_readable and not is_linked
 
     def getattr(self, request: FuseRequest, node: Node) -> EntryReply:
         """Returns attributes."""
@@ -63,12 +83,15 @@ class Attributes:
         mount, walker = self._mount, _walker(request, node)
         if walker and not node.entry.is_dir and mount.retries.pinning(walker, node):
             return
-        mount.feed.catch_up(_LOG_LAG_S)
+        mount.feed.catch_up(LAG_S_MAX)
         mount.resolver.check_walk(node, walker)
-        if node.is_deleted or (node.is_fresh and mount.feed.is_readable):
+        if node.is_deleted or (node.is_fresh and self._is_followed(node)):
             return
         if (file := self._files.find(node)) is not None:
+            size = node.entry.size
             file.refresh()
+            if node.entry.size != size:  # Or else a reader could pass the old end in an old page.
+                mount.kernel.drop_pages(node)
         else:
             since = mount.tree.tick()
             mount.tree.record(node, mount.resolver.call(node, mount.posix.stat, walker), since)
@@ -99,7 +122,7 @@ class Attributes:
             self._truncate_by_name(request, node, size, attributes)
         elif file and (size is not None or file.is_new or file.dirty_since_s or node.is_deleted):
             if size is not None:
-                file.truncate(size)
+                self._files.truncate(file, size)
             file.set_attributes(attributes)
             if self._files.find(node) is not file:  # its last handle has just been released
                 file.commit()
@@ -114,7 +137,7 @@ class Attributes:
         try:
             file = self._files.find(node)
             assert file is not None
-            file.truncate(size)
+            self._files.truncate(file, size)
             file.set_attributes(attributes)
             self._files.commit(handle)
         finally:
@@ -147,10 +170,12 @@ class Attributes:
 
     def statfs(self, _: FuseRequest, __: Node) -> tuple[int, int, int, int, int, int]:
         """The size of the file system is the volume's quota."""
-        info = self._mount.volume.info()
+        self._mount.posix.flush()
+        info = self._mount.headroom.read()
         nbytes, files = info.quota_bytes or _UNLIMITED_BYTES, info.quota_files or _UNLIMITED_FILES
-        free_blocks = max(0, nbytes - info.used_bytes - info.upload_bytes) // _BLOCK_BYTES
-        free_files = max(0, files - info.files)
+        free_bytes = nbytes - info.used_bytes if info.free_bytes is None else info.free_bytes
+        free_files = files - info.files if info.free_files is None else info.free_files
+        free_blocks, free_files = max(0, free_bytes) // _BLOCK_BYTES, max(0, free_files)
         return _BLOCK_BYTES, nbytes // _BLOCK_BYTES, free_blocks, files, free_files, NAME_BYTES_MAX
 
     # ------------------------------------------------------------------------ extended attributes

@@ -7,12 +7,14 @@ from time import monotonic
 
 import structlog
 
-from holdfast import Change, Volume
+from holdfast import CachedPosix, Change, Volume
 from holdfast.errors import Expired, PermissionDenied
 from holdfast_gateways.fuse.kernel_cache import KernelCache
 from holdfast_gateways.fuse.tree import Name, Node, Tree, components
 
 _LOG = structlog.get_logger("mount")
+LAG_S_MAX = 0.5
+"""How old the last read of the log may be when the mount answers from its cache."""
 
 
 class ChangeFeed:
@@ -23,13 +25,17 @@ class ChangeFeed:
 
     Args:
         volume: The volume or snapshot.
+        posix: Makes the mount's own changes. The log is not read while it has a lease.
         position: A position in the log from before `tree` was made.
         tree: What the mount has cached.
         kernel: What the kernel has cached.
     """
 
-    def __init__(self, volume: Volume, position: int, tree: Tree, kernel: KernelCache) -> None:
+    def __init__(
+        self, volume: Volume, posix: CachedPosix, position: int, tree: Tree, kernel: KernelCache
+    ) -> None:
         self._volume = volume
+        self._posix = posix
         self._position = position
         self._restored_position = 0
         self._tree = tree
@@ -48,6 +54,8 @@ class ChangeFeed:
         wanted_s = monotonic() - within_s
         if self._read_at_s >= wanted_s or self._volume.is_snapshot or not self.is_readable:
             return
+        if self._posix.lease_left_s():
+            return
         with self._lock:
             if self._read_at_s >= wanted_s:
                 return
@@ -59,15 +67,20 @@ class ChangeFeed:
             except Expired:
                 _LOG.info("the change log has moved on, so all cached entries are dropped")
                 self._position = self._volume.info().position
-                self._doubt_everything()
+                self.doubt_everything()
             self._read_at_s = began_s
 
+    def lag_s(self) -> float:
+        """Returns the age of the oldest change by others that may not have been applied."""
+        return 0.0 if self._posix.lease_left_s() else monotonic() - self._read_at_s
+
     def _read(self) -> None:
+        self._position = max(self._position, self._posix.quiet_position())
         while True:
             page = self._volume.changes_page(self._position)
             if page.restored_position != self._restored_position:
                 self._restored_position = page.restored_position
-                self._doubt_everything()
+                self.doubt_everything()
             for change in page.changes:
                 with self._tree.lock:
                     self._apply(change)
@@ -79,12 +92,12 @@ class ChangeFeed:
         tree, node = self._tree, self._tree.find(change.inode)
         if change.kind == "rename":
             self._follow_rename(change, node)
-        if change.origin == self._volume.posix.origin:
+        if change.origin == self._posix.origin:
             return
         paths = [path for path in (change.path, change.source) if path]
         is_above_root = any(path.endswith("/") and tree.prefix.startswith(path) for path in paths)
         if change.kind == "rollback" or (is_above_root and change.kind in ("rename", "delete")):
-            self._doubt_everything()
+            self.doubt_everything()
             return
         paths = [path for path in paths if path.startswith(tree.prefix)]
         if paths or node is not None:
@@ -97,7 +110,7 @@ class ChangeFeed:
     def _follow_rename(self, change: Change, node: Node | None) -> None:
         """Moves a known name. This mount's own renames were applied when they were made, unless
         an older change has undone that since."""
-        tree, is_own = self._tree, change.origin == self._volume.posix.origin
+        tree, is_own = self._tree, change.origin == self._posix.origin
         texts = components(change.path, tree.prefix)
         if node is tree.root or not texts or not change.path.startswith(tree.prefix):
             return
@@ -130,7 +143,8 @@ class ChangeFeed:
             self._doubt_name(names.pop())
             self._doubt_attributes(names[-1].node)
 
-    def _doubt_everything(self) -> None:
+    def doubt_everything(self) -> None:
+        """Makes the kernel ask again for all names and attributes."""
         with self._tree.lock:
             self._tree.disturbed_at = self._tree.tick()
             for node in self._tree.nodes.values():

@@ -25,16 +25,15 @@ from holdfast.errors import (
 from holdfast_gateways.fuse import mount_points, protocol
 from holdfast_gateways.fuse.file_system import FileSystem
 from holdfast_gateways.fuse.mounted import MountedVolume
+from holdfast_gateways.fuse.requests import READERS
 from holdfast_gateways.runtime.metrics import GatewayMetrics, MetricsEndpoint
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_native import FuseSession
 
 _LOG = structlog.get_logger("mount")
-_THREADS = 16
 _REQUEST_BYTES = 1 << 20
 _BACKGROUND_REQUESTS_MAX = 12
-"""Fewer than the threads, so that read-ahead leaves some to other requests."""
-_TICK_S = 0.5
+_TICK_S = 0.25
 _NO_INODE = 2**63
 
 
@@ -49,6 +48,7 @@ class MountConfig:
     allow_other: bool
     lock_lease_s: float
     metrics: MetricsEndpoint
+    write_back: bool = False
 
 
 def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None]) -> None:
@@ -64,7 +64,7 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
             volume.mkdir(
                 config.prefix, exist_ok=True
             )  # so that it stays when its last object is deleted
-    mount = MountedVolume(volume, root, position)
+    mount = MountedVolume(volume, root, position, write_back=config.write_back and not read_only)
     metrics = GatewayMetrics("mount", config.metrics)
     metrics.start()
     file_system = FileSystem(mount, config.lock_lease_s, metrics if config.metrics.listen else None)
@@ -139,7 +139,7 @@ def _mount(
             subtype=mount_points.SUBTYPE,
             read_only=read_only,
             allow_other=config.allow_other,
-            threads=_THREADS,
+            threads=READERS,
             capabilities=protocol.CAPABILITIES,
             write_bytes_max=_REQUEST_BYTES,
             background_requests_max=_BACKGROUND_REQUESTS_MAX,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from functools import partial
 from time import monotonic
 from typing import Any
 
@@ -17,6 +18,7 @@ from holdfast_gateways.fuse.locks import Locks
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.names import Names
 from holdfast_gateways.fuse.protocol import DEFERRED, number_of
+from holdfast_gateways.fuse.requests import Open, Requests
 from holdfast_gateways.fuse.tree import Node
 from holdfast_gateways.runtime.metrics import GatewayMetrics
 from holdfast_native import FuseRequest
@@ -24,6 +26,8 @@ from holdfast_native import FuseRequest
 _LOG = structlog.get_logger("mount")
 _LOGGED = (errno.EIO, errno.EACCES, errno.EDQUOT, errno.ENOSPC)
 """The errors whose number does not tell the user enough."""
+_WITH_ENTRY = ("lookup", "mknod", "mkdir", "symlink", "link")
+_READING = ("lookup", "getattr", "read", "readlink", "opendir", "readdirplus", "statfs", "flush")
 
 
 class FileSystem:
@@ -38,13 +42,16 @@ class FileSystem:
         self, mount: MountedVolume, lock_lease_s: float, metrics: GatewayMetrics | None
     ) -> None:
         self._metrics = metrics
+        self._mount = mount
         self._tree = mount.tree
+        self._requests = Requests(mount.tree)
         self._retries = mount.retries
         self._files = files = Files(mount)
         self._locks = Locks(mount, files, lock_lease_s, self._answer)
         attributes = Attributes(mount, files)
         names = Names(mount, files, attributes)
-        parts = (names, attributes, Listings(mount, attributes), files, self._locks, self)
+        self._listings = Listings(mount, attributes)
+        parts = (names, attributes, self._listings, files, self._locks, self)
         self._handlers: dict[str, Callable[..., object]] = {
             name: getattr(part, name) for part in parts for name in part.OPERATIONS.split()
         }
@@ -60,18 +67,21 @@ class FileSystem:
         if request is None:
             self._tree.release(node, arguments[1])
         else:
-            handler = self._handlers[operation]
-            self._answer(request, operation, lambda: handler(request, node, *arguments[1:]))
+            serve = partial(self._handlers[operation], request, node, *arguments[1:])
+            opened = Open(request, operation, node, monotonic())
+            self._requests.serve(opened, partial(self._answer, request, operation, serve))
 
-    def flush(self, _: FuseRequest, node: Node, handle: int, owner: int) -> None:
+    def flush(self, request: FuseRequest, node: Node, handle: int, owner: int) -> None:
         """Serves a `close`, which also ends the `fcntl` locks of its process on the file."""
+        self._requests.wait_for_abandoned(request, node)
         try:
             self._files.flush(handle)
         finally:
             self._locks.release_process(node, owner)
 
-    def release(self, _: FuseRequest, node: Node, handle: int, __: int | None) -> None:
+    def release(self, request: FuseRequest, node: Node, handle: int, _: int | None) -> None:
         """Serves the end of an open file description, and of its locks."""
+        self._requests.wait_for_abandoned(request, node)
         try:
             self._locks.release_handle(node, handle)
         finally:
@@ -81,16 +91,23 @@ class FileSystem:
         """Does what is due. Call it a few times a second."""
         self._files.expire()
         self._retries.expire()
+        for request_id in self._requests.abandon_killed():
+            self._locks.interrupt(request_id)
 
     def close(self) -> None:
-        """Commits what is left, and then releases the locks."""
-        self._files.commit_all()
-        self._locks.close()
+        """Commits what is left, and then releases the locks. Raises if changes are not durable."""
+        try:
+            self._files.commit_all()
+            self._mount.posix.flush()
+        finally:
+            self._locks.close()
+        self._mount.posix.close()
 
     def _answer(self, request: FuseRequest, operation: str, serve: Callable[[], object]) -> None:
-        began_s, number = monotonic(), 0
+        began_s, number, value = monotonic(), 0, None
         try:
-            value = serve()
+            if (value := serve()) is DEFERRED:
+                return
         except (OSError, HoldfastError) as error:
             number = number_of(error)
             if number in _LOGGED and isinstance(error, HoldfastError):
@@ -98,15 +115,38 @@ class FileSystem:
         except Exception:
             number = errno.EIO
             _LOG.exception("a request failed unexpectedly", operation=operation)
-        else:
-            if value is DEFERRED:
-                return
-            request.reply(value)
-        if number == errno.ESTALE:
-            self._retries.begin(request, is_open=operation == "open")
-        if number:
+        if (abandoned := self._requests.take(request)) is not None:
+            try:
+                self._undo(abandoned, value)
+            finally:
+                self._requests.end(abandoned)
+        elif number:
+            if number == errno.ESTALE:
+                self._retries.begin(request, is_open=operation == "open")
             request.fail(number)
+        else:
+            request.reply(value)
         if self._metrics is not None:
             seconds = None if operation in ("setlk", "flock") else monotonic() - began_s
             code = errno.errorcode[number] if number else "ok"
             self._metrics.observe(operation, code, seconds, is_fault=number == errno.EIO)
+
+    def _undo(self, abandoned: Open, value: Any) -> None:
+        """Takes back the handles and lookups of a reply that the kernel will never get."""
+        operation, entries = abandoned.operation, []
+        if operation not in _READING:  # The kernel takes the change to have failed.
+            self._mount.feed.doubt_everything()
+        if value is None:
+            return
+        if operation == "opendir":
+            self._listings.releasedir(None, abandoned.node, value[0])
+        elif operation in ("open", "create"):
+            self._files.release(value[-2])
+            entries = value[:-2]
+        elif operation == "readdirplus":
+            entries = [entry for raw, _, entry in value if raw not in (b".", b"..")]
+        elif operation in _WITH_ENTRY:
+            entries = [value]
+        for stat, _, _ in entries:
+            if stat[0]:
+                self._tree.release(self._tree.nodes[stat[0]], 1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import itertools
 import os
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from threading import Lock
@@ -12,6 +13,7 @@ from time import monotonic
 
 from holdfast import FileStat, PinnedFile
 from holdfast_gateways.fuse import protocol
+from holdfast_gateways.fuse.change_feed import LAG_S_MAX
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.open_file import OpenFile
 from holdfast_gateways.fuse.protocol import failure
@@ -22,7 +24,7 @@ _COMMIT_BYTES = 16 << 20
 """A file's changes are committed in the background once they have this size."""
 _DIRTY_BYTES_MAX = 256 << 20
 """Of all files. Beyond it, a write waits for the commit of the largest one."""
-_DIRTY_S_MAX = 2.0
+_DIRTY_S_MAX, _WRITE_BACK_DIRTY_S_MAX = 2.0, 0.4
 _WRITERS = 8
 
 
@@ -30,6 +32,9 @@ _WRITERS = 8
 class _Handle:
     file: OpenFile
     is_writer: bool
+    is_direct: bool
+    """Whether it bypasses the page cache. That would cut an append at the ends of pages, and keep
+    it at an offset which the appends of other mounts may take."""
     generation: int
     """Of the content when it was opened."""
     failures: int
@@ -50,15 +55,22 @@ class Files:
         self._written_bytes = 0
         """Since the memory of all files was last added up."""
         self._writers = ThreadPoolExecutor(_WRITERS, "holdfast-write-back")
+        self._dirty_s_max = _WRITE_BACK_DIRTY_S_MAX if mount.write_back else _DIRTY_S_MAX
+        mount.buffered_bytes = lambda: sum(it.growth_bytes for it in list(self._files.values()))
+        mount.on_loss = self._note_loss
 
     def find(self, node: Node) -> OpenFile | None:
         """Returns the state of an inode that is open."""
         return self._files.get(node)
 
+    def _note_loss(self, inode: int, number: int) -> None:
+        if (node := self._mount.tree.find(inode)) and (file := self._files.get(node)):
+            file.errno, file.failures = number, file.failures + 1
+
     # ------------------------------------------------------------------------ opening
 
     def open(self, request: FuseRequest, node: Node, flags: int) -> tuple[int, int]:
-        """Always asks the cluster, which gives close-to-open consistency."""
+        """Asks the cluster unless the mount has a lease, which gives close-to-open consistency."""
         mount, path = self._mount, self._mount.tree.path(node)
         is_writer = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
         if is_writer and path and not path.startswith(mount.volume.permitted_prefixes("write")):
@@ -89,14 +101,17 @@ class Files:
                 file = self._files[node] = OpenFile(self._mount, node, pinned, since)
                 pinned = None
             self._mount.tree.count_handle(node, 1)
+            is_writer = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
+            is_direct = is_writer and bool(flags & os.O_APPEND)
+            file.direct_handles += is_direct
         if pinned is not None:
             file.offer(pinned, since)
         if flags & os.O_TRUNC:
-            file.truncate(0)
-        number, is_writer = next(self._numbers), flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
-        self._handles[number] = _Handle(file, is_writer, node.generation, file.failures)
+            self.truncate(file, 0)
+        number = next(self._numbers)
+        self._handles[number] = _Handle(file, is_writer, is_direct, node.generation, file.failures)
         is_cached = node.cached_generation == node.generation
-        return number, protocol.FOPEN_KEEP_CACHE if is_cached else 0
+        return number, protocol.FOPEN_KEEP_CACHE * is_cached | protocol.FOPEN_DIRECT_IO * is_direct
 
     def _handle(self, number: int) -> _Handle:
         """The use of a handle shows that its open has ended, and with it the drop of old pages."""
@@ -110,8 +125,13 @@ class Files:
     def read(
         self, _: FuseRequest, __: Node, number: int, offset: int, length: int
     ) -> memoryview | bytes | bytearray:
-        """Reads."""
-        return self._handle(number).file.read(offset, length)
+        """Reads. Before a direct read, the kernel does not ask whether the file has grown."""
+        handle = self._handle(number)
+        if handle.is_direct:
+            self._mount.feed.catch_up(LAG_S_MAX)
+            if not (handle.file.node.is_fresh or handle.file.node.is_deleted):
+                handle.file.refresh()
+        return handle.file.read(offset, length)
 
     def write(
         self,
@@ -126,10 +146,41 @@ class Files:
         """Buffers the data. It fails while the handle has an unreported failure."""
         handle = self._handle(number)
         _check(handle)
+        file, node = handle.file, handle.file.node
         is_append = bool(flags & os.O_APPEND) and not is_from_page_cache
-        handle.file.write(offset, data, is_append=is_append)
-        self._limit_memory(handle.file, len(data))
+        growth = len(data) if is_append else max(len(data), offset + len(data) - file.size)
+        self._grow(file, growth, lambda: file.write(offset, data, is_append=is_append))
+        if handle.is_direct and not is_from_page_cache:
+            node.generation += 1
+            if node.handles > file.direct_handles:  # The last page is cached with its old end.
+                self._mount.kernel.drop_pages(node)
+        self._limit_memory(file, len(data))
         return len(data)
+
+    def truncate(self, file: OpenFile, size: int) -> None:
+        """Sets the size of a file."""
+        self._grow(file, size - file.size, lambda: file.truncate(size))
+        if not size:
+            self._mount.losses.clear(file.node.entry.inode)
+
+    def _grow(self, file: OpenFile, nbytes: int, change: Callable[[], None]) -> None:
+        """Makes a change. If it may not fit, it is committed at once, so that its caller hears."""
+        headroom = self._mount.headroom
+        if nbytes > 0 and headroom.is_versioned and not file.dirty_since_s:
+            nbytes += file.size  # The present content may stay as a version.
+        if nbytes <= 0 or file.node.is_deleted or headroom.claim(nbytes):
+            change()
+            return
+        failures = file.failures
+        for each in list(self._files.values()):  # What was accepted has the first right to space.
+            if each is not file or each.held_bytes:
+                each.commit()
+        if file.failures == failures:
+            change()
+            file.commit()
+            self._mount.posix.flush()
+        if file.failures != failures:
+            raise failure(file.errno)
 
     def fallocate(
         self, _: FuseRequest, __: Node, number: int, offset: int, length: int, mode: int
@@ -139,7 +190,12 @@ class Files:
         if mode & ~(zeroing | protocol.FALLOC_KEEP_SIZE):
             raise failure(errno.EOPNOTSUPP)
         file, may_grow = self._handle(number).file, not mode & protocol.FALLOC_KEEP_SIZE
-        file.allocate(offset, offset + length, is_zeroed=bool(mode & zeroing), may_grow=may_grow)
+        end, is_zeroed = offset + length, bool(mode & zeroing)
+        self._grow(
+            file,
+            (end - file.size) * may_grow,
+            lambda: file.allocate(offset, end, is_zeroed=is_zeroed, may_grow=may_grow),
+        )
         self._limit_memory(file, 0)
 
     def lseek(self, _: FuseRequest, __: Node, number: int, offset: int, whence: int) -> int:
@@ -174,13 +230,18 @@ class Files:
         handle.file.commit()
         _check(handle)
 
-    def fsync(self, _: FuseRequest, __: Node, number: int) -> None:
-        """Commits. As on Linux, a failure is reported once to each handle."""
-        handle = self._handle(number)
+    def fsync(self, _: FuseRequest, node: Node, number: int) -> None:
+        """Makes the file durable. As on Linux, a failure is reported once to each handle."""
+        handle, losses = self._handle(number), self._mount.losses
         try:
-            self.commit(number)
+            handle.file.commit()
+            self._mount.posix.flush()
+            losses.report(node.entry.inode)
+            _check(handle)
         finally:
             handle.failures = handle.file.failures
+        if handle.is_writer:
+            losses.clear(node.entry.inode)
 
     def release(self, number: int) -> None:
         """Ends a handle. Writes through a memory map may have come after its `flush`."""
@@ -191,6 +252,7 @@ class Files:
             file.commit()
         with self._lock:
             self._mount.tree.count_handle(node, -1)
+            file.direct_handles -= handle.is_direct
             if node.handles:
                 return
             del self._files[node]
@@ -206,8 +268,12 @@ class Files:
         """Starts the commit of changes that have waited for long. Call it regularly."""
         now_s = monotonic()
         for file in list(self._files.values()):
-            if now_s - (file.dirty_since_s or now_s) > _DIRTY_S_MAX and not file.node.is_deleted:
+            node, age_s = file.node, now_s - (file.dirty_since_s or now_s)
+            if age_s > self._dirty_s_max and not node.is_deleted:
                 file.write_back(self._writers, wait=False)
+            if node.is_lasting:  # No walk through a directory precedes the calls on a descriptor.
+                node.is_lasting = False
+                self._mount.kernel.drop_attributes(node)
 
     def _limit_memory(self, file: OpenFile, written_bytes: int) -> None:
         if file.pending_bytes >= _COMMIT_BYTES:

@@ -5,30 +5,57 @@ from __future__ import annotations
 import itertools
 from bisect import bisect_right
 from dataclasses import dataclass, field
+from weakref import WeakKeyDictionary
 
 from holdfast import FileRef, FileStat
 from holdfast.errors import NotFound
+from holdfast_gateways.fuse import protocol
 from holdfast_gateways.fuse.attributes import Attributes
+from holdfast_gateways.fuse.losses import DIRECTORIES
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.protocol import DIRECTORY_ENTRY_BYTES, EntryReply, is_showable
 from holdfast_gateways.fuse.tree import Node
 from holdfast_native import FuseRequest
 
 _DOTS = 2
-"""The offset of the first entry after "." and ".."."""
+"""The offset behind "." and ".."."""
 
 
 @dataclass(slots=True)
-class _Listing:
-    """Holds one page. A page continues after the last name of the one before, so no entry is
-    skipped or repeated when others are added or removed meanwhile."""
+class _Offsets:
+    """An offset stands for the name after which a listing continues. So no entry is skipped or
+    repeated when others are added or removed, and any handle can go on from the kernel's cache."""
 
-    starts: list[tuple[int, bytes]] = field(default_factory=lambda: [(_DOTS, b"")])
-    """The offset and cursor of each page that is known to exist."""
-    index: int = -1
-    """Of the page that is held."""
-    entries: list[tuple[str, FileStat]] = field(default_factory=list)
-    since: int = 0
+    cached_at: int
+    """The tick from which the kernel's cache was filled, or 0 if it must not be kept."""
+    names: list[str] = field(default_factory=lambda: [""])
+    """From `_DOTS` on. That of a directory ends with "/"."""
+    by_name: dict[str, int] = field(default_factory=dict)
+
+    def of(self, name: str) -> int:
+        if (offset := self.by_name.get(name)) is None:
+            offset = self.by_name[name] = _DOTS + len(self.names)
+            self.names.append(name)
+        return offset
+
+
+@dataclass(slots=True)
+class _Page:
+    """The entries behind the name `after`, up to and with `until` unless that is None."""
+
+    after: str
+    until: str | None
+    entries: list[tuple[str, FileStat]]
+    since: int
+
+
+@dataclass(slots=True)
+class _Handle:
+    directory: Node
+    offsets: _Offsets
+    is_cached: bool
+    """Whether it reads and fills the kernel's cache."""
+    page: _Page | None = None
 
 
 class Listings:
@@ -39,86 +66,109 @@ class Listings:
     def __init__(self, mount: MountedVolume, attributes: Attributes) -> None:
         self._mount = mount
         self._attributes = attributes
-        self._listings: dict[int, _Listing] = {}
+        self._handles: dict[int, _Handle] = {}
+        self._offsets: WeakKeyDictionary[Node, _Offsets] = WeakKeyDictionary()
         self._numbers = itertools.count(1)
+        mount.on_lease_end = self._drop_cached
 
     def opendir(self, request: FuseRequest, node: Node) -> tuple[int, int]:
-        """Checks that the directory still has its name."""
-        mount = self._mount
-        if not node.is_deleted and not mount.volume.is_snapshot:
-            mount.resolver.call(node, mount.posix.stat, request)
-        mount.tree.count_handle(node, 1)
-        number = next(self._numbers)
-        self._listings[number] = _Listing()
-        return number, 0
+        """Under a lease, the kernel answers from its cache if the directory is unchanged."""
+        mount, tree, number = self._mount, self._mount.tree, next(self._numbers)
+        mount.resolver.check_walk(node, request)
+        with tree.lock:
+            offsets = self._offsets.get(node)
+            is_kept = (
+                bool(offsets and tree.is_current(node, offsets.cached_at)) and self._is_stable()
+            )
+        if not (is_kept or node.is_deleted or mount.volume.is_snapshot):
+            mount.resolver.call(node, mount.posix.stat, request)  # It may have lost its name.
+        with tree.lock:
+            is_cached, offsets = is_kept, self._offsets.get(node)
+            if offsets is None or not (is_kept or node.handles):
+                is_cached = self._is_stable()
+                offsets = self._offsets[node] = _Offsets(tree.tick() if is_cached else 0)
+            tree.count_handle(node, 1)
+            self._handles[number] = _Handle(node, offsets, is_cached)
+        return number, protocol.FOPEN_CACHE_DIR * is_cached | protocol.FOPEN_KEEP_CACHE * is_kept
 
-    def releasedir(self, _: FuseRequest, node: Node, number: int) -> None:
+    def _is_stable(self) -> bool:
+        return self._mount.volume.is_snapshot or self._mount.posix.lease_left_s() > 0
+
+    def _drop_cached(self) -> None:
+        """A directory that stays open may be read again from its start."""
+        for handle in list(self._handles.values()):
+            if handle.is_cached:
+                self._mount.kernel.drop_pages(handle.directory)
+
+    def releasedir(self, _: FuseRequest | None, node: Node, number: int) -> None:
         """Ends a handle."""
-        del self._listings[number]
+        del self._handles[number]
         self._mount.tree.count_handle(node, -1)
 
     def fsyncdir(self, _: FuseRequest, __: Node) -> None:
-        """Every change of a directory is durable when it returns."""
+        """Commits the deferred changes of the whole mount."""
+        self._mount.posix.flush()
+        self._mount.losses.report(DIRECTORIES)
 
     def readdirplus(
         self, _: FuseRequest, directory: Node, number: int, offset: int, capacity: int
     ) -> list[tuple[bytes, int, EntryReply]]:
         """Returns entries with their attributes, each of which counts as a lookup."""
-        tree, found = self._mount.tree, []
+        tree, handle, found = self._mount.tree, self._handles[number], []
         if not offset:
-            self._listings[number] = _Listing()
-        listing, first = self._listings[number], max(offset, _DOTS)
-        entries = self._entries_from(directory, listing, first)
+            handle.page = None
+        if (index := max(0, offset - _DOTS)) >= len(handle.offsets.names):
+            return []
+        page, first = self._page_after(handle, handle.offsets.names[index])
         with tree.lock:
             above = directory.names[0].parent if directory.names else None
             dots = [(b".", directory), (b"..", (above and above.node) or directory)]
-        for position, (raw, node) in enumerate(dots[offset:], offset + 1):
-            found.append((raw, position, self._attributes.reply(node)))
-            capacity -= _entry_bytes(raw)
-        for position, (text, entry) in enumerate(entries, first + 1):
+            for position, (raw, node) in enumerate(dots[offset:], offset + 1):
+                found.append((raw, position, self._attributes.reply(node)))
+                capacity -= _entry_bytes(raw)
+        for name, entry in page.entries[first : first + capacity // DIRECTORY_ENTRY_BYTES]:
+            text = name.removesuffix("/")
             capacity -= _entry_bytes(raw := text.encode())
             if capacity < 0:
                 break
             with tree.lock:
-                node = tree.reference(entry, listing.since)
-                if is_current := tree.is_current(directory, listing.since):
+                node, position = tree.reference(entry, page.since), handle.offsets.of(name)
+                if is_current := tree.is_current(directory, page.since):
                     tree.bind(directory, text, node)
             found.append((raw, position, self._attributes.reply(node, is_name_current=is_current)))
+        if not found and handle.is_cached and not self._is_stable():
+            self._mount.kernel.drop_pages(directory)
         return found
 
-    def _entries_from(
-        self, directory: Node, listing: _Listing, offset: int
-    ) -> list[tuple[str, FileStat]]:
-        """Returns the rest of the first page that has entries from `offset` on."""
-        index = bisect_right(listing.starts, offset, key=lambda start: start[0]) - 1
-        while index < len(listing.starts):
-            if index != listing.index:
-                self._fetch(directory, listing, index)
-            if rest := listing.entries[offset - listing.starts[index][0] :]:
-                return rest
-            index += 1
-        return []
+    def _page_after(self, handle: _Handle, name: str) -> tuple[_Page, int]:
+        """Returns the first page with entries behind a name, or else the last, and their index."""
+        while True:
+            page = handle.page
+            if page is None or name < page.after or (page.until is not None and name >= page.until):
+                page = handle.page = self._fetch(handle.directory, name)
+            first = bisect_right(page.entries, name, key=lambda each: each[0])
+            if first < len(page.entries) or page.until is None:
+                return page, first
+            name = page.until
 
-    def _fetch(self, directory: Node, listing: _Listing, index: int) -> None:
-        mount, (offset, cursor) = self._mount, listing.starts[index]
+    def _fetch(self, directory: Node, after: str) -> _Page:
+        mount, since = self._mount, self._mount.tree.tick()
 
-        def fetch(path: FileRef) -> bytes | None:
-            page, following = mount.posix.list_page(path, cursor)
+        def fetch(file: FileRef) -> _Page:
+            cursor = (file.path + after).encode() if after else b""
+            page, following = mount.posix.list_page(file, cursor)
             files = {entry.path for entry in page if not entry.is_dir}
-            named = [(entry.path[len(path.path) :].removesuffix("/"), entry) for entry in page]
-            listing.entries = [
-                (text, entry)
-                for text, entry in named
-                if is_showable(text) and not self._is_shadowed(entry, files, cursor)
+            named = ((entry.path[len(file.path) :], entry) for entry in page)
+            entries = [
+                (name, entry)
+                for name, entry in named
+                if is_showable(name.removesuffix("/"))
+                and not self._is_shadowed(entry, files, cursor)
             ]
-            return following
+            until = None if following is None else following.decode()[len(file.path) :]
+            return _Page(after, until, entries, since)
 
-        since = mount.tree.tick()
-        following = mount.resolver.call(directory, fetch)
-        listing.index, listing.since = index, since
-        del listing.starts[index + 1 :]
-        if following is not None:
-            listing.starts.append((offset + len(listing.entries), following))
+        return mount.resolver.call(directory, fetch)
 
     def _is_shadowed(self, entry: FileStat, files: set[str], cursor: bytes) -> bool:
         """Returns whether this is a directory `a/` beside a file `a`, which sorts before it."""

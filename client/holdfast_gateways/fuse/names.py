@@ -15,18 +15,18 @@ from holdfast_gateways.fuse import protocol
 from holdfast_gateways.fuse.attributes import LASTING_S, Attributes
 from holdfast_gateways.fuse.files import Files
 from holdfast_gateways.fuse.mounted import MountedVolume
-from holdfast_gateways.fuse.protocol import EntryReply, failure, name_of, text_of
+from holdfast_gateways.fuse.protocol import EntryReply, Stat, failure, name_of, text_of
 from holdfast_gateways.fuse.resolver import is_stale
 from holdfast_gateways.fuse.tree import Node
 from holdfast_native import FuseRequest
 
 _ATTEMPTS_MAX = 4
-_NEVER_THERE: EntryReply = ((0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0), 0.0, LASTING_S)
+_ABSENT: Stat = (0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
 _ACCESS = {os.O_RDONLY: os.R_OK, os.O_WRONLY: os.W_OK}
 
 
 class Names:
-    """Every one of these is one call to the cluster, which decides races between mounts."""
+    """The cluster decides races between mounts, unless this one holds a delegation."""
 
     OPERATIONS = "lookup create mknod mkdir symlink link unlink rmdir rename"
 
@@ -37,7 +37,7 @@ class Names:
         self._attributes = attributes
 
     def lookup(self, request: FuseRequest, directory: Node, raw: bytes) -> EntryReply:
-        """That a name is absent is not cached, so a file is found as soon as it is created."""
+        """The kernel keeps that a name is absent only while a lease vouches for it."""
         tree, text = self._tree, _existing_name(raw)
         retry = self._mount.retries.find(request)
 
@@ -51,13 +51,11 @@ class Names:
             return self._mount.posix.stat(_name(parent, text))
 
         for _ in range(_ATTEMPTS_MAX):
-            since = tree.tick()
+            since, lease = tree.tick(), self._mount.lease_number()
             try:
                 entry = self._mount.resolver.call(directory, find, request)
             except NotFound:
-                if self._mount.volume.is_snapshot:
-                    return _NEVER_THERE
-                raise
+                return self._absent(directory, text, lease)
             if is_current := tree.is_current(directory, since):
                 break
         if (known := tree.find(entry.inode)) and not (retry and retry.is_open):
@@ -70,6 +68,14 @@ class Names:
             if entry.is_dir:
                 retry.directories.add(node.number)
         return self._attributes.reply(node, is_name_current=is_current)
+
+    def _absent(self, directory: Node, text: str, lease: int) -> EntryReply:
+        mount = self._mount
+        if mount.volume.is_snapshot:
+            return _ABSENT, 0.0, LASTING_S
+        if not lease or lease != mount.lease_number():
+            raise failure(errno.ENOENT)
+        return _ABSENT, 0.0, mount.kernel.keep_absent(directory, text, mount.posix.lease_left_s)
 
     def _check_old_name(self, request: FuseRequest, directory: Node, text: str, node: Node) -> None:
         """Raises ESTALE if the same system call may hold the inode under its name before a rename.
@@ -169,7 +175,7 @@ class Names:
     def link(self, request: FuseRequest, node: Node, parent: int, raw: bytes) -> EntryReply:
         """Gives a file another name."""
         mount, directory, text = self._mount, self._tree.nodes[parent], name_of(raw)
-        self._commit(node)
+        self._commit_whole(node)
         since = self._tree.tick()
         entry = mount.resolver.call_with(
             [node, directory], lambda file, to: mount.posix.link(file, _name(to, text)), request
@@ -225,13 +231,13 @@ class Names:
     def rename(
         self, request: FuseRequest, old: Node, raw: bytes, parent: int, new_raw: bytes, flags: int
     ) -> None:
-        """Moves a name. The file's data is committed first, so the new name never lacks it."""
+        """Moves a name. The file's data is committed first, so that the new name never lacks it."""
         if flags & ~protocol.RENAME_NOREPLACE:
             raise failure(errno.EINVAL)
         mount, tree = self._mount, self._tree
         new, text, new_text = tree.nodes[parent], name_of(raw), name_of(new_raw)
         moved = tree.child(old, text)
-        self._commit(moved)
+        self._commit_whole(moved)
 
         def rename(source: FileRef, target: FileRef) -> None:
             with mount.resolver.removing():
@@ -266,6 +272,12 @@ class Names:
     def _commit(self, node: Node | None) -> None:
         if node is not None and (file := self._files.find(node)) is not None:
             file.commit()
+
+    def _commit_whole(self, node: Node | None) -> None:
+        """Raises if the file has lost changes, so that it cannot take the place of a good one."""
+        self._commit(node)
+        if node is not None:
+            self._mount.losses.check_complete(node.entry.inode)
 
 
 def _name(directory: FileRef, text: str) -> NameRef:

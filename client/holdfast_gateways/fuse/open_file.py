@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
-import tempfile
 from concurrent.futures import Executor
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -16,83 +14,20 @@ import structlog
 
 from holdfast import FileRef, FileStat, FileWrite, LockSession, PinnedFile
 from holdfast.errors import Expired, HoldfastError, NotFound
+from holdfast_gateways.fuse.content import LocalContent, StoredContent
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.overlay import Overlay
 from holdfast_gateways.fuse.protocol import failure, number_of
-from holdfast_gateways.fuse.read_cache import BLOCK_BYTES, ReadCache
 from holdfast_gateways.fuse.resolver import is_stale
 from holdfast_gateways.fuse.tree import Node
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
+from holdfast_kvstore.reasons import Reason
 
 _LOG = structlog.get_logger("mount")
 _STAGED_BYTES_MIN = 1 << 20
 """A range of this size is uploaded from where it is. Smaller ones are gathered first."""
-
-
-class StoredContent:
-    """One version of a file in the cluster."""
-
-    def __init__(self, pinned: PinnedFile[FileStat], cache: ReadCache) -> None:
-        self._pinned = pinned
-        self._cache = cache
-        self.size = pinned.info.size
-        self.stored_bytes = self.size - pinned.info.hole_bytes
-
-    def read(self, start: int, end: int) -> memoryview | bytes:
-        """Returns a range, which is cut short at the end."""
-        return self._cache.read(self._pinned, start, end)
-
-    def ranges(self) -> list[tuple[int, int]]:
-        """Returns the ranges that are not holes."""
-        return self._pinned.stored_ranges()
-
-    def close(self) -> None:
-        """Reads that are running may finish, because unused data is kept for a grace period."""
-        self._cache.drop(self._pinned)
-        self._pinned.close()
-
-
-class LocalContent:
-    """A temporary file that takes over from an unlinked one, which the cluster no longer has."""
-
-    def __init__(self, source: StoredContent) -> None:
-        self._file = tempfile.TemporaryFile()  # noqa: SIM115
-        self._file.truncate(source.size)
-        self.size = self.stored_bytes = source.size
-        for start, end in source.ranges():
-            for at in range(start, end, BLOCK_BYTES):
-                self._write(at, source.read(at, min(end, at + BLOCK_BYTES)))
-
-    def read(self, start: int, end: int) -> bytes:
-        """Returns a range, which is cut short at the end."""
-        return os.pread(self._file.fileno(), end - start, start)
-
-    def ranges(self) -> list[tuple[int, int]]:
-        """Holes are not tracked."""
-        return [(0, self.size)]
-
-    def apply(self, overlay: Overlay) -> None:
-        """Makes changes."""
-        size = overlay.size(self.size)
-        if overlay.cut is not None:
-            self._file.truncate(min(self.size, overlay.cut))
-        for each in overlay.ranges:
-            if each.data is not None:
-                self._write(each.start, each.data)
-                continue
-            for at in range(each.start, end := min(each.end, self.size), BLOCK_BYTES):
-                self._write(at, bytes(min(BLOCK_BYTES, end - at)))
-        self._file.truncate(size)
-        self.size = self.stored_bytes = size
-
-    def close(self) -> None:
-        """Frees the space."""
-        self._file.close()
-
-    def _write(self, offset: int, data: memoryview | bytes | bytearray) -> None:
-        self._file.seek(offset)
-        self._file.write(data)
-        self._file.flush()
+_UPLOADS_MAX = 20
+"""Of one commit. Uploaded data is collected during an outage that outlasts its lease."""
 
 
 @dataclass(slots=True)
@@ -132,6 +67,7 @@ class OpenFile:
         """The number of commits that have failed."""
         self.errno = 0
         """Why the last of them did."""
+        self.direct_handles = 0
         self.fence: LockSession | None = None
         """The session of this mount's locks on the file."""
         self._note(pinned.info, since, is_written=False)
@@ -149,7 +85,12 @@ class OpenFile:
         return entry._replace(size=size, hole_bytes=max(0, size - stored))
 
     def read(self, start: int, length: int) -> memoryview | bytes | bytearray:
-        """Returns a range, which is cut short at the file's end."""
+        """Returns a range, which is cut short at the file's end.
+
+        Appended data is committed first, because only that gives it its place in the file.
+        """
+        if any(changes.is_append for changes in self._layers()):
+            self.commit()
         try:
             return self._read(start, length)
         except Expired:  # this process was paused, and what it had pinned is collected
@@ -158,8 +99,13 @@ class OpenFile:
 
     def _read(self, start: int, length: int) -> memoryview | bytes | bytearray:
         with self._lock:
-            content, end = self._content, min(start + length, self._size())
-            overlays = [changes.overlay for changes in self._layers() if changes.overlay]
+            content, size, overlays = self._content, self._content.size, []
+            for changes in self._layers():
+                if changes.is_append and not self.node.is_deleted:
+                    break
+                size = changes.overlay.size(size)
+                overlays += [changes.overlay] if changes.overlay else []
+            end = min(start + length, size)
         if start >= end:
             return b""
         if not overlays:
@@ -193,6 +139,18 @@ class OpenFile:
         return size
 
     # ------------------------------------------------------------------------ changing
+
+    @property
+    def size(self) -> int:
+        """With all changes."""
+        return self._size()
+
+    @property
+    def growth_bytes(self) -> int:
+        """By how much the uncommitted changes may make the volume's usage grow."""
+        return (
+            0 if self.node.is_deleted else max(self.held_bytes, self._size() - self._content.size)
+        )
 
     @property
     def pending_bytes(self) -> int:
@@ -353,8 +311,7 @@ class OpenFile:
     def _send(self, changes: _Changes) -> None:
         try:
             try:
-                with ExitStack() as staged:
-                    self._store(changes, staged)
+                self._store_patiently(changes)
             except OSError:
                 if not self.node.is_deleted:
                     raise
@@ -370,8 +327,21 @@ class OpenFile:
             with self._lock:
                 self._sending, self._pending = None, _Changes()
                 self.errno, self.failures = number_of(error), self.failures + 1
+            self._mount.losses.add(self.node.entry.inode, self.errno, is_reported=True)
+            if self.errno in (errno.EDQUOT, errno.ENOSPC):
+                self._mount.headroom.note_full()
             self.node.is_fresh = False
             self._note_foreign_change()
+
+    def _store_patiently(self, changes: _Changes) -> None:
+        for left in reversed(range(_UPLOADS_MAX)):
+            try:
+                with ExitStack() as staged:
+                    self._store(changes, staged)
+                return
+            except Expired as error:
+                if error.reason in (Reason.LOCKS_LOST, Reason.LEASE_LOST) or not left:
+                    raise
 
     def _store(self, changes: _Changes, staged: ExitStack) -> None:
         mount, node, overlay = self._mount, self.node, changes.overlay

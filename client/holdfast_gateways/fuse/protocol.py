@@ -19,9 +19,10 @@ CAPABILITIES = (
     | 1 << 13  # DO_READDIRPLUS
     | 1 << 15  # ASYNC_DIO
     | 1 << 18  # PARALLEL_DIROPS
+    | 1 << 36  # DIRECT_IO_ALLOW_MMAP
 )
 """WRITEBACK_CACHE is left out, because with it the kernel ignores sizes that others have set."""
-FOPEN_KEEP_CACHE = 1 << 1
+FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, FOPEN_CACHE_DIR = 1, 1 << 1, 1 << 3
 RENAME_NOREPLACE = 1
 FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE, FALLOC_ZERO_RANGE = 1, 2, 16
 DIRECTORY_ENTRY_BYTES = 152

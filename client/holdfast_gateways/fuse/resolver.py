@@ -9,7 +9,7 @@ from threading import Condition
 from time import monotonic
 from typing import TypeVar
 
-from holdfast import FileRef, Volume
+from holdfast import FileRef, Posix
 from holdfast.errors import NotFound, PermissionDenied
 from holdfast_gateways.fuse.change_feed import ChangeFeed
 from holdfast_gateways.fuse.kernel_cache import KernelCache
@@ -28,10 +28,10 @@ class Resolver:
     """Thread-safe."""
 
     def __init__(
-        self, volume: Volume, tree: Tree, feed: ChangeFeed, kernel: KernelCache, retries: Retries
+        self, posix: Posix, tree: Tree, feed: ChangeFeed, kernel: KernelCache, retries: Retries
     ) -> None:
         self._retries = retries
-        self._volume = volume
+        self._posix = posix
         self._tree = tree
         self._feed = feed
         self._kernel = kernel
@@ -124,11 +124,11 @@ class Resolver:
         if node is tree.root:
             # The mount is of a path, whichever directory has it.
             since = tree.tick()
-            tree.record(node, self._volume.posix.stat(FileRef(path)), since)
+            tree.record(node, self._posix.stat(FileRef(path)), since)
             return
         if not is_certain:
             try:
-                self._volume.posix.stat(FileRef(path, node.entry.inode))
+                self._posix.stat(FileRef(path, node.entry.inode))
                 return
             except NotFound:
                 pass

@@ -61,7 +61,7 @@ class Name:
         return "/".join(name.text for name in self.lineage()[-2::-1])
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, weakref_slot=True)
 class Node:
     """An inode that the kernel knows."""
 
@@ -85,6 +85,8 @@ class Node:
     """Counts the changes of the content that did not pass through the kernel's page cache."""
     cached_generation: int = -1
     """No page in the kernel's cache is older than this."""
+    is_lasting: bool = False
+    """Whether the kernel may keep the attributes until it is told otherwise."""
 
     @property
     def is_deleted(self) -> bool:

@@ -41,6 +41,13 @@ CHANGES_KEPT_MAX = 100_000_000
 PAGE_MAX = 1000
 """Entries in one page of a listing."""
 BATCH_OPERATIONS_MAX = 512
+SUBTREE_LEASE_MS = 3_000
+"""The life of a read lease or a delegation without a renewal."""
+LEASES_MAX = 4096
+"""Read leases and delegations in one volume."""
+LEASED_PREFIX_BYTES_MAX = 400
+GRANTED_INODES = 16_384
+"""The inode numbers that come with each grant of a delegation."""
 ACCESS_KEYS_MAX = 100_000
 """Access keys of one tenant."""
 DERIVED_KEY_PERIOD_MS = 1_800_000

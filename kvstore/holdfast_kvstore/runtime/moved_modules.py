@@ -67,7 +67,6 @@ _MERGED = {
     "holdfast_datanode.host.machine_limits": "rdma_report",
     "holdfast_datanode.host.readiness": "reservation",
     "holdfast_gateways.console.api.cluster": "sites",
-    "holdfast_gateways.fuse.open_file": "content",
     "holdfast_gateways.grpc.messages": "call",
     "holdfast_gateways.iceberg.operations": "vending",
     "holdfast_gateways.kafka.connection": "stream",

@@ -32,6 +32,7 @@ _EXEMPT = frozenset(
         # Evidence and recovery must not depend on a tenant's room.
         "append_audit",
         "change_audit",
+        "change_leases",
         "note_key_uses",
         "recovery",
         "rewind_time",

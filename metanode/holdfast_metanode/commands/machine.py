@@ -35,6 +35,7 @@ _LOCAL = (
     "write_files",
     "append_audit",
     "change_audit",
+    "change_leases",
     "merge_segments",
     "note_key_uses",
     "publish_events",

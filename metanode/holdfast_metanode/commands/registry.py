@@ -18,7 +18,7 @@ from holdfast_metanode.commands.tenants import access_keys, delete_tenant
 from holdfast_metanode.commands.tenants import manage as tenants
 from holdfast_metanode.commands.topics import manage as topics
 from holdfast_metanode.commands.triggers import manage_triggers
-from holdfast_metanode.commands.volumes import collect_garbage, delete_volume, snapshots
+from holdfast_metanode.commands.volumes import collect_garbage, delete_volume, recalls, snapshots
 from holdfast_metanode.commands.volumes import manage as volumes
 from holdfast_proto import command_pb2 as records
 
@@ -34,6 +34,7 @@ _MODULES = (
     manage_triggers,
     members,
     placement,
+    recalls,
     recovery,
     remove_node,
     rewind_time,

@@ -122,7 +122,7 @@ class Collector:
         return bool(operations)
 
     async def _write(self, batch: records.WriteFiles) -> None:
-        """Repeats the operations that must wait for other sites' read leases."""
+        """Repeats the operations that must wait for the leases of mounts or other sites."""
         for _ in range(_WAITS_MAX):
             done = await self._member.proposer.propose(records.Command(write_files=batch))
             pairs = zip(batch.operations, done.batch.results, strict=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain, islice
 from typing import Any
 
 from holdfast._volumes.batcher import Outcome, checked
@@ -74,6 +75,25 @@ class Writer:
             except BaseException:
                 lease.release()
                 raise
+        return lease
+
+    def stage_all(self, path: str, items: Sequence[tuple[ns.WriteOperation, bytes]]) -> Lease:
+        """As `stage` for each item, with one allocation. The key must be able to write `path`."""
+        lease = self.namespace.leases.hold((), now_s())
+        lengths = [self.slicing.piece_lengths(len(data)) for _, data in items]
+        like = _Kind(volume=self.volume.id, path=path)
+        request = self.slicing.allocation(like, list(chain.from_iterable(lengths)), 0)
+        try:
+            secrets, stored = iter(checked(self.namespace.allocate(lease, [request])[0]).slices), []
+            for (operation, data), each in zip(items, lengths, strict=True):
+                stored.append((own := list(islice(secrets, len(each))), Memory(data)))
+                lease.slices += _add_pieces(operation, own, each)
+            with Transfer(self.namespace, self.volume.spaces, lease, is_put=True) as transfer:
+                self.slicing.put_pieces(transfer, stored)
+                transfer.finish()
+        except BaseException:
+            lease.release()
+            raise
         return lease
 
     def _store_and_commit(

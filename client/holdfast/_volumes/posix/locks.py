@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from threading import Event, Thread
 from typing import Literal, NamedTuple, Self
 
-from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.posix.values import FileRef, FileStat, stat_of
 from holdfast.errors import HoldfastError, OutcomeUnknown
 from holdfast_proto import namespace_pb2 as ns
@@ -40,13 +40,15 @@ class LockSession:
     "locks_lost". A shared lock needs the action `read`, and an exclusive one `write` too.
     """
 
-    def __init__(self, namespace: Namespace, volume: int, path: str, lease_s: float) -> None:
-        self._namespace = namespace
+    def __init__(
+        self, write: Callable[[_Kind], ns.OperationResult], volume: int, path: str, lease_s: float
+    ) -> None:
+        self._write = write
         self._volume = volume
         self._path = path
         self._lease_ms = int(lease_s * 1000)
         opening = _Kind(kind=_Kind.OPEN_SESSION, volume=volume, path=path, lease_ms=self._lease_ms)
-        self._id = namespace.write(opening).session
+        self._id = write(opening).session
         self._closed = Event()
         Thread(target=self._renew, name="holdfast-locks", daemon=True).start()
 
@@ -60,7 +62,7 @@ class LockSession:
         operation = self._operation(file.path, file.inode, lock)
         operation.by_number = file.by_number
         operation.lock.mode, operation.lock.test_only = _MODES[lock.mode], test_only
-        result = self._namespace.write(operation)
+        result = self._write(operation)
         held, conflict = result.conflict, None
         if result.HasField("conflict"):
             mode: Literal["shared", "exclusive"] = (
@@ -71,7 +73,7 @@ class LockSession:
 
     def unlock(self, inode: int, lock: FileLock) -> None:
         """Releases what the lock's owner holds in its range, also if the file is gone."""
-        self._namespace.write(self._operation(self._path, inode, lock))
+        self._write(self._operation(self._path, inode, lock))
 
     def close(self) -> None:
         """Releases all locks. If the cluster does not respond, their lease ends instead."""
@@ -94,7 +96,7 @@ class LockSession:
         )
 
     def _set_lease(self, lease_ms: int) -> None:
-        self._namespace.write(
+        self._write(
             _Kind(
                 kind=_Kind.RENEW_SESSION, volume=self._volume, session=self._id, lease_ms=lease_ms
             )

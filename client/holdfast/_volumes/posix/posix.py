@@ -98,7 +98,7 @@ class Posix:
         """
         operation = self._on_name(_Kind.CREATE, name, attributes)
         operation.special, operation.device = special, device
-        return self._pinned(Layout(self._namespace.write(operation).entry, [], None))
+        return PinnedFile(self._reader, Layout(ns.NamedInode(), [], None), self._apply(operation))
 
     def mkdir(self, name: NameRef, **attributes: Unpack[Attributes]) -> FileStat:
         """Creates a directory. Its path has no final "/". Raises AlreadyExists."""
@@ -205,12 +205,19 @@ class Posix:
         operation.size_min = checked_offset("size_min", size_min)
         if session is not None:
             operation.session = session._id
-        data, began_s = _add_writes(operation, writes), now_s()
+        return self._update(operation, writes)
+
+    def _update(
+        self, operation: ns.WriteOperation, writes: Sequence[FileWrite]
+    ) -> PinnedFile[FileStat]:
+        data, began_s = add_writes(operation, writes), now_s()
         result = self._writer.commit(operation, data) if data else self._namespace.write(operation)
         if result.extent_count > RETURNED_EXTENTS_MAX:
             compact_if_due(self._reader, self._writer, result)
             try:
-                updated = self.open(file)
+                updated = Posix.open(
+                    self, FileRef(operation.path, operation.inode, operation.by_number)
+                )
             except NotFound as error:
                 raise NotFound(error.message, **error.details, applied="true") from None
         else:
@@ -235,10 +242,13 @@ class Posix:
     def lock_session(self, path: str = "", lease_s: float = 15.0) -> LockSession:
         """Starts a session for locks. `path` only has to be one that the key may read."""
         encode_literal(path)
-        return LockSession(self._namespace, self._id, path, lease_s)
+        return LockSession(self._write_lock, self._id, path, lease_s)
+
+    def _write_lock(self, operation: ns.WriteOperation) -> ns.OperationResult:
+        return self._namespace.write(operation)
 
 
-def _add_writes(operation: ns.WriteOperation, writes: Sequence[FileWrite]) -> bytearray:
+def add_writes(operation: ns.WriteOperation, writes: Sequence[FileWrite]) -> bytearray:
     """Adds the ranges and staged pieces, and returns the data that must follow those pieces."""
     starts: dict[StagedData, int] = {}
     staged_bytes, data = 0, bytearray()

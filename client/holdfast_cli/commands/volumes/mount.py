@@ -55,6 +55,14 @@ def mount(
     create: Annotated[
         bool, typer.Option("--create", help="Create the volume and its directory if missing.")
     ] = False,
+    write_back: Annotated[
+        bool,
+        typer.Option(
+            "--write-back",
+            help="Commit changes in batches, up to a second late. fsync and other clients wait "
+            "for them.",
+        ),
+    ] = False,
     timeout: Timeout = 120.0,
     lock_lease: LockLease = 15.0,
     log: Log = None,
@@ -77,7 +85,7 @@ def mount(
         raise InvalidArgument("with --foreground the log goes to standard error: omit --log")
     metrics = MetricsEndpoint(metrics_listen, metrics_token)
     point = mount_points.prepare(directory)
-    config = MountConfig(prefix, point, read_only, allow_other, lock_lease, metrics)
+    config = MountConfig(prefix, point, read_only, allow_other, lock_lease, metrics, write_back)
     log_path = None if foreground else _prepared_log(log)
     _check_not_covered(point, log_path)
     detached = None if foreground else Detached()

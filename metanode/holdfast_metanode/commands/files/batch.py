@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import pkgutil
 import struct
+from functools import partial
 
 import structlog
 
@@ -16,6 +17,7 @@ from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.commands import files
 from holdfast_metanode.commands.files import permissions
 from holdfast_metanode.commands.files.context import FILE_OPERATIONS, Batch, FileOperation
+from holdfast_metanode.commands.files.lease_gate import LeaseGate
 from holdfast_metanode.commands.files.open_volumes import OpenVolumes
 from holdfast_metanode.commands.files.operations import Operation
 from holdfast_metanode.commands.files.sharing import SharingGate
@@ -79,6 +81,7 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     reply.grace_ms = command.grace_ms
     results, count, audit = reply.results, len(messages), None
     gate = SharingGate(batch) if batch.change.hot.is_site else None
+    leases = LeaseGate(batch) if batch.change.hot.level >= levels.RECOVERY else None
     tries = _SHORT_PATH_TRIES if gate is None else 0
     batch.change.is_result_plain = gate is None
     while (done := len(results)) < count and (not done or batch.work <= _WORK_MAX):
@@ -93,7 +96,16 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
             if declared is None or (declared.level and batch.change.hot.level < declared.level):
                 raise InvalidArgument(f"file operation {message.kind} is not known")
             operation = translate(message, declared.read)
-            _apply_one(batch, gate, declared, operation, result)
+            if not _admit(batch, gate, declared, operation, result):
+                continue
+            if leases is not None and message.HasField("deferred"):
+                run = partial(_run, batch, declared, operation, result)
+                if not leases.apply_deferred(operation, message.deferred, result, run):
+                    continue
+            else:
+                if leases is not None and operation.target.volume:
+                    leases.check(operation)
+                _run(batch, declared, operation, result)
         except HoldfastError as error:
             if gate is not None:
                 gate.note_failure(message.volume, error)
@@ -106,7 +118,9 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
                 audit = audit or BatchAudit(batch, command.caller)
                 copy_paths_back(operation, message)
                 audit.record(message, result, is_copy=declared.source_needs == (Action.READ,))
-    if gate is not None and gate.held_back:
+    if leases is not None:
+        leases.save()
+    if (gate is not None and gate.held_back) or (leases is not None and leases.held_back):
         # Sent on its own, the rest of a batch could overtake what was held back.
         while len(results) < count:
             set_error(results.add(), not_now("the batch was too much work"))
@@ -115,25 +129,32 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
     return outcome
 
 
-def _apply_one(
+def _admit(
     batch: Batch,
     gate: SharingGate | None,
     declared: FileOperation,
     operation: Operation,
     result: ns.OperationResult,
-) -> None:
-    target, context = operation.target, operation.context
+) -> bool:
+    """Raises if the operation is refused. Returns False if it is done."""
     if declared.grows:
         batch.check_room()
     else:
         batch.check_margin(operation)
-    key = batch.caller.key if declared.needs else None
-    if key is not None:
+    if declared.needs and batch.caller.key is not None:
         permissions.check_paths(batch, declared, operation)
     if gate is not None:
         if gate.allocate_at_former_home(operation, result):
-            return
+            return False
         gate.check(operation)
+    return True
+
+
+def _run(
+    batch: Batch, declared: FileOperation, operation: Operation, result: ns.OperationResult
+) -> None:
+    target, context = operation.target, operation.context
+    key = batch.caller.key if declared.needs else None
     if context.session:
         batch.locks(target.volume).session(context.session)
     if target.parent and declared.needs:

@@ -24,6 +24,7 @@ from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.locks import Locks
 from holdfast_metanode.state.namespace.rows import Rows
 from holdfast_metanode.state.namespace.slices import SliceOwner
+from holdfast_metanode.state.namespace.subtree_leases import WritableLeases
 from holdfast_metanode.state.namespace.tree import Tree
 from holdfast_metanode.state.namespace.uploads import WritableUploads
 from holdfast_proto import command_pb2 as records
@@ -32,7 +33,7 @@ from holdfast_proto import namespace_pb2 as ns
 STORE_FULL = (
     "the metadata store is full: delete files, or raise raft.state_bytes_max on every metadata node"
 )
-_RENEWALS = (ops.Renew, ops.RenewSession)
+_RENEWALS = (ops.Renew, ops.RenewSession, ops.ExtendLease, ops.ReleaseLease)
 _REMOVALS = (ops.Delete, ops.AbortUpload, ops.Truncate)
 _SLICE_ROWS_BYTES = 160
 
@@ -69,6 +70,7 @@ class Batch:
         self._may_remove = may_remove
         self._has_removed = False
         self._locks: dict[int, Locks] = {}
+        self._leases: dict[int, WritableLeases] = {}
         self.usage = volumes.usage(self.caller.tenant_number)
         self._editors: dict[int, Editor] = {}
         self._snapshots: dict[int, Tree] = {}
@@ -81,6 +83,8 @@ class Batch:
             work += editor.tree.lookups * editor.work_per_lookup
         for locks in self._locks.values():
             work += locks.work
+        for leases in self._leases.values():
+            work += leases.work
         return work
 
     def check_room(self) -> None:
@@ -176,6 +180,13 @@ class Batch:
         if volume_id not in self._locks:
             self._locks[volume_id] = Locks(self.writer, self.editor(volume_id).volume, self.now_ms)
         return self._locks[volume_id]
+
+    def leases(self, volume_id: int) -> WritableLeases:
+        """Returns the leases on the subtrees of a volume."""
+        if volume_id not in self._leases:
+            volume = self.editor(volume_id).volume
+            self._leases[volume_id] = WritableLeases(self.writer, volume, self.change.appended_to)
+        return self._leases[volume_id]
 
 
 _Operation = TypeVar("_Operation", bound=ops.Operation)

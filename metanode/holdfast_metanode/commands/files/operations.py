@@ -57,6 +57,8 @@ class Context:
     """Is copied into the change log."""
     other_volume: int
     """A further volume that must be served at this site, or 0."""
+    lease: int
+    """The id of the caller's lease on a subtree, or 0."""
 
 
 @dataclass(slots=True)
@@ -98,6 +100,23 @@ class Renew(Operation):
     """Keeps slices for another grace period."""
 
     slices: Sequence[bytes]
+
+
+@dataclass(slots=True)
+class AcquireLease(Operation):
+    """Asks for the context's lease on the subtree at the target's path."""
+
+    is_delegation: bool
+
+
+@dataclass(slots=True)
+class ExtendLease(Operation):
+    """Keeps the context's delegation although it is recalled."""
+
+
+@dataclass(slots=True)
+class ReleaseLease(Operation):
+    """Ends the context's lease."""
 
 
 # ---------------------------------------------------------------------------- names

@@ -31,6 +31,8 @@ def put(batch: Batch, operation: ops.Put, result: ns.OperationResult) -> None:
     inode = new_inode(FILE, batch.now_ms)
     if operation.attributes is not None:
         rules.set_attributes(inode, operation.attributes)
+    if editor.granted_inode:  # It stands for a mount's `create` and its first `update`.
+        inode.edited = True
     if inline := data.inline:
         rules.check_inline(data, 0)
         inode.inline, inode.size = inline, len(inline)

@@ -13,7 +13,10 @@ from holdfast_metanode.state.sites import records
 from holdfast_metanode.state.sites.gate import before_change, check_served
 from holdfast_proto import namespace_pb2 as ns
 
-_INVISIBLE = (ops.Lock, ops.OpenSession, ops.RenewSession)
+_INVISIBLE = (
+    *(ops.Lock, ops.OpenSession, ops.RenewSession),
+    *(ops.AcquireLease, ops.ExtendLease, ops.ReleaseLease),
+)
 """They change nothing that another site caches."""
 
 

@@ -58,7 +58,9 @@ def begin_small_files(
         catalog.check_quotas(editor.volume, editor.usage, count_max * INLINE_BYTES_MAX, count_max)
     except HoldfastError:
         return None
-    return None if editor.volume.versioning or batch.is_audited else (SmallFiles(editor), prefixes)
+    if editor.volume.versioning or editor.volume.leases or batch.is_audited:
+        return None
+    return SmallFiles(editor), prefixes
 
 
 def permitted_prefixes(caller: Caller, reader: Reader, volume_id: int) -> tuple[str, ...]:

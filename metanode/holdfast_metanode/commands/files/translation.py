@@ -33,7 +33,9 @@ def translate(message: _Message, read: Read[ops.Operation]) -> ops.Operation:
         message.if_absent,
         message.if_match,
     )
-    context = Context(message.session, message.origin, message.hops, message.source_volume)
+    context = Context(
+        message.session, message.origin, message.hops, message.source_volume, message.lease
+    )
     return read(message, target, context)
 
 

@@ -117,7 +117,7 @@ def _digest(reader: Reader, volume: ns.VolumeRecord) -> bytes:
     """Differs whenever a replica would. Any change of a file advances the position."""
     state = ns.VolumeRecord()
     state.CopyFrom(volume)
-    state.layer = 0
+    state.layer = state.leases = state.delegations = state.hidden_changes = 0
     state.ClearField("position_held")
     state.settings.CopyFrom(settings_of(reader, volume))
     digest = hashlib.blake2b(state.SerializeToString(deterministic=True), digest_size=16)

@@ -7,11 +7,12 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.copies import forget_sharing
 from holdfast_metanode.commands.volumes.pools import remove_unused_pools
+from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.requests import caller_of, is_bound, require_history_right
 from holdfast_metanode.state import key_history, levels, tables, triggers
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
-from holdfast_metanode.state.namespace.rows import Rows
+from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
 from holdfast_metanode.state.namespace.tree import ROOT, Tree
 from holdfast_metanode.state.sites import diverged
 from holdfast_metanode.state.sites.gate import require_exclusive
@@ -37,6 +38,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
         catalog.put_volume(writer, owner)
         _remove(writer, volume)
         return records.Result(volume=volume)
+    require_unleased(change, volume, [DELEGATION])
     root = Tree(Rows(writer, layers.stack_of(writer, volume.layer)), volume).inode(ROOT)
     has_versions = volume.versioning and volume.files
     if (root.size or has_versions or volume.snapshots) and not request.force:
@@ -44,6 +46,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
             f"volume {volume.name!r} has {volume.files} files and {volume.snapshots} snapshots: "
             "delete them first, or delete the volume with force (--force)"
         )
+    require_unleased(change, volume)
     if volume.home:
         _end_sharing(change, volume)
     diverged.forget(writer, volume)

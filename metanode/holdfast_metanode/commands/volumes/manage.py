@@ -9,6 +9,7 @@ from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
 from holdfast_metanode.commands.volumes.pools import default_redundancy, open_pool
+from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.requests import (
     apply_settings,
     caller_of,
@@ -71,6 +72,7 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
     if request.set_lifecycle:
         require_history_right(caller, volume.name, "change lifecycle rules")
     apply_settings(change, caller, volume, request)
+    require_unleased(change, volume)  # Quotas, versioning and the audit level concern mounts.
     if caller.key is None or caller.key.id != volume.creator:
         volume.creator = ""
     if versioning := request.versioning:

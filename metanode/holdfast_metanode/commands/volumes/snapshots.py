@@ -8,6 +8,7 @@ from holdfast_kvstore.objects.limits import SNAPSHOTS_MAX
 from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
+from holdfast_metanode.commands.volumes.recalls import require_unleased
 from holdfast_metanode.commands.volumes.requests import (
     caller_of,
     draft_volume,
@@ -21,6 +22,7 @@ from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.change_log import ChangeLog
 from holdfast_metanode.state.namespace.editor import queue_orphans
 from holdfast_metanode.state.namespace.layer_index import index_beneath
+from holdfast_metanode.state.namespace.rows import DELEGATION
 from holdfast_metanode.state.sites.diverged import check_may_spread
 from holdfast_metanode.state.sites.gate import check_served
 from holdfast_metanode.state.sites.residency import own_rules
@@ -45,6 +47,7 @@ def snapshot_volume(change: Change, command: records.VolumeCommand) -> records.R
         raise QuotaExceeded(
             f"volume {volume.name!r} has {SNAPSHOTS_MAX} snapshots, which is the limit: delete one"
         )
+    require_unleased(change, volume, [DELEGATION])
     layer = layers.freeze(writer, volume)
     layers.add_reference(writer, layer, 1)
     index_beneath(writer, volume.layer, volume.tenant_number, _INDEXED_AT_ONCE)
@@ -82,6 +85,7 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
     check_may_spread(writer, source)
     live = catalog.find_volume(writer, caller.tenant_number, source.name)
     clone = draft_volume(change, caller, request.target, request, live)
+    require_unleased(change, source, [DELEGATION])
     usage = catalog.usage_of(writer, caller.tenant_number)
     catalog.check_quotas(clone, usage, source.used_bytes, source.files)
     frozen = layers.freeze(writer, source)
@@ -106,6 +110,7 @@ def rollback_volume(change: Change, command: records.VolumeCommand) -> records.R
     volume, name, writer = managed_volume(change, command), command.request.target, change.writer
     require_history_right(caller_of(change, command), volume.name, "roll a volume back")
     snapshot = catalog.get_volume(writer, volume.tenant_number, f"{volume.name}@{name}")
+    require_unleased(change, volume)
     usage = catalog.usage_of(writer, volume.tenant_number)
     nbytes, files = snapshot.used_bytes - volume.used_bytes, snapshot.files - volume.files
     catalog.charge(volume, usage, nbytes, files)

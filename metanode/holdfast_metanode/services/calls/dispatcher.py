@@ -30,6 +30,7 @@ from holdfast_kvstore.errors import (
 )
 from holdfast_kvstore.metadata.frames import SIGNED_NAME
 from holdfast_kvstore.objects.access import split_token
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.request_metrics import OK, RequestMetrics
 from holdfast_kvstore.security.audit import GATEWAY_HEADER, Category
 from holdfast_kvstore.security.bearer import ADMIN_TOKEN, AUTHORIZATION, GATEWAY_TOKEN, bearer_token
@@ -252,7 +253,7 @@ class Dispatcher:
         if isinstance(error, Unauthenticated | PermissionDenied):
             record = self._count_refusal(route, call, error)
             audit.denied(_actor(route, call, record), route.path, peer, record.detail)
-        elif target is not None and not error.retryable:
+        elif target is not None and not error.retryable and error.reason is not Reason.WAIT:
             actor = _actor(route, call, self._count_refusal(route, call, error))
             audit.failed(actor, route.path, target, peer, error.code)
         return error

@@ -37,6 +37,7 @@ from holdfast_metanode.services.calls.callers import (
 )
 from holdfast_metanode.services.calls.file_audit import count_denied, read_records
 from holdfast_metanode.services.calls.reading import read
+from holdfast_metanode.services.calls.recalls import Blockers, recall_and_wait
 from holdfast_metanode.services.calls.redaction import redact_results, redact_volume
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.services.tenants.new_space import require_ticket_rights, wait_placed
@@ -54,6 +55,7 @@ from holdfast_metanode.state.namespace.catalog import settings_of
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import ORPHAN, Rows
+from holdfast_metanode.state.namespace.subtree_leases import wakeup_key
 from holdfast_metanode.state.rights import grants
 from holdfast_metanode.state.sites.gate import check_served
 from holdfast_metanode.state.view import StateView
@@ -119,17 +121,22 @@ class NamespaceService(NamespaceServicer):
     async def Read(self, request: ns.ReadBatch, context: Any) -> ns.BatchResults:
         _check_batch(len(request.operations))
         member, run = self._member, partial(self._run_reads, request)
-        reply, audited_reads = await read(member, run)
+        reply, audited_reads, blockers = await read(member, run)
+        if blockers:
+            await recall_and_wait(member, blockers)
+            reply, audited_reads, _ = await read(member, run, has_read_point=True)
         if request.wait_ms:
             end_ms = member.clock.monotonic_ms() + min(request.wait_ms, _WAIT_MS_MAX)
-            log = {(request.operations[0].volume, CHANGE_LOG)}
+            first = request.operations[0]
+            is_lease = first.kind == first.LEASE
+            key = wakeup_key(first.volume, first.lease) if is_lease else (first.volume, CHANGE_LOG)
             # No other task runs between a read and the start of the wait, so no change is missed.
             while _has_no_news(request, reply) and (now_ms := member.clock.monotonic_ms()) < end_ms:
                 if not await member.appends.appended(
-                    tenant_number(), log, (end_ms - now_ms) / 1000
+                    tenant_number(), {key}, (end_ms - now_ms) / 1000
                 ):
                     break
-                reply, audited_reads = await read(member, run, has_read_point=True)
+                reply, audited_reads, _ = await read(member, run, has_read_point=True)
         if audited_reads:
             self._member.require_leader()
             append = records.AppendAudit(records=audited_reads)
@@ -139,7 +146,7 @@ class NamespaceService(NamespaceServicer):
 
     def _run_reads(
         self, request: ns.ReadBatch, view: StateView, caller: Caller
-    ) -> tuple[ns.BatchResults, list[AuditRecord]]:
+    ) -> tuple[ns.BatchResults, list[AuditRecord], Blockers]:
         memo, operations, nbytes = self._member.machine.memo, request.operations, 0
         reply = ns.BatchResults()
         reply.grace_ms, reply.can_wait, left = self._grace_ms, True, len(operations)
@@ -160,8 +167,8 @@ class NamespaceService(NamespaceServicer):
                 if nbytes > _READ_BYTES_MAX or reads.work > _READ_WORK_MAX:
                     break
         if not reads.is_audited:
-            return reply, []
-        return reply, read_records(view.reader, reads.volumes, operations, reply)
+            return reply, [], reads.blockers
+        return reply, read_records(view.reader, reads.volumes, operations, reply), reads.blockers
 
     # ------------------------------------------------------------------------ volumes
 
@@ -192,6 +199,7 @@ class NamespaceService(NamespaceServicer):
             orphans = Rows(view.reader, stack_of(view.reader, volume.layer)).scan(ORPHAN)
             volume.is_deleting = any(value for _, value in orphans)
             volume.settings.CopyFrom(settings_of(view.reader, volume))
+            catalog.describe_room(volume, catalog.usage_of(view.reader, caller.tenant_number))
             volume.audit = audit_level(view.reader, volume)
             return redact_volume(caller, volume)
 
@@ -345,8 +353,10 @@ def _list_access_keys(
 
 
 def _has_no_news(request: ns.ReadBatch, reply: ns.BatchResults) -> bool:
-    """Returns whether a batch is a single read of a change log that has not moved."""
+    """Returns whether a batch is a single read of a change log or a lease that is unchanged."""
     operation, result = request.operations[0], reply.results[0]
+    if len(request.operations) == 1 and operation.kind == operation.LEASE:
+        return result.lease.state == ns.SubtreeLease.HELD
     if len(request.operations) > 1 or operation.kind != operation.CHANGES:
         return False
     has_moved = operation.HasField("position") and result.position != operation.position

@@ -74,6 +74,7 @@ _COMPANIONS = (
     tables.LAYER_QUEUE,
     tables.OWNERS,
     tables.PAGE_QUEUE,
+    tables.RECALLS,
     tables.SESSION_ORDER,
     tables.SESSION_RESULTS,
     tables.SLICE_QUEUE,

@@ -144,6 +144,17 @@ def check_quotas(volume: ns.VolumeRecord, usage: meta.VolumeUsage, nbytes: int, 
         raise QuotaExceeded("the sizes of the tenant's files would add up to more than 4 EiB")
 
 
+def describe_room(volume: ns.VolumeRecord, usage: meta.VolumeUsage) -> None:
+    """Adds to the record in a response by how much `check_quotas` would let the volume grow."""
+    used_bytes = volume.used_bytes + volume.upload_bytes
+    for field, limits in {
+        "free_bytes": ((volume.quota_bytes, used_bytes), (usage.quota_bytes, usage.used_bytes)),
+        "free_files": ((volume.quota_files, volume.files), (usage.quota_files, usage.files)),
+    }.items():
+        if free := [max(0, quota - used) for quota, used in limits if quota]:
+            setattr(volume, field, min(free))
+
+
 def check_tenant_bytes(usage: meta.VolumeUsage, nbytes: int) -> None:
     """Raises QuotaExceeded if the tenant's volumes and topics cannot grow by this much."""
     _check("the tenant", "bytes", usage.used_bytes, nbytes, usage.quota_bytes)

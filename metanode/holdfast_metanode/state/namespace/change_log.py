@@ -24,10 +24,12 @@ class ChangeLog:
         """Is recorded with the next changes."""
         self.hops = 0
         """Is recorded with the next changes."""
+        self.chosen_etag = ""
+        """During a deferred change: the ETag that its mount gave the new content."""
 
     def next_etag(self) -> str:
         """Returns the ETag of the content that the next change writes. It is never reused."""
-        return f"{self._volume.id:x}-{self._volume.position + 1:x}"
+        return self.chosen_etag or f"{self._volume.id:x}-{self._volume.position + 1:x}"
 
     def append(self, kind: str, node: Node | None = None, source: str = "") -> None:
         """Records one change. `node` is as the change left it, or as a delete found it."""

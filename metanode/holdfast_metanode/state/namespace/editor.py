@@ -74,6 +74,10 @@ class Editor:
         self.log = ChangeLog(writer, volume, now_ms)
         self.work_per_lookup = 1 + self.rows.depth // 8
         self._first_position = volume.position
+        self.changed_at_ns = 0
+        """During a deferred change: the time at which its mount made it."""
+        self.granted_inode = 0
+        """During a deferred change: the number that its mount gave the new inode."""
 
     def begin_command(self, now_ms: int) -> None:
         """Goes on with the next command, whose work is counted as with a new editor."""
@@ -121,13 +125,17 @@ class Editor:
 
     def create(self, path: bytes, inode: ns.Inode, replaced: Node | None = None) -> Node:
         """Gives a new inode its first name. `replaced` is what has that name now."""
-        number = self.next_number()
+        number, self.granted_inode = self.granted_inode or self.next_number(), 0
+        if self.changed_at_ns:
+            inode.ctime_ns = self.changed_at_ns
         self.rows.put_inode(inode_key(number), inode, is_new=True)
         self.attach(path, number, replaced)
         return Node(path, number, inode)
 
     def update(self, number: int, inode: ns.Inode) -> None:
         """Stores a changed inode."""
+        if self.changed_at_ns:
+            inode.ctime_ns = self.changed_at_ns
         self.tree.unsaved.pop(number, None)
         self.rows.put_inode(inode_key(number), inode)
 
@@ -197,7 +205,7 @@ class Editor:
     def changed_directory(self, number: int) -> ns.Inode:
         """Returns the inode of a directory whose entries change now. `save` writes it."""
         inode = self.tree.unsaved[number] = self.tree.inode(number)
-        inode.mtime_ns = inode.ctime_ns = self.now_ms * 1_000_000
+        inode.mtime_ns = inode.ctime_ns = self.changed_at_ns or self.now_ms * 1_000_000
         return inode
 
     def _count_entries(self, directory: int, name: bytes, change: int) -> ns.Inode:

@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import islice
 
-from holdfast_kvstore.errors import Corrupt, FailedPrecondition, InvalidArgument, PermissionDenied
+from holdfast_kvstore.errors import (
+    Corrupt,
+    FailedPrecondition,
+    HoldfastError,
+    InvalidArgument,
+    PermissionDenied,
+)
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PAGE_MAX, PARTS_MAX
@@ -21,8 +27,9 @@ from holdfast_metanode.state.namespace.change_log import (
 from holdfast_metanode.state.namespace.extent_pages import END, flattened, is_paged
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import describe_object, list_page
-from holdfast_metanode.state.namespace.rows import Rows
+from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
 from holdfast_metanode.state.namespace.slices import find_slice
+from holdfast_metanode.state.namespace.subtree_leases import LeaseName, SubtreeLeases, in_use
 from holdfast_metanode.state.namespace.tree import SYMLINK, Node, Tree
 from holdfast_metanode.state.namespace.uploads import Uploads
 from holdfast_metanode.state.namespace.versions import find_version
@@ -34,6 +41,8 @@ from holdfast_proto import namespace_pb2 as ns
 _REUSED_DIRECTORIES_MAX, _REUSED_VOLUMES_MAX, _USES_MAX = 64, 4, 256
 """They bound the memory of what is kept for further calls."""
 _STAT_ACTIONS = (Action.LIST, Action.READ)
+_Kind = ns.ReadOperation
+_OF_FILES = (_Kind.STAT, _Kind.OPEN, _Kind.VERIFY, _Kind.LIST, _Kind.VERSIONS)
 _UPLOADS_PAGE_MAX = 64
 _PAGE_BYTES_MAX = 2 << 20
 
@@ -50,6 +59,8 @@ class Reads:
         self.is_audited = False
         """Whether it has opened a volume whose reads are audited."""
         self._is_reusable, self._uses = True, 0
+        self.blockers: set[tuple[int, LeaseName]] = set()
+        """The delegations that reads must wait for, each with the id of its volume."""
 
     def reuse(self) -> bool:
         """Begins another call of the same caller in the same transaction, if that is possible."""
@@ -57,7 +68,7 @@ class Reads:
             tree.lookups = 0
             self._is_reusable &= len(tree.known_directories) < _REUSED_DIRECTORIES_MAX
         self._uses += 1
-        return self._is_reusable and self._uses < _USES_MAX
+        return self._is_reusable and not self.blockers and self._uses < _USES_MAX
 
     @property
     def work(self) -> int:
@@ -82,7 +93,32 @@ class Reads:
             volume = self._caller.open_volume(self._reader, operation.volume)
             check_served(self._reader, volume, self._now_ms)
             tree = self.admit(volume)
-        handler(self, tree, operation, result)
+        if not tree.volume.delegations or operation.kind not in _OF_FILES:
+            handler(self, tree, operation, result)
+            return
+        try:
+            handler(self, tree, operation, result)
+        except HoldfastError as error:
+            if not isinstance(error, PermissionDenied | InvalidArgument):
+                self._require_undelegated(tree, operation)
+            raise
+        self._require_undelegated(tree, operation)
+
+    def _require_undelegated(self, tree: Tree, operation: ns.ReadOperation) -> None:
+        """Raises `in_use` if another client may have changes in memory that the read would miss."""
+        path, is_tree = operation.path.encode(), operation.recursive
+        if operation.by_number:
+            path, is_tree = b"", True
+        elif operation.kind == _Kind.VERSIONS:
+            is_tree = True
+        elif operation.kind != _Kind.LIST:
+            path += b"/"  # It may name a directory.
+        leases = SubtreeLeases(self._reader, tree.volume)
+        names = leases.overlapping([DELEGATION], path, is_tree=is_tree)
+        tree.lookups += leases.work
+        if others := {(tree.volume.id, it) for it in names if it.id != operation.lease}:
+            self.blockers |= others
+            raise in_use(tree.volume)
 
     def admit(self, volume: ns.VolumeRecord) -> Tree:
         """Serves a volume or snapshot from now on. The caller's key must cover it."""
@@ -187,6 +223,10 @@ class Reads:
         result.more = count_changes(volume, result.position, volume.position) > 0
         result.restored_position = volume.gaps[-1].until if volume.gaps else 0
 
+    def _lease(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
+        name = LeaseName(encode_literal(operation.path), operation.lease)
+        SubtreeLeases(self._reader, tree.volume).describe(name, result)
+
     def _uploads(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         prefix = self._rights(operation).require(operation.path, Action.LIST)
         limit = min(_limit(operation), _UPLOADS_PAGE_MAX)
@@ -220,6 +260,7 @@ _HANDLERS: dict[int, Callable[[Reads, Tree, ns.ReadOperation, ns.OperationResult
     ns.ReadOperation.LIST: Reads._list,
     ns.ReadOperation.VERSIONS: Reads._list,
     ns.ReadOperation.CHANGES: Reads._changes,
+    ns.ReadOperation.LEASE: Reads._lease,
     ns.ReadOperation.UPLOADS: Reads._uploads,
     ns.ReadOperation.PARTS: Reads._parts,
 }

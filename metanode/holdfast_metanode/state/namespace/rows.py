@@ -29,6 +29,9 @@ UPLOAD = b"u"
 SETTINGS = b"s"
 LOCKS = b"l"
 LOCK_SESSION = b"e"
+READ_LEASE = b"r"
+DELEGATION = b"w"
+LAPSED_DELEGATION = b"x"
 _END = (b"\xff", b"")
 """Stands for a row behind all others."""
 

@@ -1,0 +1,130 @@
+"""git and pip in a mount, beside the same commands on the local disk that holds the cluster."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import os
+import subprocess
+import sys
+import tempfile
+import time
+import zipfile
+from collections import defaultdict
+from pathlib import Path
+from random import Random
+from statistics import mean, median
+
+from bench.figure import Bound, Figure
+from bench.peers.gateways.store import TIMEOUT_S
+from bench.peers.gateways.stores import Holdfast
+
+FILES, FILES_PER_DIRECTORY = 2400, 15
+ROUNDS_MAX = 5
+STATUS_WARM_UPS, STATUS_RUNS = 2, 20
+BOUNDS = {
+    "git_clone": Bound(5, 2, at_least=False),
+    "venv": Bound(2.5, 1.3, at_least=False),
+    "git_status": Bound(5, 1.5, at_least=False),
+}
+_RACY_S = 1.1
+"""git reads a file again and again while the index is of the same second."""
+_ENVIRONMENT = {
+    "GIT_CONFIG_GLOBAL": os.devnull,
+    **{f"GIT_{role}_NAME": "Benchmark" for role in ("AUTHOR", "COMMITTER")},
+    **{f"GIT_{role}_EMAIL": "benchmark@example.com" for role in ("AUTHOR", "COMMITTER")},
+}
+
+
+def _seconds(*command: str | Path, directory: Path) -> float:
+    """Runs a command that must print nothing."""
+    began_s = time.perf_counter()
+    # With a timeout, `run` would poll for the end, in steps as long as a `git status`.
+    output = subprocess.check_output(
+        ("timeout", str(TIMEOUT_S), *command), cwd=directory, env=os.environ | _ENVIRONMENT
+    )
+    seconds = time.perf_counter() - began_s
+    if output:
+        raise RuntimeError(f"{command[0]} printed {output[:200]!r} in {directory}")
+    return seconds
+
+
+def make_repository(root: Path) -> None:
+    """Commits text files of 256 bytes to 64 KiB, with as many in each doubling."""
+    random = Random(1)
+    words = [random.randbytes(random.randint(1, 5)).hex() for _ in range(5000)]
+    for number in range(FILES):
+        directory = number // FILES_PER_DIRECTORY
+        path = root / f"package{directory // 12}/module{directory}/file{number}.txt"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(" ".join(random.choices(words, k=int(2 ** random.uniform(8, 16)) // 7)))
+    for command in ("init -q", "add .", "commit -qm files", "gc -q"):
+        _seconds("git", *command.split(), directory=root)
+
+
+def make_wheel(folder: Path) -> Path:
+    """Packs the installed numpy again, so that no network is needed."""
+    numpy = importlib.metadata.distribution("numpy")
+    lines = (numpy.read_text("WHEEL") or "").splitlines()
+    tag = next(line.removeprefix("Tag: ") for line in lines if line.startswith("Tag: "))
+    wheel = folder / f"numpy-{numpy.version}-{tag}.whl"
+    with zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED) as archive:
+        for file in numpy.files or ():
+            if file.suffix != ".pyc" and file.parts[0] != "..":
+                archive.write(Path(str(file.locate())), str(file))
+    return wheel
+
+
+def clone(source: Path, target: Path) -> float:
+    """Returns the seconds of a clone."""
+    os.sync()
+    return _seconds("git", "clone", "-q", source.as_uri(), target, directory=source)
+
+
+def status(repository: Path) -> float:
+    """Returns the mean seconds of a repeated `git status`, which must find no difference."""
+    time.sleep(_RACY_S)
+    runs = range(STATUS_WARM_UPS + STATUS_RUNS)
+    times = [_seconds("git", "status", "--short", directory=repository) for _ in runs]
+    return mean(times[STATUS_WARM_UPS:])
+
+
+def install(wheel: Path, target: Path) -> float:
+    """Returns the seconds for a virtual environment with numpy, which must then work."""
+    os.sync()
+    python, folder = target / "bin/python", wheel.parent
+    pip = ("-m", "pip", "install", "-q", "--no-index", "--disable-pip-version-check", wheel)
+    seconds = _seconds(sys.executable, "-m", "venv", target, directory=folder)
+    seconds += _seconds(python, *pip, directory=folder)
+    _seconds(python, "-c", "import numpy; assert numpy.eye(3).sum() == 3", directory=folder)
+    return seconds
+
+
+def measure(rounds: int) -> list[Figure]:
+    """Divides the mount's times by the disk's. That of `git status` is of the worse mode."""
+    ours: dict[str, list[float]] = defaultdict(list)
+    local: dict[str, list[float]] = defaultdict(list)
+    with Holdfast() as store, tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        make_repository(source := folder / "source")
+        wheel = make_wheel(folder)
+        store.serve_files()
+        for turn in range(min(rounds, ROUNDS_MAX)):
+            with store.mounted("--write-back") as mount:
+                places = [(ours, mount), (local, folder)]
+                for times, root in places[:: -1 if turn % 2 else 1]:
+                    times["git_clone"].append(clone(source, root / f"clone-{turn}"))
+                    times["git_status"].append(status(root / f"clone-{turn}"))
+                    times["venv"].append(install(wheel, root / f"venv-{turn}"))
+            with store.mounted() as mount:
+                durable_s = status(mount / f"clone-{turn}")
+                ours["git_status"][-1] = max(ours["git_status"][-1], durable_s)
+    return [
+        Figure(
+            f"mount_{load}_vs_local",
+            "",
+            [a / b for a, b in zip(ours[load], local[load], strict=True)],
+            bound,
+            {"holdfast": f"{median(ours[load]):.3g} s", "local": f"{median(local[load]):.3g} s"},
+        )
+        for load, bound in BOUNDS.items()
+    ]

@@ -1,0 +1,265 @@
+"""The changes that the holder of a delegation has made in memory, on their way to the cluster."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from itertools import islice
+from threading import Condition, Thread
+
+from holdfast._volumes.data.writing import Writer
+from holdfast._volumes.leases import now_s
+from holdfast._volumes.namespace import OWN_LEASE
+from holdfast.errors import (
+    Expired,
+    HoldfastError,
+    Internal,
+    OutcomeUnknown,
+    QuotaExceeded,
+    StorageFull,
+    Unavailable,
+)
+from holdfast_kvstore.errors import from_wire, to_wire
+from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX, INLINE_BYTES_MAX
+from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.backoff import Backoff
+from holdfast_proto import namespace_pb2 as ns
+
+_LOG = logging.getLogger("holdfast")
+_Kind = ns.WriteOperation
+_GATHER_S = 0.1
+"""How long a change waits for others to share its batch."""
+_LAG_S_MAX = 0.8
+"""While a change has waited for this long, new ones wait too. That bounds what a crash loses."""
+_BYTES_MAX = 64 << 20
+_BACKOFF = Backoff(0.05, 1.0)
+_TAKING_ATTRIBUTES = (
+    *(_Kind.CREATE, _Kind.PUT, _Kind.MKDIR, _Kind.SYMLINK),
+    *(_Kind.UPDATE, _Kind.SET_ATTRIBUTES),
+)
+
+
+@dataclass(slots=True)
+class Deferred:
+    """One change."""
+
+    operation: _Kind
+    inode: int
+    data: bytes = b""
+    """What must be stored in slices first."""
+    made_at_s: float = field(default_factory=now_s)
+
+
+@dataclass(frozen=True, slots=True)
+class JournalEvents:
+    """What a journal calls, on its own thread and without its lock."""
+
+    lapsed: Callable[[], Sequence[ns.ChangeRecord] | None]
+    """Must end the deferring. Returns what others have changed since, or None if unknown."""
+    failed: Callable[[], None]
+    """Must end the deferring."""
+    lost: Callable[[Sequence[Deferred], HoldfastError], None]
+    updated: Callable[[ns.OperationResult], None]
+
+
+class Journal:
+    """Commits changes in their order, in batches. `changed` guards it, and the caller holds that.
+
+    The cluster applies each step once, and only after the one before. So a batch can be sent again
+    whatever became of it, and what the cluster has is always a prefix of the journal.
+    """
+
+    def __init__(
+        self, writer: Writer, prefix: str, lease_id: int, changed: Condition, events: JournalEvents
+    ) -> None:
+        self._writer, self._prefix, self._lease_id = writer, prefix, lease_id
+        self._changed = changed
+        self._events = events
+        self._timeout_s = writer.namespace.session.timeouts.metadata_s
+        self._pending: deque[Deferred] = deque()
+        self._sealed = 0
+        """The last step that may have been sent."""
+        self._wanted = 0
+        """The last step that somebody waits for."""
+        self._is_running = self._is_late = False
+        self._loss: HoldfastError | None = None
+        self.last = self.committed = self.nbytes = 0
+        self.refusal: HoldfastError | None = None
+        """While there is no room for the next change: why."""
+
+    def __len__(self) -> int:
+        return len(self._pending)
+
+    # ------------------------------------------------------------------------ adding
+
+    def is_behind(self) -> bool:
+        """Returns whether new changes must wait."""
+        if not self._pending:
+            return False
+        return self.nbytes > _BYTES_MAX or now_s() - self._pending[0].made_at_s > _LAG_S_MAX
+
+    def add(self, change: Deferred, content: bytes | None) -> int:
+        """Returns the change's step. `content` is all that an update leaves in its file."""
+        newest = self._pending[-1] if self._pending and self.last > self._sealed else None
+        if newest is not None and newest.inode == change.inode:
+            before = len(newest.data)
+            if _merge(newest, change.operation, content):
+                self.nbytes += len(newest.data) - before
+                return self.last
+        self.last += 1
+        change.operation.deferred.step = self.last
+        self._pending.append(change)
+        self.nbytes += len(change.data)
+        if not self._is_running:
+            Thread(target=self._run, name="holdfast-journal", daemon=True).start()
+            self._is_running = True
+        return self.last
+
+    def wait(self, step: int, timeout_s: float | None = None) -> None:
+        """Returns once the changes up to a step are durable, or raises why they are not."""
+        if step <= self.committed:
+            return
+        self._wanted = max(self._wanted, step)
+        self._changed.notify_all()
+        timeout_s = timeout_s or self._timeout_s
+        self._changed.wait_for(
+            lambda: step <= self.committed or self.refusal or not self._pending, timeout_s
+        )
+        if step > self.committed:
+            error = (self.refusal if self._pending else self._loss) or Unavailable(
+                f"{len(self._pending)} changes could not be committed for {timeout_s:g} s: see "
+                "`holdfast status`"
+            )
+            raise from_wire(*to_wire(error))
+
+    # ------------------------------------------------------------------------ committing
+
+    def _run(self) -> None:
+        OWN_LEASE.set(self._lease_id)
+        pauses, refused_at_s = _BACKOFF.pauses(), 0.0
+        while batch := self._next_batch():
+            try:
+                self._commit(batch)
+                pauses, refused_at_s = _BACKOFF.pauses(), 0.0
+            except (QuotaExceeded, StorageFull) as error:
+                refused_at_s = refused_at_s or now_s()
+                if now_s() - refused_at_s > self._timeout_s:
+                    self._drop(0, error)
+                else:
+                    self._pause(pauses, error)
+            except HoldfastError as error:
+                if error.reason is Reason.LEASE_LOST:
+                    self._resume_late(error, pauses)
+                elif error.retryable or isinstance(error, OutcomeUnknown | Expired):
+                    self._pause(pauses, None)
+                else:
+                    self._drop(0, error)
+            except Exception as error:
+                _LOG.exception("committing deferred changes failed unexpectedly")
+                self._drop(0, Internal(f"committing deferred changes failed: {error!r}"))
+
+    def _next_batch(self) -> list[Deferred]:
+        with self._changed:
+            if not self._pending:
+                self._is_running = False
+                return []
+            left_s = self._pending[0].made_at_s + _GATHER_S - now_s()
+            self._changed.wait_for(lambda: self._wanted > self.committed, left_s)
+            batch = list(islice(self._pending, BATCH_OPERATIONS_MAX))
+            self._sealed = max(self._sealed, batch[-1].operation.deferred.step)
+            return batch
+
+    def _commit(self, batch: list[Deferred]) -> None:
+        for each in batch:
+            each.operation.deferred.is_late = self._is_late
+            del each.operation.pieces[:]
+        with ExitStack() as stack:
+            if stored := [(each.operation, each.data) for each in batch if each.data]:
+                stack.callback(self._writer.stage_all(self._prefix, stored).release)
+            outcomes = self._writer.namespace.write_all([each.operation for each in batch])
+        failure = next((each for each in outcomes if isinstance(each, HoldfastError)), None)
+        done = len(batch) if failure is None else outcomes.index(failure)
+        for outcome in outcomes[:done]:
+            if isinstance(outcome, ns.OperationResult) and outcome.extent_count:
+                self._events.updated(outcome)
+        self._advance(batch[0].operation.deferred.step + done - 1)
+        if failure is not None:
+            raise failure
+
+    def _advance(self, step: int) -> None:
+        with self._changed:
+            while self._pending and self.committed < step:
+                self.committed, self.refusal = self.committed + 1, None
+                self.nbytes -= len(self._pending.popleft().data)
+            self._changed.notify_all()
+
+    def _pause(self, pauses: Iterator[float], refusal: HoldfastError | None) -> None:
+        with self._changed:
+            self.refusal = refusal
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: False, next(pauses))
+
+    def _resume_late(self, error: HoldfastError, pauses: Iterator[float]) -> None:
+        """Goes on without the delegation, up to the first change that meets one by others."""
+        self._advance(int(error.details["steps"]))
+        try:
+            others = None if self._is_late else self._events.lapsed()
+        except HoldfastError:
+            self._pause(pauses, None)
+            return
+        self._is_late = True
+        with self._changed:
+            kept = 0 if others is None else _count_independent(self._pending, others)
+        self._drop(kept, error)
+
+    def _drop(self, kept: int, error: HoldfastError) -> None:
+        self._events.failed()
+        with self._changed:
+            dropped = list(islice(self._pending, kept, None))
+        if dropped:
+            self._events.lost(dropped, error)
+        with self._changed:
+            for _ in dropped:
+                self.nbytes -= len(self._pending.pop().data)
+            self._loss, self.refusal = error if dropped else self._loss, None
+            self._changed.notify_all()
+
+
+def _merge(earlier: Deferred, later: _Kind, content: bytes | None) -> bool:
+    """Makes `earlier` stand for both changes of one inode, if it can."""
+    operation = earlier.operation
+    if content is not None and operation.kind in (_Kind.CREATE, _Kind.PUT):
+        operation.kind, operation.if_absent = _Kind.PUT, True
+        is_inline = len(content) <= INLINE_BYTES_MAX
+        operation.inline, earlier.data = (content, b"") if is_inline else (b"", content)
+        operation.deferred.etag = later.deferred.etag
+    elif later.kind != _Kind.SET_ATTRIBUTES or operation.kind not in _TAKING_ATTRIBUTES:
+        return False
+    operation.attributes.MergeFrom(later.attributes)
+    operation.deferred.ctime_ns = later.deferred.ctime_ns
+    return True
+
+
+def _count_independent(pending: Sequence[Deferred], others: Sequence[ns.ChangeRecord]) -> int:
+    """Returns how many of the first changes concern no inode, name or tree that `others` do."""
+    if any(each.kind == "rollback" for each in others):
+        return 0
+    inodes = {each.inode for each in others}
+    paths = {path.removesuffix("/") for each in others for path in (each.path, each.source) if path}
+    above = {part for path in paths for part in _lineage(path)}
+    for count, change in enumerate(pending):
+        operation = change.operation
+        own = [operation.path, *[operation.source] * (operation.kind != _Kind.SYMLINK)]
+        for path in (it.removesuffix("/") for it in own if it):
+            if change.inode in inodes or path in above or not paths.isdisjoint(_lineage(path)):
+                return count
+    return len(pending)
+
+
+def _lineage(path: str) -> Iterator[str]:
+    while path:
+        yield path
+        path = path.rpartition("/")[0]

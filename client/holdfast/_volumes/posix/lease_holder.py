@@ -1,0 +1,247 @@
+"""Decides when a mount holds a lease, and keeps its cache from one lease to the next."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from threading import Condition, Thread
+from typing import Protocol
+
+from holdfast._volumes.data.compaction import compact_if_due
+from holdfast._volumes.data.reading import Reader
+from holdfast._volumes.data.writing import Writer
+from holdfast._volumes.leases import now_s
+from holdfast._volumes.namespace import OWN_LEASE
+from holdfast._volumes.posix.cache import Cache
+from holdfast._volumes.posix.journal import Deferred, JournalEvents
+from holdfast._volumes.posix.subtree_lease import SubtreeLease
+from holdfast.errors import Expired, HoldfastError, InvalidArgument, OutcomeUnknown, Unavailable
+from holdfast_kvstore.runtime.backoff import Backoff
+from holdfast_proto import namespace_pb2 as ns
+
+_CALLS_MIN, _CALLS_WINDOW_S = 4, 1.0
+"""A read lease is worth its two Raft round trips from this many calls in this time."""
+_BACKOFF = Backoff(0.7, 10.0)
+"""After a refusal or a recall. The first pause outlasts the cluster's."""
+_UNCONTENDED_S = 3.0
+"""A lease that has lasted this long resets the backoff."""
+_UNSUPPORTED_S = 30.0
+_WAIT_S = 0.5
+"""For how long an acquisition waits for running changes, and new calls for the acquisition."""
+_CHANGE_PAGES_MAX = 100
+
+
+class CacheUser(Protocol):
+    """The mount, whose own caches and whose kernel's rest on the same lease."""
+
+    def lease_begins(self) -> None:
+        """Must apply the change log up to now. It need not read it while the lease lasts."""
+
+    def lease_ends(self) -> None:
+        """Must return only when nothing is cached that needs the lease."""
+
+    def may_defer(self) -> bool:
+        """Returns whether the quotas surely have room for another change."""
+
+    def changes_lost(self, files: dict[int, str], error: HoldfastError) -> None:
+        """Gets the inodes and paths of deferred changes that will never be committed."""
+
+
+class LeaseHolder:
+    """Thread-safe. `changed` guards the cache, the lease and its journal."""
+
+    def __init__(
+        self, reader: Reader, writer: Writer, prefix: str, origin: int, user: CacheUser
+    ) -> None:
+        self._reader, self._writer, self._origin, self._user = reader, writer, origin, user
+        self.changed = Condition()
+        self.cache = Cache(prefix)
+        self.lease: SubtreeLease | None = None
+        self._previous: SubtreeLease | None = None
+        """The cache is as that lease has left it."""
+        self.sending = 0
+        """The changes that are being sent without the journal."""
+        self.ticks = 0
+        self._is_acquiring = self.is_closed = False
+        self._not_before_s = {False: 0.0, True: 0.0}
+        """By whether a delegation is wanted."""
+        self._setbacks = self._calls = 0
+        self._calls_since_s = 0.0
+
+    def tick(self) -> int:
+        """Returns a number that is larger than all earlier ones."""
+        self.ticks += 1
+        return self.ticks
+
+    def position(self) -> int:
+        """See `CachedPosix.quiet_position`."""
+        lease = self.lease or self._previous
+        return lease.position if lease else 0
+
+    def spoil(self) -> None:
+        """Stops the use of the cache, and of the lease, because the cache may be wrong."""
+        with self.changed:
+            self.cache = Cache(self.cache.prefix)
+            if self.lease is not None:
+                self.lease.end()
+
+    @contextmanager
+    def direct(self, step: int | None = None, *, is_leased: bool = True) -> Iterator[None]:
+        """Covers a call to the cluster. It first waits for the journal, up to `step` if given.
+
+        A change that the cache will not learn of is not `is_leased`, and recalls the lease.
+        """
+        with self.changed:
+            if (lease := self.lease) is not None and lease.journal:
+                journal = lease.journal
+                journal.wait(journal.last if step is None else min(step, journal.last))
+        token = OWN_LEASE.set(lease.id if lease and is_leased else 0)
+        try:
+            yield
+        finally:
+            OWN_LEASE.reset(token)
+
+    # ------------------------------------------------------------------------ acquiring
+
+    def valid(self, *, is_delegation: bool = False) -> SubtreeLease | None:
+        """Returns the lease if it can be used now. It asks for one if that is worthwhile.
+
+        A delegation has inode numbers left. Raises if the cluster does not respond.
+        """
+        if (lease := self._usable(is_delegation)) is not None:
+            return lease
+        with self.changed:
+            if self._is_acquiring:
+                self.changed.wait_for(lambda: not self._is_acquiring, _WAIT_S)
+                return self._usable(is_delegation)
+            if not self._is_due(is_delegation):
+                return None
+            self._is_acquiring, lease = True, self.lease
+        try:
+            self._acquire(lease, is_delegation)
+        finally:
+            with self.changed:
+                self._is_acquiring = False
+                self.changed.notify_all()
+        return self._usable(is_delegation)
+
+    def _usable(self, is_delegation: bool) -> SubtreeLease | None:
+        lease = self.lease
+        if lease is None or not lease.left_s():
+            return None
+        if self.cache.is_full:
+            self.spoil()
+            return None
+        return lease if not is_delegation or lease.inode_next < lease.inode_end else None
+
+    def _is_due(self, is_delegation: bool) -> bool:
+        now = now_s()
+        if now - self._calls_since_s > _CALLS_WINDOW_S:
+            self._calls, self._calls_since_s = 0, now
+        self._calls += 1
+        if self.is_closed or now < self._not_before_s[is_delegation]:
+            return False
+        if self.lease is not None:
+            return is_delegation and self.lease.left_s() > 0
+        return is_delegation or self._calls >= _CALLS_MIN
+
+    def _acquire(self, held: SubtreeLease | None, is_delegation: bool) -> None:
+        lease = held or SubtreeLease(
+            self._writer,
+            self.cache.prefix,
+            self.changed,
+            self._events,
+            self._user.lease_ends,
+            self._released,
+        )
+        with self.changed:
+            # A change that is sent without the lease's id would recall it.
+            is_quiet = held is not None or self.changed.wait_for(lambda: not self.sending, _WAIT_S)
+        pause_s, is_granted = _BACKOFF.pause_s(0 if is_delegation else self._setbacks), False
+        try:
+            with self.direct():
+                is_granted = is_quiet and lease.acquire(is_delegation=is_delegation)
+            if is_granted and held is None:
+                self._begin(lease)
+        except HoldfastError as error:
+            is_unreachable = error.retryable or isinstance(error, OutcomeUnknown)
+            if is_granted or is_unreachable:
+                Thread(target=lease.release, name="holdfast-lease", daemon=True).start()
+            if is_unreachable:
+                raise Unavailable(error.message) from error
+            pause_s, is_granted = _UNSUPPORTED_S, False
+        if not is_granted:
+            self._not_before_s[is_delegation] = now_s() + pause_s
+            self._setbacks += not is_delegation
+
+    def _begin(self, lease: SubtreeLease) -> None:
+        previous = self._previous
+        is_kept = previous is not None and previous.hidden_changes == lease.hidden_changes
+        if is_kept and previous is not None and previous.position != lease.position:
+            is_kept = self._changes(previous.position, 1) == []
+        self._user.lease_begins()
+        with self.changed:
+            if not is_kept:
+                self.cache = Cache(self.cache.prefix)
+            for inode in self.cache.inodes.values() if previous and previous.journal.last else ():
+                inode.step = 0
+            self.lease = lease
+        lease.keep()
+
+    def _released(self, lease: SubtreeLease) -> None:
+        with self.changed:
+            if self.lease is not lease:
+                return
+            self.lease, self._previous = None, lease
+            is_brief = now_s() - lease.began_at_s < _UNCONTENDED_S
+            self._setbacks = self._setbacks + 1 if lease.was_recalled and is_brief else 0
+            if lease.was_recalled:
+                self._not_before_s[True] = now_s() + _BACKOFF.pause_s(0)
+                self._not_before_s[False] = now_s() + _BACKOFF.pause_s(self._setbacks)
+
+    def _changes(self, position: int, pages_max: int) -> list[ns.ChangeRecord] | None:
+        """Returns the changes behind a position that concern the subtree, or None if unknown."""
+        prefix, found = self.cache.prefix, []
+        query = ns.ReadOperation(kind=ns.ReadOperation.CHANGES, volume=self._writer.volume.id)
+        for _ in range(pages_max):
+            query.position = position
+            try:
+                page = self._writer.namespace.read(query)
+            except (Expired, InvalidArgument):
+                return None
+            if page.restored_position > position:
+                return None
+            found += [it for it in page.changes if _concerns(it, prefix)]
+            if not page.more:
+                return found
+            position = page.position
+        return None
+
+    # ------------------------------------------------------------------------ the journal's events
+
+    def _events(self, lease: SubtreeLease) -> JournalEvents:
+        return JournalEvents(partial(self._lapsed, lease), self.spoil, self._lost, self._updated)
+
+    def _lapsed(self, lease: SubtreeLease) -> list[ns.ChangeRecord] | None:
+        self.spoil()
+        changes = self._changes(lease.position, _CHANGE_PAGES_MAX)
+        return changes and [each for each in changes if each.origin != self._origin]
+
+    def _lost(self, changes: Sequence[Deferred], error: HoldfastError) -> None:
+        self._user.changes_lost({each.inode: each.operation.path for each in changes}, error)
+
+    def _updated(self, result: ns.OperationResult) -> None:
+        compact_if_due(self._reader, self._writer, result)
+        with self.changed:
+            cache, number = self.cache, result.entry.number
+            if (content := cache.contents.peek(number)) is not None and content.inode.extents:
+                cache.contents.pop(number)
+            if (inode := cache.inodes.get(number)) is not None:
+                inode.changed_at = self.tick()
+
+
+def _concerns(change: ns.ChangeRecord, prefix: str) -> bool:
+    paths = [path for path in (change.path, change.source) if path]
+    is_above = any(path.endswith("/") and prefix.startswith(path) for path in paths)
+    return not change.path or is_above or any(path.startswith(prefix) for path in paths)

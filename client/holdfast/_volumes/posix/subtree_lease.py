@@ -1,0 +1,162 @@
+"""One read lease or delegation, from its grant to its release."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from threading import Condition, Event, Thread
+
+from holdfast._volumes.data.writing import Writer
+from holdfast._volumes.leases import now_s
+from holdfast._volumes.posix.journal import Journal, JournalEvents
+from holdfast.errors import HoldfastError
+from holdfast_kvstore.objects.limits import SUBTREE_LEASE_MS
+from holdfast_proto import namespace_pb2 as ns
+
+_LOG = logging.getLogger("holdfast")
+_Kind = ns.WriteOperation
+_VALID_S = 0.9 * SUBTREE_LEASE_MS / 1000
+"""From the sending of a renewal. The rest allows for clocks that run at different rates."""
+_POLL_S = 0.8
+"""How long a renewal waits for a recall. Two of them fit well into the lease."""
+_PAUSE_S = 0.05
+_IDLE_S = 5.0
+"""An unused lease is released, so that an idle mount costs nothing and delays nobody."""
+
+
+class SubtreeLease:
+    """`changed` guards its state.
+
+    Args:
+        writer: Of the volume.
+        prefix: The subtree.
+        changed: The lock of the cache.
+        events: Returns what its journal calls.
+        before_release: Must return only when nothing answers from a cache any more.
+        after_release: Is called last.
+    """
+
+    def __init__(
+        self,
+        writer: Writer,
+        prefix: str,
+        changed: Condition,
+        events: Callable[[SubtreeLease], JournalEvents],
+        before_release: Callable[[], None],
+        after_release: Callable[[SubtreeLease], None],
+    ) -> None:
+        self.id = secrets.randbits(63) + 2
+        self._namespace, self._volume, self._prefix = writer.namespace, writer.volume.id, prefix
+        self._changed = changed
+        self._before_release, self._after_release = before_release, after_release
+        self.journal = Journal(writer, prefix, self.id, changed, events(self))
+        self.is_delegation = self.is_ending = self.was_recalled = False
+        self.inode_next = self.inode_end = self.hidden_changes = 0
+        self.position = 0
+        """Of the change log. Nobody else has changed the subtree between the grant and this."""
+        self.began_at_s = self.used_at_s = now_s()
+        self._valid_until_s = 0.0
+        self._is_released = Event()
+        self._is_releasing = False
+
+    def left_s(self) -> float:
+        """Returns for how long the cache can be trusted, or 0. This counts as a use."""
+        self.used_at_s = now_s()
+        return 0.0 if self.is_ending else max(0.0, self._valid_until_s - self.used_at_s)
+
+    def acquire(self, *, is_delegation: bool) -> bool:
+        """Returns whether it was granted. A delegation upgrades it, and brings inode numbers."""
+        began_s = now_s()
+        result = self._send(_Kind.ACQUIRE_LEASE, is_delegation)
+        granted = result.lease
+        if granted.state != granted.HELD:
+            return False
+        with self._changed:
+            if not self._valid_until_s:
+                self.position, self.hidden_changes = result.position, granted.hidden_changes
+                self._valid_until_s = began_s + _VALID_S
+            self.is_delegation = is_delegation
+            self.inode_next, self.inode_end = granted.inode_next, granted.inode_end
+        return True
+
+    def keep(self) -> None:
+        """Renews it from now on, and releases it once it is recalled, idle or ended."""
+        Thread(target=self._keep, name="holdfast-lease", daemon=True).start()
+
+    def end(self) -> None:
+        """Stops its use at once. It is released soon."""
+        with self._changed:
+            self.is_ending = True
+            self._changed.notify_all()
+
+    def _keep(self) -> None:
+        try:
+            while not self.is_ending and (now_s() - self.used_at_s < _IDLE_S or self.journal):
+                self._renew()
+        except HoldfastError as error:
+            _LOG.info("failed to renew the lease of a mount: %s", error)
+        finally:
+            self.release()
+
+    def _renew(self) -> None:
+        query = ns.ReadOperation(
+            kind=ns.ReadOperation.LEASE, volume=self._volume, path=self._prefix, lease=self.id
+        )
+        began_s = now_s()
+        result = self._namespace.read_waiting(query, _POLL_S)
+        home = self._namespace.router.home_of(self._volume)
+        with self._changed:
+            if result.lease.state == result.lease.HELD and (not home or home.location.is_local):
+                self._valid_until_s = began_s + _VALID_S
+                self.position = max(self.position, result.position)
+                left_s = began_s + _PAUSE_S - now_s()  # in case the member has not waited
+                self._changed.wait_for(lambda: self.is_ending, left_s)
+            elif not self.is_ending:
+                self.is_ending = self.was_recalled = True
+
+    def release(self, timeout_s: float | None = None) -> None:
+        """Commits the journal, and returns the lease. Without a timeout, it waits for as long as
+        the journal tries."""
+        with self._changed:
+            self.end()
+            is_first, self._is_releasing = not self._is_releasing, True
+        if not is_first:
+            self._is_released.wait(timeout_s)
+            return
+        try:
+            if self._drain(now_s() + (timeout_s or float("inf"))):
+                self._before_release()
+                result = self._send(_Kind.RELEASE_LEASE)
+                if result.lease.state != result.lease.LOST:
+                    self.position, self.hidden_changes = (
+                        result.position,
+                        result.lease.hidden_changes,
+                    )
+        except HoldfastError as error:
+            _LOG.info("failed to release the lease of a mount: %s", error)
+        finally:
+            self._after_release(self)
+            self._is_released.set()
+
+    def _drain(self, end_s: float) -> bool:
+        """Extends a recalled delegation meanwhile, unless only others can make room for it."""
+        journal = self.journal
+        while now_s() < end_s:
+            with self._changed:
+                with suppress(HoldfastError):
+                    journal.wait(journal.last, _POLL_S)
+                if not journal:
+                    return True
+                if journal.refusal is not None:
+                    self._changed.wait_for(lambda: not journal.refusal, _POLL_S)
+                    continue
+            with suppress(HoldfastError):
+                self._send(_Kind.EXTEND_LEASE)
+        return False
+
+    def _send(self, kind: _Kind.Kind.ValueType, is_delegation: bool = False) -> ns.OperationResult:
+        operation = _Kind(kind=kind, volume=self._volume, path=self._prefix, lease=self.id)
+        operation.is_delegation = is_delegation
+        return self._namespace.write(operation)

@@ -1,0 +1,76 @@
+"""The content of an open file, without its uncommitted changes."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+
+from holdfast import FileStat, PinnedFile
+from holdfast_gateways.fuse.overlay import Overlay
+from holdfast_gateways.fuse.read_cache import BLOCK_BYTES, ReadCache
+
+
+class StoredContent:
+    """One version of a file in the cluster."""
+
+    def __init__(self, pinned: PinnedFile[FileStat], cache: ReadCache) -> None:
+        self._pinned = pinned
+        self._cache = cache
+        self.size = pinned.info.size
+        self.stored_bytes = self.size - pinned.info.hole_bytes
+
+    def read(self, start: int, end: int) -> memoryview | bytes:
+        """Returns a range, which is cut short at the end."""
+        return self._cache.read(self._pinned, start, end)
+
+    def ranges(self) -> list[tuple[int, int]]:
+        """Returns the ranges that are not holes."""
+        return self._pinned.stored_ranges()
+
+    def close(self) -> None:
+        """Reads that are running may finish, because unused data is kept for a grace period."""
+        self._cache.drop(self._pinned)
+        self._pinned.close()
+
+
+class LocalContent:
+    """A temporary file that takes over from an unlinked one, which the cluster no longer has."""
+
+    def __init__(self, source: StoredContent) -> None:
+        self._file = tempfile.TemporaryFile()  # noqa: SIM115
+        self._file.truncate(source.size)
+        self.size = self.stored_bytes = source.size
+        for start, end in source.ranges():
+            for at in range(start, end, BLOCK_BYTES):
+                self._write(at, source.read(at, min(end, at + BLOCK_BYTES)))
+
+    def read(self, start: int, end: int) -> bytes:
+        """Returns a range, which is cut short at the end."""
+        return os.pread(self._file.fileno(), end - start, start)
+
+    def ranges(self) -> list[tuple[int, int]]:
+        """Holes are not tracked."""
+        return [(0, self.size)]
+
+    def apply(self, overlay: Overlay) -> None:
+        """Makes changes."""
+        size = overlay.size(self.size)
+        if overlay.cut is not None:
+            self._file.truncate(min(self.size, overlay.cut))
+        for each in overlay.ranges:
+            if each.data is not None:
+                self._write(each.start, each.data)
+                continue
+            for at in range(each.start, end := min(each.end, self.size), BLOCK_BYTES):
+                self._write(at, bytes(min(BLOCK_BYTES, end - at)))
+        self._file.truncate(size)
+        self.size = self.stored_bytes = size
+
+    def close(self) -> None:
+        """Frees the space."""
+        self._file.close()
+
+    def _write(self, offset: int, data: memoryview | bytes | bytearray) -> None:
+        self._file.seek(offset)
+        self._file.write(data)
+        self._file.flush()

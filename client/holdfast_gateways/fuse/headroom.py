@@ -1,0 +1,71 @@
+"""Tells whether the quotas have room for a change, before that is committed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from threading import Lock
+from time import monotonic
+
+from holdfast import Volume, VolumeInfo
+
+_AGE_S_MAX = 0.5
+_RECHECK_S = 0.02
+"""A claim that does not fit is checked against usage that is at most this old."""
+_FULL_S = 5.0
+"""For how long nothing fits after the cluster has refused a commit for lack of space."""
+
+
+class Headroom:
+    """Thread-safe. Claims overestimate, and are corrected whenever the usage is read.
+
+    Args:
+        volume: The mounted volume.
+        uncommitted: Returns the bytes and files that are accepted, and not yet part of the usage.
+    """
+
+    def __init__(self, volume: Volume, uncommitted: Callable[[], tuple[int, int]]) -> None:
+        self._volume = volume
+        self._uncommitted = uncommitted
+        self._lock = Lock()
+        self._read_at_s = self._full_until_s = -inf
+        self._free_bytes = self._free_files = inf
+        self._bytes = self._files = 0
+        self.is_versioned = False
+
+    def claim(self, nbytes: int, files: int = 0, share: float = 1.0) -> bool:
+        """Returns whether all claims together take at most a share of the free space."""
+        with self._lock:
+            now_s = monotonic()
+            if now_s < self._full_until_s:
+                return False
+            for age_s_max in (_AGE_S_MAX, _RECHECK_S):
+                if now_s - self._read_at_s > age_s_max:
+                    self._read()
+                has_bytes = self._bytes + nbytes <= share * self._free_bytes
+                if has_bytes and (not files or self._files + files <= share * self._free_files):
+                    self._bytes, self._files = self._bytes + nbytes, self._files + files
+                    return True
+            return False
+
+    def read(self) -> VolumeInfo:
+        """Returns the present usage."""
+        with self._lock:
+            return self._read()
+
+    def _read(self) -> VolumeInfo:
+        began_s, uncommitted = monotonic(), self._uncommitted()
+        info = self._volume.info()
+        self._free_bytes = inf if info.free_bytes is None else info.free_bytes
+        self._free_files = inf if info.free_files is None else info.free_files
+        self._bytes, self._files = uncommitted
+        self._read_at_s, self.is_versioned = began_s, info.is_versioned
+        return info
+
+    def note_full(self) -> None:
+        """Refuses claims for a while, because the cluster lacks space that no quota shows."""
+        self._full_until_s = monotonic() + _FULL_S
+
+    def forget(self) -> None:
+        """Makes the next claim read the usage."""
+        self._read_at_s = self._full_until_s = -inf

@@ -1,0 +1,110 @@
+"""The requests that the kernel waits for: who serves them, and whose caller has been killed."""
+
+from __future__ import annotations
+
+import errno
+import signal
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from threading import Event, Lock
+from time import monotonic
+
+from holdfast_gateways.fuse.tree import Node, Tree
+from holdfast_native import FuseRequest
+
+READERS = 4
+"""The threads that read requests from the kernel. More of them cost more for each request."""
+_WAITING_MAX = 256
+"""The threads that take requests over while all readers but one are busy."""
+_SLOW_S = 0.5
+_ORDER_S = 1_800.0
+"""Longer than any request takes."""
+_PF_SIGNALED = 0x400
+
+
+@dataclass(slots=True)
+class Open:
+    """A request that has no reply yet."""
+
+    request: FuseRequest
+    operation: str
+    node: Node
+    began_at_s: float
+    ended: Event | None = None
+    """Set once its handler has returned, if it is abandoned."""
+
+
+class Requests:
+    """The kernel lets a killed process end only when its request has a reply. Such a request is
+    therefore answered at once, and abandoned: its handler goes on."""
+
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
+        self._lock = Lock()
+        self._busy_readers = 0
+        self._overflow = ThreadPoolExecutor(_WAITING_MAX, "holdfast-request")
+        self._open: dict[int, Open] = {}
+        self._abandoned: dict[int, Open] = {}
+
+    def serve(self, opened: Open, serve: Callable[[], None]) -> None:
+        """Calls `serve`. One reader always stays free, so that the mount sees every request."""
+        with self._lock:
+            self._open[opened.request.id] = opened
+            is_inline = self._busy_readers < READERS - 1
+            self._busy_readers += is_inline
+        if not is_inline:
+            self._overflow.submit(serve)
+            return
+        try:
+            serve()
+        finally:
+            with self._lock:
+                self._busy_readers -= 1
+
+    def take(self, request: FuseRequest) -> Open | None:
+        """Returns None if the caller may reply. Otherwise it must call `end` with the result."""
+        with self._lock:
+            return None if self._open.pop(request.id, None) else self._abandoned[request.id]
+
+    def end(self, abandoned: Open) -> None:
+        """Notes that the handler of an abandoned request has returned."""
+        with self._lock:
+            del self._abandoned[abandoned.request.id]
+        self._tree.release(abandoned.node, 1)
+        assert abandoned.ended is not None, "it was abandoned"
+        abandoned.ended.set()
+
+    def wait_for_abandoned(self, request: FuseRequest, node: Node) -> None:
+        """Keeps the close of a killed process behind the requests that it has made before."""
+        for each in list(self._abandoned.values()):
+            if each.node is node and each.request.id < request.id and each.ended is not None:
+                each.ended.wait(_ORDER_S)
+
+    def abandon_killed(self) -> list[int]:
+        """Replies to the slow requests of killed processes, and returns their ids."""
+        oldest_s, found = monotonic() - _SLOW_S, []
+        for number, each in list(self._open.items()):
+            if each.began_at_s > oldest_s or not _is_killed(each.request.pid):
+                continue
+            with self._tree.lock, self._lock:
+                if self._open.pop(number, None) is None:
+                    continue
+                each.ended, self._abandoned[number] = Event(), each
+                each.node.references += 1
+            each.request.fail(errno.EINTR)
+            found.append(number)
+        return found
+
+
+def _is_killed(thread: int) -> bool:
+    """The kernel turns a fatal signal into a pending SIGKILL, and flags the thread that takes it.
+
+    A thread in a PID namespace that the mount cannot see has the number 0.
+    """
+    try:
+        fields = Path(f"/proc/{thread}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return False
+    return bool(int(fields[6]) & _PF_SIGNALED or int(fields[28]) >> (signal.SIGKILL - 1) & 1)

@@ -1,0 +1,150 @@
+"""Holds back the operations that others' leases are in the way of, and orders deferred changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from holdfast_kvstore.errors import Expired, FailedPrecondition, HoldfastError, InvalidArgument
+from holdfast_kvstore.objects.names import encode_literal
+from holdfast_kvstore.reasons import Reason
+from holdfast_metanode.commands.files import operations as ops
+from holdfast_metanode.commands.files import rules
+from holdfast_metanode.commands.files.context import Batch
+from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION
+from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName
+from holdfast_proto import namespace_pb2 as ns
+
+_UNSEEN = frozenset(
+    (
+        *(ops.AcquireLease, ops.ExtendLease, ops.ReleaseLease, ops.OpenSession, ops.RenewSession),
+        *(ops.CreateUpload, ops.PutPart, ops.CopyPart, ops.AbortUpload),
+    )
+)
+"""They neither read nor change what is at their path. Every other kind recalls leases."""
+_READING = (ops.Allocate, ops.Lock)
+_COPYING = (ops.Copy, ops.CopyPart)
+_ON_TREES = (ops.Rename, ops.Delete)
+_HIDDEN = (ops.Compact, ops.Link)
+"""They outdate the cache of a mount that has no lease now, and that cannot tell from the log."""
+
+
+class LeaseGate:
+    """For one batch. `save` must end it."""
+
+    def __init__(self, batch: Batch) -> None:
+        self._batch = batch
+        self.held_back: dict[int, HoldfastError] = {}
+        """By volume. Its later operations are held back too, so that they stay in order."""
+        self._own: dict[tuple[int, int], tuple[bytes, LeaseName, ns.SubtreeLease]] = {}
+        """By volume and id: the delegations under which deferred changes were applied."""
+
+    def check(self, operation: ops.Operation) -> None:
+        """Raises `in_use` unless the operation may be applied. This recalls leases."""
+        batch, target, kind = self._batch, operation.target, type(operation)
+        if self.held_back and target.volume in self.held_back:
+            raise self.held_back[target.volume]
+        if self._own:  # The operation may concern those delegations.
+            self.save()
+        try:
+            if batch.editor(target.volume).volume.leases:
+                self._check_target(operation)
+            if kind in _HIDDEN:
+                batch.editor(target.volume).volume.hidden_changes += 1
+            if kind in _COPYING and isinstance(operation, ops.FromSource):
+                source = operation.source
+                if batch.tree(source.volume).volume.delegations:
+                    self._require(operation, source.volume, [DELEGATION], source.path, False)
+        except HoldfastError as error:
+            if error.reason is Reason.WAIT:
+                self.held_back[target.volume] = error
+            raise
+
+    def _check_target(self, operation: ops.Operation) -> None:
+        target, kind = operation.target, type(operation)
+        if kind in _UNSEEN:
+            return
+        if kind is ops.Allocate and not (target.if_absent or target.if_match):
+            return
+        kinds = [DELEGATION] if kind in _READING else HELD
+        if target.by_number:
+            self._require(operation, target.volume, kinds, "", True)
+            return
+        is_tree = kind in _ON_TREES and not target.as_object
+        self._require(operation, target.volume, kinds, target.path, is_tree)
+        if isinstance(operation, ops.Rename | ops.Link):
+            self._require(operation, target.volume, kinds, operation.source.path, is_tree)
+
+    def _require(
+        self,
+        operation: ops.Operation,
+        volume: int,
+        kinds: Sequence[bytes],
+        path: str,
+        is_tree: bool,
+    ) -> None:
+        directory = encode_literal(path).removesuffix(b"/") + b"/" if path else b""
+        leases, own_id = self._batch.leases(volume), operation.context.lease
+        leases.require_free(kinds, directory, is_tree=is_tree, own_id=own_id)
+
+    def apply_deferred(
+        self,
+        operation: ops.Operation,
+        deferred: ns.DeferredChange,
+        result: ns.OperationResult,
+        apply: Callable[[], None],
+    ) -> bool:
+        """Calls `apply` if the change is the next of its delegation. Returns False for a repeat."""
+        target, editor = operation.target, self._batch.editor(operation.target.volume)
+        if target.volume in self.held_back:
+            raise self.held_back[target.volume]
+        own = self._delegation(operation, deferred)
+        kind, name, lease = own
+        if deferred.step <= lease.steps:
+            return False
+        if deferred.step != lease.steps + 1:
+            raise FailedPrecondition("an earlier change of this delegation has not been applied")
+        if deferred.inode and not lease.inode_next <= deferred.inode < lease.inode_end:
+            raise InvalidArgument(f"inode number {deferred.inode} is not granted, or is used")
+        paths = [target.path]
+        paths += [operation.source.path] if isinstance(operation, ops.FromSource) else []
+        is_within = all(encode_literal(it).startswith(name.prefix) for it in paths)
+        if not is_within or target.by_number or type(operation) in (*_UNSEEN, *_COPYING):
+            raise InvalidArgument("a deferred change must be one of a file in its delegation")
+        if kind == LAPSED_DELEGATION:
+            self.check(operation)
+        editor.volume.hidden_changes += type(operation) in _HIDDEN
+        editor.log.chosen_etag = rules.checked_etag(deferred.etag)
+        editor.changed_at_ns, editor.granted_inode = deferred.ctime_ns, deferred.inode
+        try:
+            apply()
+        finally:
+            editor.log.chosen_etag, editor.changed_at_ns, editor.granted_inode = "", 0, 0
+        lease.steps, lease.inode_next = deferred.step, max(lease.inode_next, deferred.inode + 1)
+        self._own[target.volume, name.id] = own
+        result.entry.inode.inline = result.entry.inode.extents = b""  # The holder has the content.
+        return True
+
+    def _delegation(
+        self, operation: ops.Operation, deferred: ns.DeferredChange
+    ) -> tuple[bytes, LeaseName, ns.SubtreeLease]:
+        target, own_id = operation.target, operation.context.lease
+        if (own := self._own.get((target.volume, own_id))) is None:
+            leases, kinds = self._batch.leases(target.volume), [DELEGATION, LAPSED_DELEGATION]
+            names = leases.overlapping(kinds, encode_literal(target.path), is_tree=False)
+            name = next((it for it in names if it.id == own_id), None)
+            if name is not None and (found := leases.find(name, kinds)) is not None:
+                own = found[0], name, found[1]
+        restores = len(self._batch.editor(target.volume).volume.gaps)
+        if own and own[2].restores == restores and (own[0] == DELEGATION or deferred.is_late):
+            return own
+        raise Expired(
+            "this mount has lost its delegation, because it was paused or cut off",
+            reason=Reason.LEASE_LOST,
+            steps=str(own[2].steps if own else 0),
+        )
+
+    def save(self) -> None:
+        """Stores how far the delegations have come."""
+        for (volume, _), own in self._own.items():
+            self._batch.leases(volume).put(*own)
+        self._own.clear()

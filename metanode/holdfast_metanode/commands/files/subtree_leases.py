@@ -1,0 +1,100 @@
+"""Grants, extends and releases leases on subtrees. Knowing a lease's id is the permission."""
+
+from __future__ import annotations
+
+from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.objects.limits import GRANTED_INODES, LEASED_PREFIX_BYTES_MAX, LEASES_MAX
+from holdfast_kvstore.objects.names import encode_literal
+from holdfast_metanode.commands.files import operations as ops
+from holdfast_metanode.commands.files.context import Batch, declare
+from holdfast_metanode.commands.files.permissions import rights_of
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION, READ_LEASE
+from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName
+from holdfast_metanode.state.namespace.tree import is_directory_path
+from holdfast_proto import namespace_pb2 as ns
+
+
+@declare(
+    ops.AcquireLease,
+    lambda m, t, c: ops.AcquireLease(t, c, m.is_delegation),
+    needs=(Action.READ, Action.LIST),
+    audited=False,
+    level=levels.RECOVERY,
+)
+def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResult) -> None:
+    """Recalls nothing: if the subtree is in use, the result has no lease.
+
+    Asking for a delegation upgrades the caller's lease, and replaces its granted inode numbers.
+    """
+    target, name = operation.target, _name_of(operation)
+    kind = DELEGATION if operation.is_delegation else READ_LEASE
+    volume, leases = batch.editor(target.volume).volume, batch.leases(target.volume)
+    if kind == DELEGATION:  # No change that its holder has accepted may be denied afterwards.
+        rights = rights_of(batch, target.volume)
+        is_suspended = volume.versioning == ns.VERSIONING_SUSPENDED
+        deleting = Action.DELETE if is_suspended else Action.DELETE_CURRENT
+        rights.require(target.path, Action.WRITE, deleting)
+    found = leases.find(name)
+    others = leases.overlapping(
+        HELD if kind == DELEGATION else [DELEGATION], name.prefix, is_tree=True
+    )
+    is_excluded = (
+        volume.audit == "all"  # Every read must reach the log.
+        or batch.caller.site
+        or (volume.home and kind == DELEGATION)  # Other sites read from their caches.
+        or len(name.prefix) > LEASED_PREFIX_BYTES_MAX
+        or (found is None and volume.leases >= LEASES_MAX)
+    )
+    if is_excluded or set(others) - {name} or leases.is_contended(name.prefix):
+        return
+    lease = ns.SubtreeLease(restores=len(volume.gaps))
+    if found is not None:
+        lease = found[1]
+        leases.remove(found[0], name)
+    if kind == DELEGATION:
+        lease.inode_next = volume.inode_last + 1
+        volume.inode_last += GRANTED_INODES
+        lease.inode_end = volume.inode_last + 1
+    leases.put(kind, name, lease)
+    leases.describe(name, result)
+
+
+@declare(
+    ops.ExtendLease,
+    lambda _, t, c: ops.ExtendLease(t, c),
+    needs=(),
+    grows=False,
+    audited=False,
+    level=levels.RECOVERY,
+)
+def extend(batch: Batch, operation: ops.ExtendLease, _: ns.OperationResult) -> None:
+    """Keeps a recalled delegation for another period."""
+    leases, name = batch.leases(operation.target.volume), _name_of(operation)
+    if leases.find(name, [DELEGATION]) is not None:
+        leases.extend(name)
+
+
+@declare(
+    ops.ReleaseLease,
+    lambda _, t, c: ops.ReleaseLease(t, c),
+    needs=(),
+    grows=False,
+    audited=False,
+    level=levels.RECOVERY,
+)
+def release(batch: Batch, operation: ops.ReleaseLease, result: ns.OperationResult) -> None:
+    """The result says whether the lease was held until now."""
+    leases, name = batch.leases(operation.target.volume), _name_of(operation)
+    leases.describe(name, result)
+    for kind in (*HELD, LAPSED_DELEGATION):
+        if leases.find(name, [kind]) is not None:
+            leases.remove(kind, name)
+
+
+def _name_of(operation: ops.Operation) -> LeaseName:
+    prefix = encode_literal(operation.target.path)
+    if not operation.context.lease or not is_directory_path(prefix):
+        raise InvalidArgument("a lease needs an id, and a path that is empty or ends with '/'")
+    return LeaseName(prefix, operation.context.lease)

@@ -1,0 +1,44 @@
+"""Recalls leases on subtrees, and takes those away that their holders do not release."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.subtree_leases import HELD, WritableLeases, recalled_by
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
+
+
+@declare("change_leases", level=levels.RECOVERY)
+def change_leases(change: Change, command: records.LeaseCommand) -> records.Result:
+    """Recalls delegations for readers, and ends the recalls whose time is up."""
+    writer = change.writer
+    for volume_id, name in map(recalled_by, command.recalled):
+        if (volume := catalog.volume_of_id(writer, volume_id)) is not None:
+            leases = WritableLeases(writer, volume, change.appended_to)
+            if leases.find(name) is not None:
+                leases.recall(name)
+    for expired in command.expired:
+        value = writer.get(expired.key)
+        if value is None or (expired.HasField("value") and value != expired.value):
+            continue
+        volume_id, name = recalled_by(expired.key)
+        if value and (volume := catalog.volume_of_id(writer, volume_id)) is not None:
+            WritableLeases(writer, volume, change.appended_to).expire(name, change.now_ms)
+            catalog.put_volume(writer, volume)
+        if writer.get(expired.key) == value:  # It had no lease left.
+            writer.delete(expired.key)
+    return records.Result()
+
+
+def require_unleased(
+    change: Change, volume: ns.VolumeRecord, kinds: Sequence[bytes] = HELD
+) -> None:
+    """Recalls all of a volume's leases of these kinds, and raises `in_use` if there are any."""
+    if volume.leases:
+        leases = WritableLeases(change.writer, volume, change.appended_to)
+        leases.require_free(kinds, b"", is_tree=True)
