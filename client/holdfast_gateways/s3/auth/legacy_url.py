@@ -16,6 +16,16 @@ from holdfast_gateways.s3.protocol.request import Request, whole_number
 PARAMETERS = ("AWSAccessKeyId", "Expires", "Signature")
 SIGNED_HEADERS = ("content-md5", "content-type")
 _SIGNED_PARAMETERS = ("partNumber", "tagging", "uploadId", "uploads", "versionId")
+_SIGNED_BY_CLIENTS = frozenset(
+    [
+        *_SIGNED_PARAMETERS,
+        *(f"response-content-{it}" for it in ("disposition", "encoding", "language", "type")),
+        *("response-cache-control", "response-expires", "policy", "replication", "requestPayment"),
+        *("restore", "select", "select-type", "storageClass", "torrent", "versioning", "versions"),
+        "website",
+    ]
+)
+"""The parameters that clients sign, as far as they can sort behind one that is accepted here."""
 
 
 def refusal(what: str) -> S3Error:
@@ -25,6 +35,12 @@ def refusal(what: str) -> S3Error:
         f"Signature Version 2 is not supported {what}: use AWS4-HMAC-SHA256, in boto3 with "
         "Config(signature_version='s3v4')",
     )
+
+
+def _hidden_parameter(name: str, value: str) -> str | None:
+    """Values are signed without escaping, so a URL's holder could move parameters into one."""
+    names = (part.partition("=")[0] for part in value.split("&")[1:])
+    return next((it for it in names if it >= name and it in _SIGNED_BY_CLIENTS), None)
 
 
 class LegacyUrlSignature:
@@ -43,8 +59,8 @@ class LegacyUrlSignature:
             if name in SIGNED_HEADERS or name.lower().startswith("x-amz-"):
                 headers.setdefault(name.lower(), value.encode().decode("latin-1"))
             elif name in _SIGNED_PARAMETERS or name.startswith("response-"):
-                if "&" in value:  # It could be split into parameters with the same signature.
-                    raise refusal(f"with an ampersand in {name}")
+                if (hidden := _hidden_parameter(name, value)) is not None:
+                    raise refusal(f"with '&{hidden}' in the value of {name}")
                 parameters.append(f"{name}={value}" if value else name)
             elif name not in PARAMETERS:
                 raise refusal(f"with the parameter {name}")

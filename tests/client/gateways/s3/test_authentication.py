@@ -84,6 +84,21 @@ def test_a_presigned_url_permits_its_one_request(version, key, bucket_as):
     assert b"at most" in send("GET", bucket.url("get_object", name, 8 * 86_400)).body
 
 
+def test_a_legacy_url_refuses_only_an_ampersand_that_can_start_a_parameter(key, bucket_as):
+    bucket = bucket_as(key)
+    bucket.versioned()
+    old = bucket.put("k", b"old")["VersionId"]
+    bucket.put("k", b"new")
+    for name in ('"R&D budget.pdf"', "a&b=c&", "Q&partNumber=1", "a&versionIds"):
+        header = f"attachment; filename={name}"
+        reply = send("GET", bucket.url("get_object", "k", ResponseContentDisposition=header))
+        assert (reply.body, reply.headers["Content-Disposition"]) == (b"new", header)
+    url = bucket.url("get_object", "k", ResponseContentDisposition="inline", VersionId=old)
+    assert send("GET", url).body == b"old"
+    merged = url.replace("inline&versionId=", "inline%26versionId%3D")
+    assert merged != url and send("GET", merged).code == "InvalidRequest"
+
+
 def test_a_legacy_url_for_a_listing_is_refused_with_the_remedy(key, bucket_as):
     bucket = bucket_as(key)
     url = bucket.client.generate_presigned_url("list_objects", {"Bucket": bucket.name})
