@@ -11,11 +11,12 @@ from holdfast import on_behalf_of
 from holdfast.errors import HoldfastError, Unauthenticated
 from holdfast_gateways.runtime.http_gateway import HttpGateway, Record
 from holdfast_gateways.runtime.refusals import Refusal
-from holdfast_gateways.s3.auth.authenticator import Identity, authenticate
+from holdfast_gateways.s3.auth.authenticator import Identity, authenticate, authenticate_form
 from holdfast_gateways.s3.auth.public_access import serve_unsigned
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.config import S3Config
 from holdfast_gateways.s3.operations import OPERATIONS, cors
+from holdfast_gateways.s3.payload.form import is_form
 from holdfast_gateways.s3.protocol.errors import S3Error, translate
 from holdfast_gateways.s3.protocol.request import Request, bucket_of_host
 from holdfast_gateways.s3.routing import Router
@@ -26,7 +27,7 @@ _REQUEST_ID = "x-amz-request-id"
 
 
 class S3Gateway(HttpGateway):
-    """A server of the S3 API. A body is read only after its sender is authenticated."""
+    """A server of the S3 API. Content is read only after its sender is authenticated."""
 
     name = "s3"
     protocol_errors = (S3Error,)
@@ -58,9 +59,7 @@ class S3Gateway(HttpGateway):
         try:
             if request.method == "OPTIONS":
                 return await self._preflight(record, request)
-            identity = await authenticate(
-                request, request.method, self.keys, self._s3.anonymous_key
-            )
+            identity = await self._authenticate(request)
             record.tenant = identity.key.tenant
             return await self._run(record, request, identity)
         except (S3Error, Unauthenticated) as error:
@@ -75,6 +74,13 @@ class S3Gateway(HttpGateway):
         found = translate(error) if isinstance(error, HoldfastError) else error
         assert isinstance(found, S3Error)
         return found.code, found.response(record.exchange.path, record.headers[_REQUEST_ID])
+
+    async def _authenticate(self, request: Request) -> Identity:
+        anonymous_key, wait_s = self._s3.anonymous_key, self._s3.gateway.stall_s
+        is_for_bucket = request.bucket and not (request.key or request.query)
+        if request.method == "POST" and is_for_bucket and is_form(request.exchange):
+            return await authenticate_form(request, self.keys, anonymous_key, wait_s)
+        return await authenticate(request, request.method, self.keys, anonymous_key)
 
     async def _run(self, record: Record, request: Request, identity: Identity) -> Response:
         operation = self._router.find(request)
@@ -115,6 +121,9 @@ def _refusal_of(request: Request, identity: Identity | None, error: Exception) -
     credential = request.headers.get("authorization") or request.query.get(
         "X-Amz-Credential", request.query.get("AWSAccessKeyId", "")
     )
+    if request.form is not None:
+        fields = request.form.fields
+        credential = fields.get("x-amz-credential", fields.get("awsaccesskeyid", ""))
     claimed = KEY_ID.search(credential)
     return Refusal(
         address=request.exchange.host,

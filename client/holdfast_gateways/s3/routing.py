@@ -104,7 +104,8 @@ class Router:
         """Returns the request's operation. Raises NotImplemented and MethodNotAllowed."""
         if request.method not in METHODS:
             raise S3Error("MethodNotAllowed", f"S3 has no operation with {request.method}")
-        target = "/bucket/key" if request.key else "/bucket" if request.bucket else "/"
+        has_key = request.key and request.form is None
+        target = "/bucket/key" if has_key else "/bucket" if request.bucket else "/"
         given = set(request.query)
         if "x-amz-copy-source" in request.headers:
             given.add("x-amz-copy-source")

@@ -1,10 +1,11 @@
 """The operations of the S3 gateway."""
 
 from base64 import b64encode
+from contextlib import closing
 from hashlib import md5
 
 from holdfast_gateways.s3.operations import OPERATIONS
-from tests.client.gateways.s3.clients import Signer
+from tests.client.gateways.s3.clients import Signer, boto, form
 from tests.security.matrix import given
 from tests.security.matrix.caller import Failed
 from tests.security.matrix.framework import Protocol, Row
@@ -25,7 +26,16 @@ def send(cell, request, body="", headers=None):
         headers["Content-MD5"] = b64encode(md5(body).digest()).decode()
     url = f"http://{cell.caller.addresses['s3']}{target}"
     signed = Signer(cell.key).headers(method, url, body, headers)
-    reply = cell.caller.http("s3", method, target, body, signed)
+    return _text_of(cell.caller.http("s3", method, target, body, signed))
+
+
+def _post(cell):
+    with closing(boto(f"http://{cell.caller.addresses['s3']}", cell.key)) as client:
+        fields = client.generate_presigned_post("lake", "in/new")["fields"]
+    return _text_of(cell.caller.http("s3", "POST", "/lake", *form(fields, b"new")))
+
+
+def _text_of(reply):
     text = f"{reply.headers} {reply.body}"
     if b"<Code>AccessDenied<" in reply.body:  # Also for one item of a batch.
         raise Failed("forbidden", text)
@@ -154,6 +164,7 @@ _ROWS = {
         s3("DELETE /lake/in/file?tagging"), *_ATTRIBUTES, given=_tagged_file
     ),
     "PutObject": Row(s3("PUT /lake/in/new", "new"), _NEW, "Put in/new", "in/new"),
+    "PostObject": Row(_post, _NEW, "Put in/new", "in/new"),
     "PutObject: replace": Row(
         s3("PUT /lake/in/plain", "new" * 1000), "write in/plain", "Put in/plain", "in/plain"
     ),

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import time
 from dataclasses import dataclass
 
 from holdfast_gateways.runtime.key_lookup import KeyLookup, KnownKey
 from holdfast_gateways.runtime.sigv4 import ALGORITHM
-from holdfast_gateways.s3.auth import legacy_url, sigv4
+from holdfast_gateways.s3.auth import legacy_url, post_policy, sigv4
 from holdfast_gateways.s3.auth.sigv4 import ChunkChain
 from holdfast_gateways.s3.payload.checksums import is_of_empty_body
+from holdfast_gateways.s3.payload.form import Form
 from holdfast_gateways.s3.protocol.errors import S3Error
-from holdfast_gateways.s3.protocol.request import Request
+from holdfast_gateways.s3.protocol.request import Request, check_key
 from holdfast_kvstore.objects.access import NO_SESSION_TOKEN
 
 _SIGNATURE_PARAMETERS = frozenset([*sigv4.PARAMETERS, *legacy_url.PARAMETERS])
 _HEADER = re.compile(r"[a-z0-9_.-]+\n[^\x00-\x08\x0a-\x1f\x7f]*")
+_FORM_HEADERS = re.compile(
+    r"x-amz-.*|cache-control|expires|content-(type|disposition|encoding|language|md5)", re.DOTALL
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,9 +49,56 @@ async def authenticate(
     identity = Identity(key, signature.verify(key.secret))
     if request.query:
         _move_headers(request, signature.is_presigned)
+    _check_no_token(request)
+    return identity
+
+
+async def authenticate_form(
+    request: Request, keys: KeyLookup, anonymous_key: str, wait_s: float
+) -> Identity:
+    """As `authenticate`, for a browser's upload. It reads the fields that precede the file."""
+    form = request.form = Form(request.exchange)
+    try:
+        async with asyncio.timeout(wait_s):
+            await form.read_fields()
+    except TimeoutError:
+        raise S3Error("RequestTimeout", f"the form's fields took more than {wait_s:g} s") from None
+    fields = form.fields
+    if "key" not in fields:
+        raise S3Error("InvalidArgument", "the form needs the field key, before the file")
+    # The length is checked first, because each occurrence can grow.
+    name = check_key(fields["key"]).replace("${filename}", form.file_name)
+    request.key = fields["key"] = check_key(name)
+    if not post_policy.SIGNATURE_FIELDS.isdisjoint(fields):
+        signature = post_policy.PolicySignature(fields)
+        identity = Identity(await keys.find(signature.key_id), None)
+        signature.verify(identity.key.secret)
+        post_policy.enforce(form, request.bucket, time.time())
+    elif anonymous_key:
+        identity = Identity(await keys.find(anonymous_key), None, is_anonymous=True)
+    else:
+        raise S3Error("AccessDenied", "there is no anonymous access: sign the form's policy")
+    _replace_headers(request, fields)
+    _check_no_token(request)
+    return identity
+
+
+def _replace_headers(request: Request, fields: dict[str, str]) -> None:
+    """The policy does not cover the request's own headers, so they must not reach the object."""
+    request.headers = {
+        it: request.headers[it] for it in ("host", "origin") if it in request.headers
+    }
+    for field, text in fields.items():
+        name, value = "x-amz-acl" if field == "acl" else field, text.encode().decode("latin-1")
+        if _FORM_HEADERS.fullmatch(name) and name not in post_policy.SIGNATURE_FIELDS:
+            if not _HEADER.fullmatch(f"{name}\n{value}"):
+                raise S3Error("InvalidArgument", f"the field {field!r} is not a valid header")
+            request.headers[name] = value
+
+
+def _check_no_token(request: Request) -> None:
     if request.headers.pop("x-amz-security-token", "") not in ("", NO_SESSION_TOKEN):
         raise S3Error("InvalidToken", "an access key has no session token: unset AWS_SESSION_TOKEN")
-    return identity
 
 
 def _signature_of(

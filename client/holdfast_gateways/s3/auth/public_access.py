@@ -26,6 +26,7 @@ _ON_BUCKETS = {
     "ListObjects": "READ",
     "ListObjectsV2": "READ",
     "PutObject": "WRITE",
+    "PostObject": "WRITE",
     "DeleteObject": "WRITE",
 }
 

@@ -94,12 +94,14 @@ class ChunkChain:
         self._previous = signature
 
 
-def check_life(expires_at_s: float, life_s: float, now_s: float) -> None:
-    """Raises AccessDenied if a presigned URL has expired, or lives too long."""
+def check_life(
+    expires_at_s: float, life_s: float, now_s: float, what: str = "presigned URL"
+) -> None:
+    """Raises AccessDenied if a presigned URL or a policy has expired, or lives too long."""
     if life_s > URL_LIFE_S_MAX:
-        raise S3Error("AccessDenied", f"a presigned URL may live at most {URL_LIFE_S_MAX} s")
+        raise S3Error("AccessDenied", f"a {what} may live at most {URL_LIFE_S_MAX} s")
     if now_s >= expires_at_s:
-        raise S3Error("AccessDenied", "the presigned URL has expired")
+        raise S3Error("AccessDenied", f"the {what} has expired")
 
 
 def mismatch(what: str) -> S3Error:

@@ -123,12 +123,16 @@ async def enforce(call: Call) -> dict[str, str]:
     """Returns the CORS headers for a request that has an Origin.
 
     Without a rule, a read is served, and the browser hides the response from the page. A change
-    raises AccessForbidden, as its preflight request would have.
+    raises AccessForbidden, as its preflight request would have. A signed form needs no rule,
+    because any page may submit a form.
     """
     origin, method = call.headers["origin"], call.request.method
     for rule in await _rules_for(call):
         if rule.allows(origin, method):
             return rule.response_headers(origin, method)
+    is_signed_form = call.request.form is not None and not call.is_anonymous
+    if is_signed_form:
+        return {"Vary": _VARY}
     if method in ("GET", "HEAD") or origin.partition("://")[2] == call.headers.get("host"):
         return {"Vary": _VARY}
     raise _forbidden()

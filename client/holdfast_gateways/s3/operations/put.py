@@ -29,8 +29,12 @@ _DIRECTIVES = (_METADATA_DIRECTIVE, _TAGGING_DIRECTIVE, _ANNOTATION_DIRECTIVE)
 
 @operation("PutObject", "PUT /bucket/key", headers=_HEADERS)
 async def put_object(call: Call) -> Response:
-    """Commits the object only after its body has passed every check."""
-    size = writing.expected_size(call)
+    """Creates or replaces an object."""
+    return await store(call, writing.expected_size(call))
+
+
+async def store(call: Call, size: int) -> Response:
+    """Commits the body only after it has passed every check. A `size` of 0 may mean unknown."""
     body, (given, xattrs) = call.body, attributes.from_headers(call.headers)
     xattrs |= public_access.xattrs_for(call)
     if (name := call.headers.get("x-amz-checksum-algorithm")) is not None:

@@ -40,7 +40,7 @@ class Body:
     """
 
     def __init__(self, request: Request, verifier: ChunkChain | None) -> None:
-        self._exchange = request.exchange
+        self._source = request.form or request.exchange
         self._headers = headers = request.headers
         self.size = 0
         """The bytes of content that have been read."""
@@ -77,7 +77,7 @@ class Body:
 
     async def read(self) -> Sequence[Piece]:
         """Returns the next pieces of content, or none at its end."""
-        while received := await self._exchange.read():
+        while received := await self._source.read():
             pieces: Sequence[Piece] = received
             if self._decoder is not None:
                 pieces = [data for each in received for data in self._decoder.feed(each)]

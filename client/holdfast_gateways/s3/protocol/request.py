@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 from urllib.parse import unquote_to_bytes
 
+from holdfast_gateways.s3.payload.form import Form
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_kvstore.runtime.http import Exchange
 
@@ -29,6 +30,8 @@ class Request:
         """After authentication, it includes the headers that a presigned URL has in its query."""
         self.query = _parse_query(exchange.query) if exchange.query else {}
         """After authentication, it has only the operation's parameters."""
+        self.form: Form | None = None
+        """Of a browser's upload. Its fields then take the place of the key and the headers."""
         if not exchange.path.startswith("/"):
             raise S3Error("InvalidURI", "the request's path does not start with a slash")
         self.bucket = bucket_of_host(self.headers.get("host", ""), domains)

@@ -17,6 +17,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.config import Config
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
+from urllib3 import encode_multipart_formdata
 
 from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
 from holdfast_gateways.runtime.key_lookup import token_from_secret
@@ -107,6 +108,12 @@ def send(method, url, body=None, headers=None, ca_file=None):
         connection.request(method, target, body, {"Host": parts.netloc, **(headers or {})})
         response = connection.getresponse()
         return Reply(response.status, response.headers, response.read())
+
+
+def form(fields, content, name="file.txt"):
+    """Returns the body and the headers of a browser's upload."""
+    body, content_type = encode_multipart_formdata([*fields.items(), ("file", (name, content))])
+    return body, {"Content-Type": content_type}
 
 
 class Signer(SigV4Auth):

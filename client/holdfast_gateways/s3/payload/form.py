@@ -1,0 +1,110 @@
+"""The body of a browser's upload: `multipart/form-data` with some fields, and then one file."""
+
+from __future__ import annotations
+
+import re
+from email.message import Message
+from email.parser import HeaderParser
+from email.utils import collapse_rfc2231_value
+
+from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
+from holdfast_kvstore.runtime.http import Exchange
+
+_FIELDS_BYTES_MAX = 64 << 10
+"""Of all that precedes the file, and of all that follows it."""
+_BOUNDARY = re.compile(r"[ -~]{1,70}")
+
+
+def is_form(exchange: Exchange) -> bool:
+    """Returns whether a request's body is a form."""
+    return exchange.headers.get("content-type", "").lower().startswith("multipart/form-data")
+
+
+class Form:
+    """Call `read_fields`, and then `read` until the file ends. Every method raises S3Error."""
+
+    def __init__(self, exchange: Exchange) -> None:
+        header = Message()
+        header["content-type"] = exchange.headers["content-type"]
+        if not _BOUNDARY.fullmatch(boundary := header.get_boundary("")):
+            raise _malformed("its Content-Type has no valid boundary")
+        self.fields: dict[str, str] = {}
+        """By lower-case name."""
+        self.file_name = ""
+        self.size_min, self.size_max = 0, FILE_BYTES_MAX
+        """What the policy permits."""
+        self._exchange = exchange
+        self._delimiter = f"\r\n--{boundary}".encode()
+        self._buffer = bytearray(b"\r\n")
+        self._fields_bytes = self._size = 0
+        self._has_ended = False
+
+    async def read_fields(self) -> None:
+        """Reads up to the start of the file. As in S3, fields behind the file are ignored."""
+        await self._until(self._delimiter)
+        while not (await self._until(b"\r\n")).startswith("--"):
+            headers = HeaderParser().parsestr(await self._until(b"\r\n\r\n"))
+            name = headers.get_param("name", "", "content-disposition")
+            if (name := collapse_rfc2231_value(name).lower()) == "file":
+                self.file_name = re.split(r"[/\\]", headers.get_filename(""))[-1]
+                return
+            if name in self.fields:
+                raise S3Error("InvalidArgument", f"the form has the field {name!r} twice")
+            self.fields[name] = await self._until(self._delimiter)
+        raise S3Error("InvalidArgument", "the form has no field named file")
+
+    async def read(self) -> list[bytes]:
+        """Returns the next pieces of the file, or none at its end."""
+        while not self._has_ended:
+            end = self._buffer.find(self._delimiter)
+            # The last bytes may be the start of the delimiter.
+            piece = self._take(end if end >= 0 else len(self._buffer) - len(self._delimiter))
+            self._size += len(piece)
+            if self._size > self.size_max:
+                raise S3Error("EntityTooLarge", f"the file may have at most {self.size_max} bytes")
+            if end >= 0:
+                await self._finish()
+            elif not piece:
+                await self._receive()
+            if piece:
+                return [piece]
+        return []
+
+    async def _finish(self) -> None:
+        self._has_ended, nbytes = True, 0
+        if self._size < self.size_min:
+            raise S3Error("EntityTooSmall", f"the file must have at least {self.size_min} bytes")
+        while pieces := await self._exchange.read():
+            if (nbytes := nbytes + sum(map(len, pieces))) > _FIELDS_BYTES_MAX:
+                raise _malformed(f"more than {_FIELDS_BYTES_MAX} bytes follow the file")
+
+    async def _until(self, marker: bytes) -> str:
+        room = _FIELDS_BYTES_MAX - self._fields_bytes
+        while (end := self._buffer.find(marker, 0, room)) < 0:
+            if len(self._buffer) >= room:
+                raise S3Error(
+                    "MaxPostPreDataLengthExceededError",
+                    f"the fields before the file exceed {_FIELDS_BYTES_MAX} bytes",
+                )
+            await self._receive()
+        self._fields_bytes += end + len(marker)
+        try:
+            return self._take(end + len(marker))[:end].decode()
+        except UnicodeError:
+            raise _malformed("a field is not UTF-8") from None
+
+    def _take(self, nbytes: int) -> bytes:
+        taken = bytes(self._buffer[: max(0, nbytes)])
+        del self._buffer[: len(taken)]
+        return taken
+
+    async def _receive(self) -> None:
+        if not (pieces := await self._exchange.read()):
+            raise _malformed("it ends before its last boundary")
+        for piece in pieces:
+            self._buffer += piece
+
+
+def _malformed(reason: str) -> S3Error:
+    return S3Error("MalformedPOSTRequest", f"the form is not valid multipart/form-data: {reason}")
