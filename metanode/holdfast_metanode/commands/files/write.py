@@ -10,8 +10,9 @@ from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.translation import data_of
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace import catalog, versions
-from holdfast_metanode.state.namespace.editor import Editor
+from holdfast_metanode.state.namespace.editor import Editor, has_level
 from holdfast_metanode.state.namespace.extent_pages import END, flattened, is_paged
 from holdfast_metanode.state.namespace.extent_tree import ExtentTree, check_extent_count
 from holdfast_metanode.state.namespace.slices import check_file_size
@@ -19,6 +20,12 @@ from holdfast_metanode.state.namespace.tree import Node
 from holdfast_proto import namespace_pb2 as ns
 
 _REPORTED_BYTES_MIN, _REPORTED_BYTES_MAX = 512 << 10, 1 << 30
+_S3_XATTR = "s3.content-type"
+"""Every object that the S3 gateway stores has it."""
+_CONTENT_METADATA = ("mtime", "md5chksum", "s3cmd-attrs", "md5", "sha1", "sha256", "checksum")
+"""The names under which sync tools and most programs keep the time or a hash of the content."""
+_CONTENT_XATTRS = ("s3.content", "s3.content-encoding")
+"""Where the S3 gateway keeps the checksums and the encoding of a file's bytes."""
 
 
 @declare(
@@ -216,6 +223,8 @@ def store_content(
     set_extents(editor, inode, extents)
     _advise_compaction(inode, extents, result)
     inode.mtime_ns = inode.ctime_ns = editor.now_ms * 1_000_000
+    if inode.metadata or inode.xattrs:
+        _drop_description(editor, inode, is_rewritten and inode.size > 0)
     if attributes is not None:
         rules.set_attributes(inode, attributes)
     old = None
@@ -234,6 +243,22 @@ def store_content(
     node.describe(result.entry)
     editor.tree.lookups += extents.loaded // 4
     editor.log.append("write", node)
+
+
+def _drop_description(editor: Editor, inode: ns.Inode, is_replaced: bool) -> None:
+    """Removes what described the old content.
+
+    In S3, metadata belongs to one content, and clients keep checksums in it under any name. The
+    labels that other programs have given a file stay, unless none of its content does.
+    """
+    if not has_level(editor.writer, levels.RECOVERY):
+        return
+    if is_replaced or _S3_XATTR in inode.xattrs:
+        inode.metadata.clear()
+    for name in [it for it in inode.metadata if it.lower() in _CONTENT_METADATA]:
+        del inode.metadata[name]
+    for name in _CONTENT_XATTRS:
+        inode.xattrs.pop(name, None)
 
 
 def set_extents(editor: Editor, inode: ns.Inode, extents: ExtentTree) -> None:
