@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Unpack
@@ -46,6 +47,8 @@ from holdfast_proto import namespace_pb2 as ns
 
 _AFTER_BYTES_MAX = 64 << 10
 """A mount, or the rename of a directory, can make paths that are longer than a key."""
+_MARKER = re.compile(r"(null|[0-9a-f]{16})\.(?P<position>[0-9a-f]{34})")
+"""A version id with its position in a listing, which stays valid if the version is deleted."""
 _Kind = ns.WriteOperation
 ObjectName = tuple[str, str | None]
 """A key, and a version id or None for the current version."""
@@ -133,7 +136,7 @@ class Objects:
             after: Leave out the keys and common prefixes up to and including this one.
             limit: Objects and common prefixes together, from 0 to 1,000.
             versions: List all versions and delete markers, the newest of each key first.
-            after_version: Continue behind this version of the key `after`.
+            after_version: Continue behind this version of the key `after`: a page's `last_version`.
         """
         encode_literal(prefix, PATH_BYTES_MAX)
         encode_literal(delimiter, PATH_BYTES_MAX)
@@ -141,7 +144,9 @@ class Objects:
         kind = ns.ReadOperation.VERSIONS if versions else ns.ReadOperation.LIST
         query = ns.ReadOperation(kind=kind, volume=self._id, path=prefix, as_object=True)
         query.cursor = encode_literal(after, _AFTER_BYTES_MAX)
-        if versions and (version := version_number(after_version)) is not None:
+        if versions and (marker := _MARKER.fullmatch(after_version or "")):
+            query.cursor += b"\0" + bytes.fromhex(marker["position"])
+        elif versions and (version := version_number(after_version)) is not None:
             query.version = version
         elif versions and after:
             query.cursor += b"\0" + b"\xff" * 8  # behind every version of the key
