@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import re
-from email.message import Message
-from email.parser import HeaderParser
-from email.utils import collapse_rfc2231_value
 
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
@@ -14,6 +11,8 @@ from holdfast_kvstore.runtime.http import Exchange
 _FIELDS_BYTES_MAX = 64 << 10
 """Of all that precedes the file, and of all that follows it."""
 _BOUNDARY = re.compile(r"[ -~]{1,70}")
+_DISPOSITION = re.compile(r"^content-disposition:([^\r\n]*)", re.IGNORECASE | re.MULTILINE)
+_PARAMETER = re.compile(r';\s*(\w+)=(?:"([^"]*)"|([^;\s]*))')
 
 
 def is_form(exchange: Exchange) -> bool:
@@ -25,9 +24,8 @@ class Form:
     """Call `read_fields`, and then `read` until the file ends. Every method raises S3Error."""
 
     def __init__(self, exchange: Exchange) -> None:
-        header = Message()
-        header["content-type"] = exchange.headers["content-type"]
-        if not _BOUNDARY.fullmatch(boundary := header.get_boundary("")):
+        boundary = _parameters(exchange.headers["content-type"]).get("boundary", "")
+        if not _BOUNDARY.fullmatch(boundary):
             raise _malformed("its Content-Type has no valid boundary")
         self.fields: dict[str, str] = {}
         """By lower-case name."""
@@ -44,10 +42,11 @@ class Form:
         """Reads up to the start of the file. As in S3, fields behind the file are ignored."""
         await self._until(self._delimiter)
         while not (await self._until(b"\r\n")).startswith("--"):
-            headers = HeaderParser().parsestr(await self._until(b"\r\n\r\n"))
-            name = headers.get_param("name", "", "content-disposition")
-            if (name := collapse_rfc2231_value(name).lower()) == "file":
-                self.file_name = re.split(r"[/\\]", headers.get_filename(""))[-1]
+            if (found := _DISPOSITION.search(await self._until(b"\r\n\r\n"))) is None:
+                raise _malformed("a field has no Content-Disposition")
+            parameters = _parameters(found[1])
+            if (name := parameters.get("name", "").lower()) == "file":
+                self.file_name = re.split(r"[/\\]", parameters.get("filename", ""))[-1]
                 return
             if name in self.fields:
                 raise S3Error("InvalidArgument", f"the form has the field {name!r} twice")
@@ -104,6 +103,11 @@ class Form:
             raise _malformed("it ends before its last boundary")
         for piece in pieces:
             self._buffer += piece
+
+
+def _parameters(header: str) -> dict[str, str]:
+    """Browsers percent-encode a quote in a value, and do not escape a backslash."""
+    return {name.lower(): quoted or bare for name, quoted, bare in _PARAMETER.findall(header)}
 
 
 def _malformed(reason: str) -> S3Error:
