@@ -189,6 +189,7 @@ PROGRAMS: dict[str, tuple[Group, CondaForge | Debian | Maven | UnpackedDebian | 
     "aws": ("test", CondaForge("awscli", "2.36.47")),
     "cargo": ("full", CondaForge("rust", "1.94.0", ("rust-std-aarch64-unknown-linux-gnu",))),
     "chromium": ("full", Debian("chromium")),
+    "coreutils": ("test", CondaForge("coreutils", "9.11")),
     "daft": ("full", Wheel("daft", "0.7.26")),
     "docker-compose": ("test", CondaForge("docker-compose", "5.5.1")),
     "fio": ("peers", Debian("fio")),
@@ -203,6 +204,7 @@ PROGRAMS: dict[str, tuple[Group, CondaForge | Debian | Maven | UnpackedDebian | 
     "promtool": ("test", UnpackedDebian("prometheus")),
     "nixl": ("full", Wheel("nixl-cu12", "1.5.1")),
     "rclone": ("test", CondaForge("rclone", "1.73.3")),
+    "rsync": ("test", CondaForge("rsync", "3.4.4")),
     "s5cmd": ("test", CondaForge("s5cmd", "2.3.0")),
     "flight-jdbc": (
         "full",

@@ -46,11 +46,15 @@ def runner(running: holdfast.LocalCluster, context: Path) -> Run:
 
 
 def run_with(
-    variables: Mapping[str, str], *arguments: str, stdin: str = "", expect: ExitCode = ExitCode.OK
+    variables: Mapping[str, str],
+    *arguments: str,
+    stdin: str = "",
+    expect: ExitCode | None = ExitCode.OK,
 ) -> Done:
     """Runs `holdfast ARGUMENTS` in this process, with further environment variables.
 
-    Unless it sets a deadline or is expected to reach one, the command gets a long one.
+    Unless it sets a deadline or is expected to reach one, the command gets a long one. If `expect`
+    is None, any exit status will do.
     """
     has_deadline = any(word.startswith("--deadline") for word in arguments)
     if arguments and not has_deadline and expect != ExitCode.UNAVAILABLE:
@@ -72,5 +76,5 @@ def run_with(
         except SystemExit as ending:
             code = ending.code or ExitCode.OK
     done = Done(written.getvalue().decode(), told.getvalue().decode())
-    assert code == expect, done
+    assert expect in (None, code), done
     return done

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from holdfast.errors import InvalidArgument, IsADirectory, NotADirectory, NotFound
+from holdfast_cli.files.aliases import Aliases, resolved
 from holdfast_cli.files.locations import Location
 from holdfast_cli.files.store import CHUNK_BYTES, Item, Store
 from holdfast_cli.files.transfer import Copy, Transfer
@@ -27,21 +28,53 @@ class Destination:
             raise InvalidArgument(
                 f"{location} is not a directory: with several sources, end it with '/'"
             )
+        self.aliases = Aliases()
         self._directory = location.as_root()
+        self._has_several_sources = source_count > 1
+        self._taken: set[str] = set()
 
     def target_of(self, source: Location) -> Location:
         """Returns the place of a source's copy."""
         is_inside = self.is_directory and source.name
         return self.location.child(source.name) if is_inside else self.location
 
-    def file_copy(self, source: Location, item: Item) -> Copy:
+    def take(self, target: Location) -> None:
+        """Raises InvalidArgument if an earlier source of the command goes to the same place."""
+        if target.path in self._taken:
+            raise InvalidArgument(f"it would replace {target}, which an earlier source has become")
+        self._taken.add(target.path)
+
+    def holds(self, source: Location, item: Item) -> bool:
+        """Returns whether a source's data lies where another source could replace it."""
+        if not self._has_several_sources:
+            return False
+        if source.volume is None:
+            source = resolved(source)
+        elif item.linked_path:
+            source = replace(source, path=item.linked_path)
+        if item.kind == "directory":
+            return self.aliases.overlap(source, self.location)
+        return self.aliases.path_within(self.location, source) is not None
+
+    def check_link(self, link: Location, target: Location) -> None:
+        """Raises InvalidArgument if a symbolic link would replace the file that it leads to."""
+        found = target.existing(follow=False)
+        if found is None or found.kind != "file" or self.aliases.is_same(link, target):
+            return
+        if self.aliases.is_same(resolved(link), target):
+            raise InvalidArgument(
+                f"it is a symbolic link to {target}, and cannot replace that file"
+            )
+
+    def file_copy(self, source: Location, item: Item, *, move: bool) -> Copy:
         """Returns the copy of one file or symbolic link."""
-        if self.is_directory:
-            return Copy(source.parent(), item, self._directory, source.name)
-        target = self.location
-        if target.volume is None and self.kind == "file":  # Like cp, write through a named link.
-            target = replace(target, path=str(Path(target.path).resolve()))
-        return Copy(source.parent(), item, target.parent(), target.name)
+        target = self.target_of(source)
+        if target.volume is None and self.kind == "file" and item.kind == "file" and not move:
+            target = resolved(target)  # Like cp, write through a named link.
+        if self.aliases.is_same(source, target) and not source.is_in_volume_of(target):
+            raise InvalidArgument(f"it is the same file as {target}")
+        parent = self._directory if self.is_directory else target.parent()
+        return Copy(source.parent(), item, parent, target.name)
 
 
 def copy_source(
@@ -53,18 +86,27 @@ def copy_source(
     follow: bool = False,
 ) -> None:
     """Adds a file or a tree to `transfer`. A `recursive` copy keeps links, unless `follow`."""
-    item = source.stat(follow=follow or not recursive)
+    item, target = source.stat(follow=follow or not recursive), destination.target_of(source)
+    if is_alone := transfer.overwrite and destination.holds(source, item):
+        transfer.drain()
+        item = source.stat(follow=follow or not recursive)
     if item.kind == "directory":
         if not recursive:
             raise IsADirectory("it is a directory: pass --recursive to copy it")
-        _copy_tree(transfer, source, item, destination.target_of(source), follow=follow)
+        _copy_tree(transfer, source, item, destination, target, follow=follow)
     elif item.kind == "special" and not recursive:
-        _copy_stream(transfer, source.parent().read(source.name), destination.target_of(source))
+        destination.take(target)
+        _copy_stream(transfer, source.parent().read(source.name), target)
     elif destination.kind == "special" and not transfer.move:
         with Path(destination.location.path).open("wb") as device:
             device.writelines(transfer.counting(source.parent().read(source.name)))
     else:
-        transfer.add(destination.file_copy(source, item))
+        destination.take(target)
+        if item.kind == "symlink" and transfer.overwrite:
+            destination.check_link(source, target)
+        transfer.add(destination.file_copy(source, item, move=transfer.move))
+    if is_alone:
+        transfer.drain()
 
 
 def copy_standard_input(transfer: Transfer, destination: Destination) -> None:
@@ -85,11 +127,14 @@ def move_source(transfer: Transfer, source: Location, destination: Destination) 
         raise InvalidArgument("a root, '.' or '..' cannot be moved: name its entries instead")
     target = destination.target_of(named)
     if source.volume is not None and source.is_in_volume_of(target):
+        destination.take(target)
+        if transfer.overwrite:
+            destination.check_link(source, target)
         source.volume.rename(source.path, target.path, if_absent=not transfer.overwrite)
     elif not source.name:
         if source.volume is None and Path(named.path).is_symlink():
             raise NotADirectory("it is a symbolic link: leave out the '/' to move the link")
-        _copy_tree(transfer, source, source.stat(follow=False), target)
+        _copy_tree(transfer, source, source.stat(follow=False), destination, target)
     else:
         copy_source(transfer, source, destination, recursive=True)
 
@@ -100,23 +145,39 @@ def _copy_stream(transfer: Transfer, chunks: Iterable[bytes], target: Location) 
 
 
 def _copy_tree(
-    transfer: Transfer, source: Location, top: Item, target: Location, *, follow: bool = False
+    transfer: Transfer,
+    source: Location,
+    top: Item,
+    destination: Destination,
+    target: Location,
+    *,
+    follow: bool = False,
 ) -> None:
-    if source.contains(target):
-        raise InvalidArgument(f"a directory cannot be copied into itself, at {target}")
-    found = target.existing()
+    _check_apart(destination.aliases, source, target)
+    found = target.existing(follow=not (transfer.move and target.name))
     if found is not None and found.kind != "directory":
         raise NotADirectory(f"a directory cannot replace the file {target}")
-    origin, destination = source.as_root(), target.as_root()
+    origin, into = source.as_root(), target.as_root()
     # A destination that exists keeps its own attributes.
     top = replace(top, path="") if found is None else Item("", "directory")
-    transfer.add(Copy(origin, top, destination, ""))
+    transfer.add(Copy(origin, top, into, ""))
+    may_replace = transfer.overwrite and found is not None and not transfer.move
     for item in origin.walk(transfer.failures.add):
-        if follow and item.kind == "symlink":
-            with transfer.failures.catching(origin.name(item.path)):
-                transfer.add(Copy(origin, _linked_file(origin, item), destination, item.path))
-        else:
-            transfer.add(Copy(origin, item, destination, item.path))
+        copy = Copy(origin, item, into, item.path, is_in_moved_tree=transfer.move)
+        with transfer.failures.catching(origin.name(item.path)):
+            if item.kind == "symlink" and follow:
+                copy = copy._replace(item=_linked_file(origin, item))
+            elif item.kind == "symlink" and may_replace:
+                destination.check_link(source.child(item.path), target.child(item.path))
+            transfer.add(copy)
+
+
+def _check_apart(aliases: Aliases, source: Location, target: Location) -> None:
+    """Raises InvalidArgument if the copy of a tree would write into that tree."""
+    if any(aliases.path_within(part, target) is not None for part in aliases.parts_of(source)):
+        raise InvalidArgument(f"a directory cannot be copied into itself, at {target}")
+    if (path := aliases.path_within(target, source)) and source.child(path).existing():
+        raise InvalidArgument(f"the copy of {source.child(path)} would overwrite the source")
 
 
 def _linked_file(store: Store, link: Item) -> Item:

@@ -69,20 +69,19 @@ class Location:
             raise InvalidArgument(f"{self} is not a directory")
         return item
 
-    def existing(self) -> Item | None:
-        """Describes a destination. Returns None if it is missing, or the key may only write."""
+    def existing(self, *, follow: bool = True) -> Item | None:
+        """Describes a destination. Returns None if it is missing, or the key may only write.
+
+        `follow` applies to local links.
+        """
         try:
-            return self.stat(follow=self.volume is None)
+            return self.stat(follow=follow and self.volume is None)
         except (NotFound, FileNotFoundError, PermissionDenied):
             return None
 
     def is_in_volume_of(self, other: Location) -> bool:
         """Returns whether both are in the same volume."""
         return bool(self.volume and other.volume and self.volume.name == other.volume.name)
-
-    def contains(self, other: Location) -> bool:
-        """Returns whether `other` is this directory of a volume, or lies below it."""
-        return self.is_in_volume_of(other) and other.prefix.startswith(self.prefix)
 
     def check_writable(self) -> None:
         """Raises InvalidArgument for a snapshot."""

@@ -96,6 +96,8 @@ class Copy(NamedTuple):
     item: Item
     destination: Store
     path: str
+    is_in_moved_tree: bool = False
+    """It then replaces nothing: `mv` does not put a directory in place of one that has files."""
 
     @property
     def result(self) -> Item:
@@ -190,20 +192,25 @@ class Transfer:
         self._batch, self._batch_bytes = [], 0
 
     def _copy_one(self, copy: Copy) -> None:
-        source, item, destination, _ = copy
-        with self.failures.catching(copy.name):
+        source, item, destination = copy.source, copy.item, copy.destination
+        overwrite = self.overwrite and not copy.is_in_moved_tree
+        try:
             if isinstance(source, VolumeStore) and isinstance(destination, VolumeStore):
-                destination.copy_from(source, item.path, copy.result, overwrite=self.overwrite)
+                destination.copy_from(source, item.path, copy.result, overwrite=overwrite)
                 self._advance(0, item.size)
             else:
                 result, chunks = copy.result, self.counting(source.read(item.path))
                 if isinstance(source, VolumeStore) and item.kind == "symlink":
                     result = replace(result, target=source.checked_target(item.path))
-                destination.write(result, chunks, overwrite=self.overwrite)
+                destination.write(result, chunks, overwrite=overwrite)
+        except FILE_ERRORS as error:
+            self._failed(copy, error)
+        else:
             self._copied([copy])
 
     def _copy_batch(self, batch: list[Copy]) -> None:
-        source, _, destination, _ = batch[0]
+        source, destination = batch[0].source, batch[0].destination
+        overwrite = self.overwrite and not batch[0].is_in_moved_tree
         readable: list[tuple[Copy, bytes]] = []
         try:
             contents = source.read_small([copy.item.path for copy in batch])
@@ -216,7 +223,7 @@ class Transfer:
                 self.failures.add(source.name(copy.item.path), content)
         files = [(copy.result, content) for copy, content in readable]
         try:
-            errors = destination.write_small(files, overwrite=self.overwrite)
+            errors = destination.write_small(files, overwrite=overwrite)
         except FILE_ERRORS as error:
             errors = [error] * len(files)
         copied = []
@@ -225,8 +232,13 @@ class Transfer:
                 copied.append(copy)
                 self._advance(0, len(content))
             else:
-                self.failures.add(copy.name, failure)
+                self._failed(copy, failure)
         self._copied(copied)
+
+    def _failed(self, copy: Copy, error: FileError) -> None:
+        if copy.is_in_moved_tree and isinstance(error, AlreadyExists):
+            error = NotEmpty("it exists, and moving a directory replaces no file: use `cp -rf`")
+        self.failures.add(copy.name, error)
 
     def _copied(self, copies: list[Copy]) -> None:
         if copies:

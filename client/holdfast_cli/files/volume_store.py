@@ -122,6 +122,9 @@ class VolumeStore:
                 self.volume.set_attributes(path, **_kept(item))
 
     def remove(self, item: Item, *, recursive: bool = False) -> None:
+        is_moved_object = item.kind == "directory" and item.etag and not recursive
+        if is_moved_object and self.volume.stat(self.root + item.path).size:
+            raise InvalidArgument("S3 has put content into this directory's key, so it stays")
         self.volume.delete(
             self.root + item.path, recursive=recursive, if_match=item.etag or None, missing_ok=True
         )

@@ -13,6 +13,7 @@ from holdfast.errors import InvalidArgument, NotADirectory
 from holdfast_cli.commands.volumes.files import cat
 from holdfast_cli.connection import connection_of
 from holdfast_cli.files import sync as trees
+from holdfast_cli.files.aliases import Aliases
 from holdfast_cli.files.copying import Destination, copy_source, copy_standard_input, move_source
 from holdfast_cli.files.locations import Location, check_one_is_url
 from holdfast_cli.files.store import Item, Store
@@ -161,7 +162,7 @@ def sync(
 def _check_sync(source: Location, destination: Location) -> Item:
     """Returns the source directory."""
     destination.check_writable()
-    if source.contains(destination) or destination.contains(source):
+    if Aliases().overlap(source, destination):
         raise InvalidArgument(f"{source} and {destination} overlap: neither may contain the other")
     top, found = source.stat(follow=True), destination.existing()
     for location, item in ((source, top), (destination, found)):

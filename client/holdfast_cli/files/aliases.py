@@ -1,0 +1,132 @@
+"""Recognizes one file behind two names: through a mount, or through a symbolic link."""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache
+from itertools import islice
+from pathlib import Path
+from typing import NamedTuple
+
+from holdfast import Volume
+from holdfast.errors import InvalidArgument, NotFound, PermissionDenied
+from holdfast_cli.files.locations import Location
+from holdfast_cli.files.store import SCHEME
+
+_LINKS_MAX = 40
+_COMPARED_ENTRIES = 16
+
+
+class _Mount(NamedTuple):
+    point: str
+    """Ends with "/"."""
+    volume: str
+    """Empty for another file system."""
+    path: str
+    """What the mount point shows of the volume."""
+
+
+class Aliases:
+    """Compares the locations of one command."""
+
+    def __init__(self) -> None:
+        self._mounts = _mount_table()
+        self._shows = cache(_shows)
+
+    def is_same(self, first: Location, second: Location) -> bool:
+        """Returns whether both name one directory entry. A final link is not followed."""
+        volume = first.volume or second.volume
+        return self._canonical(first, volume) == self._canonical(second, volume)
+
+    def path_within(self, directory: Location, other: Location) -> str | None:
+        """Returns the path of the directory `other` from `directory`, if it lies at or below it."""
+        volume = directory.volume or other.volume
+        outer, inner = (
+            self._canonical(replace(it, path=it.prefix), volume) for it in (directory, other)
+        )
+        return inner[len(outer) :] if inner.startswith(outer) else None
+
+    def overlap(self, first: Location, second: Location) -> bool:
+        """Returns whether two trees have a part in common, also through the mounts within them."""
+        return any(
+            self.path_within(a, b) is not None or self.path_within(b, a) is not None
+            for a in self.parts_of(first)
+            for b in self.parts_of(second)
+        )
+
+    def parts_of(self, tree: Location) -> list[Location]:
+        """Returns a directory, and the mounts of volumes below it."""
+        if tree.volume is not None:
+            return [tree]
+        top = os.path.join(os.path.realpath(tree.path), "")  # noqa: PTH118 - keeps the final "/"
+        below = (it.point for it in self._mounts if it.volume and it.point.startswith(top))
+        return [tree, *(replace(tree, path=point) for point in below)]
+
+    def _canonical(self, location: Location, volume: Volume | None) -> str:
+        """Returns the URL if the location is in `volume`, and otherwise a name that is unique."""
+        if location.volume is not None:
+            return str(location)
+        directory = os.path.realpath(location.path.removesuffix(location.name))
+        path = f"{directory.rstrip('/')}/{location.name}"
+        mount = next((it for it in self._mounts if path.startswith(it.point)), None)
+        if mount and volume and mount.volume == volume.name and self._shows(mount, volume):
+            return str(Location(volume, mount.path + path[len(mount.point) :]))
+        return path
+
+
+def resolved(link: Location) -> Location:
+    """Returns where a kernel would end up if it followed a path, in a mount of the whole volume."""
+    if link.volume is None:
+        return replace(link, path=os.path.realpath(link.path))
+    done: list[str] = []
+    pending, links = link.path.split("/"), 0
+    while pending and links <= _LINKS_MAX:
+        name, target = pending.pop(0), ""
+        if name == "..":
+            del done[-1:]
+        elif name not in ("", "."):
+            with suppress(NotFound, PermissionDenied, InvalidArgument):
+                target = link.volume.stat("/".join([*done, name])).target
+            if target.startswith("/"):
+                return resolved(Location(None, "/".join([target, *pending])))
+            if target:
+                pending, links = target.split("/") + pending, links + 1
+            else:
+                done.append(name)
+    return replace(link, path="/".join(done))
+
+
+def _mount_table() -> list[_Mount]:
+    """Returns the mounts in the order in which they cover each other, the topmost first."""
+    mounts: list[_Mount] = []
+    with suppress(FileNotFoundError):
+        for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
+            head, _, tail = line.partition(b" - ")
+            root, point = map(_unescaped, head.split(b" ")[3:5])
+            source = _unescaped(tail.split(b" ")[1])
+            url = source.removeprefix(SCHEME) if source.startswith(SCHEME) else ""
+            # The root of a bind mount is a directory within the mount that it was made from.
+            volume, _, path = f"{url}{root.rstrip('/')}/".partition("/")
+            mounts.insert(0, _Mount(f"{point.rstrip('/')}/", volume, path))
+    return sorted(mounts, key=lambda mount: -len(mount.point))
+
+
+def _unescaped(field: bytes) -> str:
+    return os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), field))
+
+
+def _shows(mount: _Mount, volume: Volume) -> bool:
+    """Tells a volume from a namesake of another tenant or cluster. In doubt, it returns True."""
+    try:
+        with os.scandir(mount.point) as entries:
+            inodes = {it.name: it.inode() for it in islice(entries, _COMPARED_ENTRIES)}
+        for name, inode in inodes.items():
+            with suppress(NotFound):
+                if volume.stat(mount.path + name).inode == inode:
+                    return True
+    except (OSError, PermissionDenied):
+        return True
+    return not inodes
