@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import io
+import operator
 import os
-from types import TracebackType
 from typing import IO, Any, cast
 
 from holdfast._volumes.data.compaction import compact_if_due
+from holdfast._volumes.data.draft import Draft
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Range, Reader
-from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer
-from holdfast._volumes.operations import clamped_range, write_operation
+from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Writer
+from holdfast._volumes.operations import checked_offset, clamped_range, write_operation
 from holdfast._volumes.values import Entry, entry_of
 from holdfast.errors import AlreadyExists, InvalidArgument
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.names import encode_file_path
+from holdfast_kvstore.runtime.saves import FailureWatch, Save, TextSave
 from holdfast_proto import namespace_pb2 as ns
 
 _READ_BUFFER_BYTES = 1 << 20
@@ -32,14 +34,13 @@ def open_file(
     access = mode.replace("b" if is_binary else "t", "", 1)
     if access not in _MODES:
         raise InvalidArgument(f"mode {mode!r} is not one of {', '.join(_MODES)}, with 'b' or 't'")
-    file: io.BufferedIOBase
+    file: Any
     if access == "r":
         file = ReadableFile(_RawFile(reader, reader.open(put.path)), _READ_BUFFER_BYTES)
     else:
         file = WritableFile(reader, writer, put, access)
-    return cast(
-        IO[Any], file if is_binary else _TextFile(cast(IO[bytes], file), encoding or "utf-8")
-    )
+    text = io.TextIOWrapper if access == "r" else TextSave
+    return cast(IO[Any], file if is_binary else text(file, encoding or "utf-8"))
 
 
 class _RawFile(io.RawIOBase):
@@ -91,17 +92,18 @@ class ReadableFile(io.BufferedReader):
         return cast(_RawFile, self.raw).entry
 
 
-class WritableFile(io.BufferedIOBase):
+class WritableFile(Save, io.BufferedIOBase):
     """A file that is open for writing. One thread uses it at a time.
 
-    A new file that is written from start to end appears atomically when it is closed. The first
-    seek, read or truncate stores what was written so far, and from then on the file is changed in
-    place, as an existing one is: each flush is durable and visible.
+    In the modes "w" and "x", the file appears atomically when it is closed, and not at all if a
+    `with` block that closes it has raised. In the others it is changed in place, and each flush is
+    durable and visible.
     """
 
     def __init__(self, reader: Reader, writer: Writer, put: ns.WriteOperation, access: str) -> None:
         self._reader, self._writer, self._access = reader, writer, access
-        self._stream: Stream | None = None
+        self._draft: Draft | None = None
+        self._watch = FailureWatch()
         self._buffer = bytearray()
         """Written in place and not yet flushed. It ends at `_position`."""
         self._position = 0
@@ -118,7 +120,7 @@ class WritableFile(io.BufferedIOBase):
             probe = write_operation(_Kind.ALLOCATE, put.volume, put.path, put.if_absent)
             probe.if_match = put.if_match
             writer.namespace.write(probe)
-            self._stream = Stream(writer, put)
+            self._draft = Draft(reader, writer, put)
         else:
             with reader.open(put.path, to_write=True) as file:
                 self.name, self._position = file.entry.path, file.size if access == "a" else 0
@@ -143,8 +145,8 @@ class WritableFile(io.BufferedIOBase):
         """Writes at the position, or at the file's end in mode "a"."""
         self._check_open()
         try:
-            if self._stream is not None:
-                nbytes = self._stream.write(data)
+            if self._draft is not None:
+                nbytes = self._draft.write(self._position, data)
                 self._position += nbytes
                 return nbytes
             with Memory(data) as memory:
@@ -173,8 +175,8 @@ class WritableFile(io.BufferedIOBase):
         self._check_open()
         if not self.seekable():
             raise io.UnsupportedOperation("a file that is open for appending cannot seek")
-        size = self._position
-        if whence == os.SEEK_END and self._stream is None:
+        size = 0 if self._draft is None else self._draft.size
+        if whence == os.SEEK_END and self._draft is None:
             self.flush()
             query = ns.ReadOperation(
                 kind=ns.ReadOperation.STAT, volume=self._writer.volume.id, path=self.name
@@ -182,7 +184,7 @@ class WritableFile(io.BufferedIOBase):
             size = self._writer.namespace.read(query).entry.inode.size
         position = _position(offset, whence, self._position, size)
         if position != self._position:
-            self._store()
+            self._leave_order()
             self._position = position
         return position
 
@@ -191,11 +193,15 @@ class WritableFile(io.BufferedIOBase):
         self._check_open()
         if not self.readable():
             raise io.UnsupportedOperation("the file is not open for reading")
-        self._store()
+        self.flush()
         length = None if size is None or size < 0 else size
-        wanted = clamped_range(FILE_BYTES_MAX, self._position, length)
-        with self._reader.open_range(self.name, *wanted) as file:
-            data = self._reader.read_bytes(file, *clamped_range(file.size, self._position, length))
+        if self._draft is not None:
+            data = bytes(self._draft.read(*clamped_range(self._draft.size, self._position, length)))
+        else:
+            wanted = clamped_range(FILE_BYTES_MAX, self._position, length)
+            with self._reader.open_range(self.name, *wanted) as file:
+                start, end = clamped_range(file.size, self._position, length)
+                data = self._reader.read_bytes(file, start, end)
         self._position += len(data)
         return data
 
@@ -206,36 +212,50 @@ class WritableFile(io.BufferedIOBase):
     def truncate(self, size: int | None = None) -> int:
         """Sets the file's size; by default to the position."""
         self._check_open()
-        self._store()
-        operation = write_operation(_Kind.TRUNCATE, self._writer.volume.id, self.name)
-        operation.size = self._position if size is None else size
-        self._stored(self._writer.namespace.write(operation))
-        return operation.size
+        self._leave_order()
+        size = checked_offset("size", self._position if size is None else operator.index(size))
+        if self._draft is not None:
+            self._draft.truncate(size)
+        else:
+            operation = write_operation(_Kind.TRUNCATE, self._writer.volume.id, self.name)
+            operation.size = size
+            self._stored(self._writer.namespace.write(operation))
+        return size
 
     def discard(self) -> None:
         """Closes the file without storing what is not stored yet."""
-        stream, self._stream, self._buffer = self._stream, None, bytearray()
-        if stream is not None:
-            stream.discard()
+        draft, self._draft, self._buffer = self._draft, None, bytearray()
+        if draft is not None:
+            draft.discard()
         super().close()
 
     def close(self) -> None:
         """Returns once everything is durable, or raises why it is not."""
         try:
-            self._store()
+            if self._draft is None or not self._watch.has_failed():
+                self._store()
         finally:
             self.discard()
 
+    def _leave_order(self) -> None:
+        """A key that may read nothing cannot put a draft in order, so it continues in place."""
+        permitted = self._writer.volume.permitted
+        is_blind = any("read" in each.actions and not each.prefixes for each in permitted)
+        self._store() if is_blind else self.flush()
+
     def _store(self) -> None:
-        if (stream := self._stream) is not None:
+        if (draft := self._draft) is not None:
             try:
-                self.entry = entry_of(stream.commit().entry)
+                self.entry = entry_of(draft.commit().entry)
             except BaseException:
                 self.discard()
                 raise
-            stream.discard()
-            self._stream = None
+            draft.discard()
+            self._draft = None
         self.flush()
+
+    def _is_blank(self) -> bool:
+        return not (self._buffer if self._draft is None else self._draft.size)
 
     def _stored(self, result: ns.OperationResult) -> None:
         self.entry = entry_of(result.entry)
@@ -244,27 +264,6 @@ class WritableFile(io.BufferedIOBase):
     def _check_open(self) -> None:
         if self.closed:
             raise ValueError("I/O operation on closed file")
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self.close() if kind is None else self.discard()
-
-
-class _TextFile(io.TextIOWrapper):
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        buffer: object = self.buffer
-        if kind is not None and isinstance(buffer, WritableFile):
-            buffer.discard()
-        self.close()
 
 
 def _position(offset: int, whence: int, position: int, size: int) -> int:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import errno
+import io
 import os
 from collections.abc import Callable
 from typing import IO, Any, cast
 
-from fsspec.spec import AbstractBufferedFile
+from fsspec.compression import compr
+from fsspec.core import get_compression
+from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from holdfast import ReadableFile, WritableFile
 from holdfast.fsspec._connection import os_errors
+from holdfast_kvstore.runtime.saves import FailureWatch, Save, TextSave
 
 
-class HoldfastFile(AbstractBufferedFile):
+class HoldfastFile(Save, AbstractBufferedFile):
     """Reads one version of a file, or writes a file that appears atomically when it is closed.
 
     `opener` opens the file in its volume. That file object has a buffer, so this one needs none.
@@ -24,6 +28,8 @@ class HoldfastFile(AbstractBufferedFile):
     ) -> None:
         self._opener = opener
         self._process = os.getpid()
+        self._watch = FailureWatch()
+        self._is_discarded = False
         self._file = opener()
         if mode == "rb":
             options["size"] = cast(ReadableFile, self._file).entry.size
@@ -76,25 +82,95 @@ class HoldfastFile(AbstractBufferedFile):
 
     def commit(self) -> None:
         """Stores the file."""
-        if self._process != os.getpid():
-            return  # The file belongs to the parent process.
+        if self._is_discarded or self._process != os.getpid():
+            return  # After a fork, the file belongs to the parent process.
         if self._file.closed:
             raise OSError(errno.EIO, "the file was not stored, because a write failed", self.path)
         with os_errors(self.path):
             self._file.close()
 
     def discard(self) -> None:
-        """Closes the file without storing it."""
-        cast(WritableFile, self._file).discard()
-        self.closed = True
+        """Closes the file without storing it. A transaction then commits only its other files."""
+        if self.mode != "rb":
+            cast(WritableFile, self._file).discard()
+            self._is_discarded = self.closed = True
 
     def close(self) -> None:
         """Closes the file. Outside a transaction, a written file is then durable."""
+        if self.mode in ("wb", "xb") and not self.closed and self._watch.has_failed():
+            self.discard()
         super().close()
         if self.mode == "rb" and self.closed:
             self._file.close()
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is not None and self.mode != "rb":
-            self.discard()
+    def _is_blank(self) -> bool:
+        return self.mode != "rb" and not self.loc
+
+
+class _Output(io.RawIOBase):
+    """What a compressor writes to. It cannot close the file, and can finish after a discard."""
+
+    def __init__(self, file: Any) -> None:
+        self._file = file
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        return len(data) if self._file.closed else int(self._file.write(data))
+
+
+class _CompressedSave(Save, io.BufferedIOBase):
+    """Closes the file too. Compressors leave that to garbage collection, which hides errors."""
+
+    def __init__(self, file: Any, compressor: IO[bytes]) -> None:
+        self._file, self._compressor = file, compressor
+        self._position = 0
+
+    def writable(self) -> bool:
+        return True
+
+    def tell(self) -> int:
+        return self._position
+
+    def write(self, data: Any) -> int:
+        self._compressor.write(data)
+        self._position += (nbytes := memoryview(data).nbytes)
+        return nbytes
+
+    def discard(self) -> None:
+        self._file.discard()
         self.close()
+
+    def close(self) -> None:
+        if self.closed:
+            return
+        try:
+            with self._file:
+                self._compressor.close()
+        finally:
+            super().close()
+
+    def _is_blank(self) -> bool:
+        return not self._position
+
+
+def open_for_saving(
+    fs: AbstractFileSystem, path: str, mode: str, compression: str | None, **options: Any
+) -> Any:
+    """As fsspec's `open` in the modes "w" and "x", with layers that pass a failure down."""
+    if "+" in mode and not options.get("autocommit", not fs._intrans):
+        raise OSError(errno.EINVAL, f"mode {mode!r} cannot be used in a transaction", path)
+    codec = get_compression(fs._strip_protocol(path), compression)
+    text = {
+        name: options.pop(name) for name in ("encoding", "errors", "newline") if name in options
+    }
+    binary_mode = mode if "b" in mode else mode.replace("t", "") + "b"
+    file = top = AbstractFileSystem.open(fs, path, binary_mode, **options)
+    try:
+        if codec is not None:
+            top = _CompressedSave(file, compr[codec](_Output(file), mode=mode[0]))
+        return top if "b" in mode else TextSave(top, **text)
+    except BaseException:
+        top.discard()
+        raise

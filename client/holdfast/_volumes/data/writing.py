@@ -7,12 +7,14 @@ from typing import Any
 
 from holdfast._volumes.batcher import Outcome, checked
 from holdfast._volumes.data.memory import Memory
+from holdfast._volumes.data.reading import Layout
 from holdfast._volumes.data.slicing import Slicing
 from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import RENEW_AT, Lease, now_s
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.spares import refill
 from holdfast.errors import HoldfastError, InvalidArgument
+from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX, INLINE_BYTES_MAX
 from holdfast_kvstore.objects.slices import slice_id_of, write_key
 from holdfast_proto import namespace_pb2 as ns
@@ -49,7 +51,7 @@ class Writer:
                     operation.inline = data
                     continue
                 memory = large[index] = Memory(data)
-                _check_size(operation.offset + len(memory.view))
+                check_size(operation.offset + len(memory.view))
                 if _fits_inline(operation, len(memory.view)):
                     operation.inline = bytes(memory.view[:])
                     large.pop(index).close()
@@ -66,7 +68,7 @@ class Writer:
     def stage(self, operation: ns.WriteOperation, data: Any) -> Lease:
         """Stores data, and adds its pieces to `operation`. The lease keeps it until the commit."""
         with Memory(data) as memory:
-            _check_size(len(memory.view))
+            check_size(len(memory.view))
             lease = self.namespace.leases.hold((), now_s())
             try:
                 if memory.view and (failed := self._store([operation], {0: memory}, lease)):
@@ -193,6 +195,18 @@ class Stream:
                     self._send(full)
         return nbytes
 
+    def contents(self) -> tuple[Layout, bytearray]:
+        """Returns what was sent, readable until `discard`, and the data that follows it."""
+        self._transfer.finish()
+        extents: list[Extent] = []
+        for piece in self._operation.pieces:
+            offset = extents[-1].end if extents else 0
+            extents.append(
+                Extent(offset, piece.length, 0, piece.slice, self._slicing.classes - 1, 0)
+            )
+        entry = ns.NamedInode(path=self._operation.path, inode=ns.Inode(size=self._sent_bytes))
+        return Layout(entry, extents, self._lease), self._buffer
+
     def commit(self) -> ns.OperationResult:
         """Writes the rest, and applies the operation."""
         if not self._sent_bytes:
@@ -233,7 +247,7 @@ class Stream:
     def _allocate(self, lengths: list[int], added_bytes: int) -> Sequence[bytes]:
         """Leases slices, and returns their write secrets."""
         size, began_s = self._sent_bytes + added_bytes, now_s()
-        _check_size(self._operation.offset + size)
+        check_size(self._operation.offset + size)
         request = self._slicing.allocation(self._operation, lengths, size)
         secrets = checked(self._writer.namespace.allocate(self._lease, [request])[0]).slices
         if not self._lease.slices:
@@ -267,7 +281,8 @@ def _fits_inline(operation: ns.WriteOperation, nbytes: int) -> bool:
     return not nbytes or (may_be_inline and operation.offset + nbytes <= INLINE_BYTES_MAX)
 
 
-def _check_size(nbytes: int) -> None:
+def check_size(nbytes: int) -> None:
+    """Raises InvalidArgument if no file can be so large."""
     if nbytes > FILE_BYTES_MAX:
         raise InvalidArgument(
             f"the file would have {nbytes} bytes, and the limit is {FILE_BYTES_MAX} (1 TiB)"

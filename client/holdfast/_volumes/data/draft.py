@@ -1,0 +1,93 @@
+"""The content of a new file, which its writer can change anywhere until it is committed."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from holdfast._volumes.data.memory import Memory
+from holdfast._volumes.data.reading import Range, Reader
+from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES, Stream, Writer, check_size
+from holdfast_kvstore.objects.extents import Extent, clip, splice
+from holdfast_proto import namespace_pb2 as ns
+
+
+class Draft:
+    """Appends every write to one stream, and notes where in the file it belongs.
+
+    If the file was written from start to end, the commit takes the stream as it is. Otherwise it
+    reads the stream back, and writes the file again in order.
+    """
+
+    def __init__(self, reader: Reader, writer: Writer, put: ns.WriteOperation) -> None:
+        self._reader, self._writer, self._put = reader, writer, put
+        self._stream = self._new_stream()
+        self._streamed_bytes = 0
+        self._extents: list[Extent] = []
+        """Their `slice_offset` is an offset in the stream."""
+        self._run_start = self._run_end = 0
+        """The range of the latest consecutive writes, which has no extent yet."""
+        self.size = 0
+
+    def write(self, offset: int, data: Any) -> int:
+        """Returns the length of the data."""
+        if offset != self._run_end:
+            self._end_run()
+            self._run_start = self._run_end = offset
+        if nbytes := self._stream.write(data):
+            self._streamed_bytes += nbytes
+            self._run_end += nbytes
+            self.size = max(self.size, self._run_end)
+        return nbytes
+
+    def truncate(self, size: int) -> None:
+        """Shortens the content, or extends it with zeros."""
+        check_size(size)
+        self._end_run()
+        self._extents, self.size = clip(self._extents, 0, size), size
+
+    def read(self, start: int, end: int) -> bytearray:
+        """Returns a range that lies within the content."""
+        self._end_run()
+        sent, unsent = self._stream.contents()
+        data, ranges = bytearray(end - start), []
+        for extent in clip(self._extents, start, end):
+            first, last = extent.slice_offset, extent.slice_offset + extent.length
+            cut, shift = max(first, min(last, sent.size)), extent.offset - start - first
+            if first < cut:
+                ranges.append(Range(sent, first, cut, first + shift))
+            if cut < last:
+                data[cut + shift : last + shift] = unsent[cut - sent.size : last - sent.size]
+        if ranges:
+            with Memory(data) as memory:
+                self._reader.read(ranges, memory)
+        return data
+
+    def commit(self) -> ns.OperationResult:
+        """Stores the file atomically."""
+        self._end_run()
+        unmoved = sum(it.length for it in self._extents if it.offset == it.slice_offset)
+        if unmoved == self.size == self._streamed_bytes:
+            return self._stream.commit()
+        check_size(self.size)
+        ordered = self._new_stream()
+        try:
+            for start in range(0, self.size, STREAM_BUFFER_BYTES):
+                ordered.write(self.read(start, min(self.size, start + STREAM_BUFFER_BYTES)))
+            return ordered.commit()
+        finally:
+            ordered.discard()
+
+    def discard(self) -> None:
+        """Leaves what was not committed to garbage collection."""
+        self._stream.discard()
+
+    def _new_stream(self) -> Stream:
+        put = ns.WriteOperation()
+        put.CopyFrom(self._put)  # A stream adds its pieces to the operation.
+        return Stream(self._writer, put)
+
+    def _end_run(self) -> None:
+        if length := self._run_end - self._run_start:
+            run = Extent(self._run_start, length, self._streamed_bytes - length, b"", 0, 0)
+            splice(self._extents, self._run_start, self._run_end, [run])
+            self._run_start = self._run_end
