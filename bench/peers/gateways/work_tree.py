@@ -7,12 +7,14 @@ import os
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import zipfile
 from collections import defaultdict
 from pathlib import Path
 from random import Random
 from statistics import mean, median
+from typing import Any
 
 from bench.figure import Bound, Figure
 from bench.peers.gateways.store import TIMEOUT_S
@@ -37,14 +39,16 @@ _ENVIRONMENT = {
 
 def _seconds(*command: str | Path, directory: Path) -> float:
     """Runs a command that must print nothing."""
+    options: dict[str, Any] = {"cwd": directory, "env": os.environ | _ENVIRONMENT}
     began_s = time.perf_counter()
-    # With a timeout, `run` would poll for the end, in steps as long as a `git status`.
-    output = subprocess.check_output(
-        ("timeout", str(TIMEOUT_S), *command), cwd=directory, env=os.environ | _ENVIRONMENT
-    )
-    seconds = time.perf_counter() - began_s
-    if output:
-        raise RuntimeError(f"{command[0]} printed {output[:200]!r} in {directory}")
+    with subprocess.Popen(command, stdout=subprocess.PIPE, **options) as process:
+        # A timeout of `communicate` would poll for the end, which distorts a short command's time.
+        (timer := threading.Timer(TIMEOUT_S, process.kill)).start()
+        output = process.communicate()[0]
+        seconds = time.perf_counter() - began_s
+        timer.cancel()
+    if output or process.returncode:
+        raise RuntimeError(f"{command} exited with {process.returncode}, and printed {output[:200]!r}")
     return seconds
 
 
