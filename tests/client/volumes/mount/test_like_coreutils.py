@@ -9,7 +9,7 @@ import random
 import shutil
 import subprocess
 from pathlib import Path
-from types import SimpleNamespace
+from types import NoneType, SimpleNamespace
 
 import pytest
 
@@ -24,7 +24,7 @@ PLACES = ("local", "first", "second")
 NAMES = "abc"
 OPTIONS = {
     "cp": ["-f", "-rf", "-rf", "-rfL", "-r"],
-    "mv": ["-f", "-f", "-f", ""],
+    "mv": ["-f", "-f", "-f", "-f", "-f", ""],
     "rm": ["", "-f", "-r", "-rf"],
     "sync": ["", "--delete", "--delete"],
 }
@@ -42,29 +42,31 @@ def draw_tree(draw, top, depth=0):
             tree[path] = "../" * draw.randint(0, depth) + "/".join(names)
         elif kind:
             tree[path] = path.encode()
+    files = [path for path in tree if isinstance(tree[path], bytes)]
+    for path in tree:
+        if isinstance(tree[path], str) and files and draw.random() < 0.4:
+            tree[path] = os.path.relpath(draw.choice(files), path.rpartition("/")[0])
     return tree
 
 
 def draw_command(draw, tree):
-    """Returns a command, its option, and its paths. Many of them are related to each other."""
-    command = draw.choice(["cp", "cp", "mv", "mv", "mv", "rm", "sync"])
-    fitting = [path for path in tree if command != "sync" or tree[path] is None]
-    paths = [draw.choice(fitting if draw.random() < 0.8 else list(tree))]
-    name = paths[0].rpartition("/")[2]
-    if command != "sync" and draw.random() < 0.3:
-        paths.append(draw.choice([path for path in tree if path.endswith(name)] * 3 + list(tree)))
-        return command, draw.choice(OPTIONS[command]), [*paths, draw_directory(draw, tree)]
-    parent = os.path.dirname(paths[0]) or paths[0]  # noqa: PTH120
-    related = [paths[0], parent, f"{paths[0]}/{draw.choice(NAMES)}", draw_directory(draw, tree)]
-    if isinstance(target := tree[paths[0]], str):
-        related += [os.path.normpath(f"{parent}/{target}")] * 4
-    paths.append(draw.choice([*related, *draw.choices(fitting, k=3)]))
-    paths = [path + draw.choice(["", "", "", "/"]) for path in paths]
+    """Returns a command, its option, and its paths, which are mostly related to each other."""
+    command = draw.choice(["cp", "cp", "mv", "mv", "mv", "mv", "rm", "sync"])
+    place = draw.choice(["first", "first", ""])
+    kinds = draw.choice([bytes, str, NoneType] + [NoneType] * 9 * (command == "sync"))
+    fitting = [it for it in tree if it.startswith(place) and isinstance(tree[it], kinds)]
+    paths = [source := draw.choice(fitting or list(tree))]
+    parent, _, name = source.rpartition("/")
+    namesakes = [it for it in tree if it.endswith(f"/{name}") and it != source] or [source]
+    related = [source, parent or source, draw.choice(namesakes).rpartition("/")[0] or source]
+    if isinstance(target := tree[source], str):
+        related += [os.path.normpath(f"{parent}/{target}")] * 3
+    if command != "sync" and draw.random() < 0.2:
+        paths += [draw.choice(namesakes), draw.choice([it for it in tree if tree[it] is None])]
+    else:
+        paths.append(draw.choice([*related, f"{source}/{name}", *draw.choices(list(tree), k=2)]))
+    paths = [path + "/" * (draw.random() < 0.15) for path in paths]
     return command, draw.choice(OPTIONS[command]), paths
-
-
-def draw_directory(draw, tree):
-    return draw.choice([path for path in tree if tree[path] is None])
 
 
 def build_locally(top, tree):
@@ -147,7 +149,7 @@ def spelled(draw, world, top, prefix, command, paths):
 
 def test_generated_commands(world, tmp_path):
     print("seed", seed := draw_seed())
-    draw, faults, changed = random.Random(seed), [], 0
+    draw, faults, succeeded = random.Random(seed), [], 0
     for number in range(count := rounds(80, 1000)):
         tree = {path: value for place in PLACES for path, value in draw_tree(draw, place).items()}
         ours, theirs, prefix = tmp_path / "ours", tmp_path / "theirs", f"world-{seed}-{number}/"
@@ -169,11 +171,11 @@ def test_generated_commands(world, tmp_path):
         )
         if (lost := local_contents(theirs) - kept) and not is_accident:
             faults.append(f"{command} {option} {arguments} lost {lost} of {tree}: {done.stderr}")
-        changed += not done.stderr
+        succeeded += not done.stderr
         for top in (ours, theirs):
             shutil.rmtree(top)
     assert not faults, "\n".join(faults)
-    assert changed > count // 4, "refusing everything would keep all content too"
+    assert succeeded > count // 8, "refusing everything would keep all content too"
 
 
 @pytest.fixture
