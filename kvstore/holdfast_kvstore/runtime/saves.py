@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import sys
+from abc import abstractmethod
 from opcode import opmap
 from types import FrameType
 from typing import Any
@@ -14,13 +15,13 @@ _CALLS_EXIT_WITH_ERROR = opmap["WITH_EXCEPT_START"]
 class Save:
     """A mixin for a file object with `close` and `closed`."""
 
+    @abstractmethod
     def discard(self) -> None:
         """Closes the file without storing what is not stored yet."""
-        raise NotImplementedError
 
+    @abstractmethod
     def _is_blank(self) -> bool:
         """Returns whether nothing was written."""
-        raise NotImplementedError
 
     def __exit__(self: Any, kind: type[BaseException] | None, *_: object) -> None:
         if kind is not None:

@@ -237,13 +237,16 @@ def test_a_link_in_a_tree_does_not_replace_its_own_file(run, place):
     assert [place.volume.get(place.prefix + it) for it in ("d/l", "d/f")] == [b"d/l", b"e/f"]
 
 
-def test_a_mount_of_a_directory_is_recognized(run, flash_cluster, volume, tmp_path):
-    volume.put("a b/c/f", b"only")
-    with Mount(flash_cluster, f"{volume.name}/a b", tmp_path / "m n") as point:
+@pytest.mark.parametrize("options", [(), ("--write-back",)])
+def test_a_mount_of_a_directory_is_recognized(run, flash_cluster, volume, tmp_path, options):
+    volume.mkdir("a b")
+    with Mount(flash_cluster, f"{volume.name}/a b", tmp_path / "m n", *options) as point:
         url = f"holdfast://{volume.name}"
+        (point / "c").mkdir()
+        (point / "c/f").write_bytes(b"only")
         run("mv", "-f", f"{point}/c/f", f"{url}/a b/c/f", expect=ExitCode.USAGE)
         run("mv", f"{point}/c/f", f"{url}/c/f")
-    assert (volume.get("c/f"), volume.exists("a b/c/f")) == (b"only", False)
+        assert (volume.get("c/f"), volume.exists("a b/c/f")) == (b"only", False)
 
 
 def test_sync_keeps_versions_of_a_directory_that_it_removes(run, volume, tmp_path):
