@@ -9,13 +9,18 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from threading import Event, Lock
-from time import monotonic
+from time import monotonic, sleep
 
 from holdfast_gateways.fuse.tree import Node, Tree
 from holdfast_native import FuseRequest
 
 READERS = 4
-"""The threads that read requests from the kernel. More of them cost more for each request."""
+"""The threads that read requests from the kernel."""
+_WATCH_S = 0.003
+"""How often a reader on standby checks whether it is needed."""
+_SHARED_S = 0.01
+"""For how long all readers read once one was needed."""
+_IDLE_S = 0.05
 _WAITING_MAX = 256
 """The threads that take requests over while all readers but one are busy."""
 _SLOW_S = 0.5
@@ -44,16 +49,20 @@ class Requests:
         self._tree = tree
         self._lock = Lock()
         self._busy_readers = 0
+        self._standby_readers = 0
+        self._watching = Lock()
+        self._began_at_s = self._shared_until_s = 0.0
         self._overflow = ThreadPoolExecutor(_WAITING_MAX, "holdfast-request")
         self._open: dict[int, Open] = {}
         self._abandoned: dict[int, Open] = {}
 
     def serve(self, opened: Open, serve: Callable[[], None]) -> None:
-        """Calls `serve`. One reader always stays free, so that the mount sees every request."""
+        """Calls `serve`. One reader never does, so that the mount sees every request."""
         with self._lock:
             self._open[opened.request.id] = opened
             is_inline = self._busy_readers < READERS - 1
             self._busy_readers += is_inline
+            self._began_at_s = opened.began_at_s
         if not is_inline:
             self._overflow.submit(serve)
             return
@@ -62,6 +71,26 @@ class Requests:
         finally:
             with self._lock:
                 self._busy_readers -= 1
+                is_spare = self._busy_readers + self._standby_readers < READERS - 1
+                is_spare &= opened.began_at_s > self._shared_until_s
+                self._standby_readers += is_spare
+        if is_spare:
+            self._stand_by()
+
+    def _stand_by(self) -> None:
+        """Keeps this thread from reading while another gets through the requests quickly.
+
+        The kernel hands requests to the readers in turn, which costs a third more than one reader.
+        """
+        with self._watching:
+            while (now_s := monotonic()) > self._shared_until_s:
+                is_blocked = self._busy_readers + self._standby_readers == READERS
+                if now_s - self._began_at_s > (_WATCH_S if is_blocked else _IDLE_S):
+                    self._shared_until_s = now_s + _SHARED_S
+                else:
+                    sleep(_WATCH_S)
+            with self._lock:
+                self._standby_readers -= 1
 
     def take(self, request: FuseRequest) -> Open | None:
         """Returns None if the caller may reply. Otherwise it must call `end` with the result."""

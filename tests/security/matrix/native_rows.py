@@ -221,6 +221,7 @@ _READS = {
     "VERIFY": Row(
         read("VERIFY", "in/file"), "read in/file", "Verify in/file", shows="marked-bytes"
     ),
+    "RESOLVE": Row(read("RESOLVE", "in/file"), "any volume", "Resolve in/file"),
     "LIST": Row(read("LIST", "in/"), "list in/", "List in/", shows="marked-name"),
     "LIST: all": Row(read("LIST", recursive=True), "list volume", "List", shows="hidden-name"),
     "VERSIONS": Row(read("VERSIONS", "in/"), "list in/", "Versions in/", shows="marked-name"),

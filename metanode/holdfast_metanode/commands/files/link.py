@@ -12,7 +12,7 @@ from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import creator_of, link_limit
 from holdfast_metanode.commands.files.translation import moved_source
-from holdfast_metanode.state.namespace import links
+from holdfast_metanode.state.namespace import links, objects
 from holdfast_metanode.state.namespace.editor import new_inode
 from holdfast_metanode.state.namespace.tree import SYMLINK, Node
 from holdfast_proto import namespace_pb2 as ns
@@ -40,6 +40,7 @@ def link(batch: Batch, operation: ops.Link, result: ns.OperationResult) -> None:
     editor.charge(0, 1)
     inode.links += 1
     inode.ctime_ns = batch.now_ms * 1_000_000
+    objects.note_move(editor, inode)
     editor.update(source.number, inode)
     editor.attach(path, source.number)
     editor.tree.lookups += len(inode.extents) >> 12

@@ -10,7 +10,7 @@ from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
 from holdfast_metanode.commands.files.translation import moved_source
-from holdfast_metanode.state.namespace import links
+from holdfast_metanode.state.namespace import links, objects
 from holdfast_metanode.state.namespace.editor import bytes_freed
 from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, Node, Tree
 from holdfast_metanode.state.namespace.versions import begin_version
@@ -57,6 +57,7 @@ def rename(batch: Batch, operation: ops.Rename, result: ns.OperationResult) -> N
     links.confine(editor, node, *limits)
     if is_posix:
         node.inode.ctime_ns = batch.now_ms * 1_000_000
+    if objects.note_move(editor, node.inode) or is_posix:
         editor.update(node.number, node.inode)
     editor.log.append("rename", node, source.path.decode())
     node.describe(result.entry)

@@ -116,6 +116,8 @@ def rollback_volume(change: Change, command: records.VolumeCommand) -> records.R
     catalog.charge(volume, usage, nbytes, files)
     layers.add_reference(writer, volume.layer, -1)
     volume.layer = layers.create_layer(writer, snapshot.layer)
+    if change.hot.level >= levels.RECOVERY:
+        volume.rolled_back_at_ms = change.now_ms
     queue_orphans(writer, volume)
     ChangeLog(writer, volume, change.now_ms).append("rollback", source=name)
     catalog.put_volume(writer, volume)

@@ -45,7 +45,7 @@ from holdfast_proto.sites_pb2_grpc import SitesServicer
 
 _FORWARDED = (*NAMESPACE_CALLS, "fetch", "push", "adopt")
 _Kind = ns.ReadOperation
-_KINDS = (_Kind.STAT, _Kind.OPEN, _Kind.LIST, _Kind.VERSIONS)
+_KINDS = (_Kind.STAT, _Kind.OPEN, _Kind.LIST, _Kind.VERSIONS, _Kind.RESOLVE)
 _BYTES_MAX = 4 << 20
 _WORK_MAX = 4000
 

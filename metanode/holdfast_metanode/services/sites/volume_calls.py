@@ -85,6 +85,11 @@ class VolumeCalls:
         # A site's cache gives a result to all keys with the same prefixes.
         paths, rights = (it.path for it in call.read.operations), caller.rights_in(volume.name)
         is_inherited = any(rights.inherits_read(it) and not rights.may_stat(it) for it in paths)
+        if caller.key is not None and caller.key.scope.read_prefixes:  # A link may lead to those.
+            resolve = ns.ReadOperation.RESOLVE
+            is_inherited |= any(
+                it.follow_links or it.kind == resolve for it in call.read.operations
+            )
         reply = pb.SiteReply(
             may_cache=not (volume.audit == "all" or site in shared.sharing.uncached or is_inherited)
         )

@@ -5,8 +5,12 @@ A key that ends with "/" names a directory, whose inode then holds the object's 
 
 from __future__ import annotations
 
-from holdfast_metanode.state.namespace.editor import Editor, bytes_freed, new_inode
-from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, SYMLINK, Node, Tree
+from collections.abc import Iterable
+
+from holdfast_metanode.state import levels
+from holdfast_metanode.state.namespace.editor import Editor, bytes_freed, has_level, new_inode
+from holdfast_metanode.state.namespace.entries import find_entry
+from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, ROOT, SYMLINK, Node, Tree, split
 from holdfast_proto import namespace_pb2 as ns
 
 _EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
@@ -35,10 +39,57 @@ def as_file(inode: ns.Inode) -> ns.Inode:
     return file
 
 
+class ObjectTimes:
+    """Tells since when keys have had their content. The tree must not change meanwhile.
+
+    That is S3's Last-Modified. No caller can set it, so it never goes back for a key.
+    """
+
+    def __init__(self, tree: Tree) -> None:
+        self._tree = tree
+        self._moved_at_ms: dict[bytes, int] = {}
+        """By a directory's path: when it, or one above it, was last moved."""
+
+    def modified_ns(self, node: Node) -> int:
+        """Returns the time for a version of an object, or for a symbolic link."""
+        inode = node.inode
+        time_ms = max(inode.stored_at_ms or inode.ctime_ns // 1_000_000, inode.moved_at_ms)
+        if not inode.archived_at_ms:
+            time_ms = max(time_ms, self._moved(split(node.path)[0]))
+        return time_ms * 1_000_000
+
+    def set_times(self, entries: Iterable[ns.NamedInode]) -> None:
+        """Replaces the modification times of a listing of objects."""
+        for entry in entries:
+            node = Node(entry.path.encode(), entry.number, entry.inode)
+            entry.inode.mtime_ns = self.modified_ns(node)
+
+    def _moved(self, directory: bytes) -> int:
+        if (time_ms := self._moved_at_ms.get(directory)) is None:
+            tree, number = self._tree, ROOT
+            time_ms = tree.volume.rolled_back_at_ms
+            for name in directory.split(b"/")[:-1]:
+                child = find_entry(tree.rows, number, name + b"/")
+                assert child is not None, "a name that exists has its directories"
+                number, time_ms = child, max(time_ms, tree.inode(child).moved_at_ms)
+            self._moved_at_ms[directory] = time_ms
+        return time_ms
+
+
+def note_move(editor: Editor, inode: ns.Inode) -> bool:
+    """Notes that `inode` has just got a path. Returns whether that has changed it."""
+    if has_level(editor.writer, levels.RECOVERY):
+        inode.moved_at_ms = editor.now_ms
+        return True
+    return False
+
+
 def set_object(editor: Editor, key: bytes, file: ns.Inode, replaced: Node | None) -> Node:
     """Makes `file` the object of `key` in place of `replaced`, and counts the usage."""
     freed = 0 if replaced is None else bytes_freed(replaced.inode)
     editor.count(file.size - freed, replaced is None)
+    if file.stored_at_ms != editor.now_ms:  # An older version becomes the current one.
+        note_move(editor, file)
     if not key.endswith(b"/"):
         return editor.create(key, file, replaced)
     number = editor.make_directories(key, implicit=True)
@@ -59,6 +110,7 @@ def _set_content(editor: Editor, node: Node, file: ns.Inode, *, implicit: bool) 
     directory = node.inode
     directory.implicit, directory.content_bytes = implicit, file.size
     directory.ctime_ns = editor.now_ms * 1_000_000
+    directory.moved_at_ms = max(directory.moved_at_ms, file.moved_at_ms)
     for field in _CONTENT_FIELDS:
         setattr(directory, field, getattr(file, field))
     for field in _MAP_FIELDS:

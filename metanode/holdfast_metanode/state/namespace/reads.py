@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cached_property
 from itertools import islice
 
 from holdfast_kvstore.errors import (
@@ -16,6 +17,7 @@ from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, PAGE_MAX, PARTS_MAX
 from holdfast_kvstore.objects.names import encode_literal
+from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.namespace import links
@@ -24,9 +26,12 @@ from holdfast_metanode.state.namespace.change_log import (
     count_changes,
     dropped_position,
 )
+from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_metanode.state.namespace.extent_pages import END, flattened, is_paged
+from holdfast_metanode.state.namespace.following import Follower
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import describe_object, list_page
+from holdfast_metanode.state.namespace.objects import ObjectTimes
 from holdfast_metanode.state.namespace.rows import DELEGATION, Rows
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.namespace.subtree_leases import LeaseName, SubtreeLeases, in_use
@@ -42,7 +47,7 @@ _REUSED_DIRECTORIES_MAX, _REUSED_VOLUMES_MAX, _USES_MAX = 64, 4, 256
 """They bound the memory of what is kept for further calls."""
 _STAT_ACTIONS = (Action.LIST, Action.READ)
 _Kind = ns.ReadOperation
-_OF_FILES = (_Kind.STAT, _Kind.OPEN, _Kind.VERIFY, _Kind.LIST, _Kind.VERSIONS)
+_OF_FILES = (_Kind.STAT, _Kind.OPEN, _Kind.VERIFY, _Kind.LIST, _Kind.VERSIONS, _Kind.RESOLVE)
 _UPLOADS_PAGE_MAX = 64
 _PAGE_BYTES_MAX = 2 << 20
 
@@ -93,6 +98,7 @@ class Reads:
             volume = self._caller.open_volume(self._reader, operation.volume)
             check_served(self._reader, volume, self._now_ms)
             tree = self.admit(volume)
+        tree.followed.clear()
         if not tree.volume.delegations or operation.kind not in _OF_FILES:
             handler(self, tree, operation, result)
             return
@@ -115,6 +121,12 @@ class Reads:
             path += b"/"  # It may name a directory.
         leases = SubtreeLeases(self._reader, tree.volume)
         names = leases.overlapping([DELEGATION], path, is_tree=is_tree)
+        for followed in tree.followed:
+            names += leases.overlapping(
+                [DELEGATION],
+                followed.removesuffix(b"/") + b"/" if followed else b"",
+                is_tree=is_tree,
+            )
         tree.lookups += leases.work
         if others := {(tree.volume.id, it) for it in names if it.id != operation.lease}:
             self.blockers |= others
@@ -134,6 +146,11 @@ class Reads:
     def _rights(self, operation: ns.ReadOperation) -> VolumeRights:
         return self._volume_rights[operation.volume]
 
+    @cached_property
+    def _tracks_moves(self) -> bool:
+        """Whether all members store the times of moves, and the limits of symbolic links."""
+        return has_level(self._reader, levels.RECOVERY)
+
     def _describe(
         self,
         tree: Tree,
@@ -149,7 +166,9 @@ class Reads:
         if not rights.inherits_read(permitted):
             permitted = rights.require(permitted, action, exact=operation.as_object)
         path = encode_literal(permitted)
-        if operation.as_object:
+        if operation.as_object and self._tracks_moves:
+            node = Follower(tree, rights).read(operation, entry, with_content)
+        elif operation.as_object:
             version = operation.version if operation.HasField("version") else None
             node = find_version(tree, path, version)
             describe_object(tree, node, entry, with_content=with_content)
@@ -191,9 +210,22 @@ class Reads:
     def _list(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         operation.path = self._rights(operation).require(operation.path, Action.LIST)
         encode_literal(operation.path)
-        list_page(tree, operation, _limit(operation), result)
+        is_versions = operation.kind == ns.ReadOperation.VERSIONS
+        if operation.follow_links and self._tracks_moves and not is_versions:
+            Follower(tree, self._rights(operation)).list_page(operation, _limit(operation), result)
+        else:
+            list_page(tree, operation, _limit(operation), result)
+            if (operation.as_object or is_versions) and self._tracks_moves:
+                ObjectTimes(tree).set_times(result.entries)
         if operation.inode:
             tree.find_guarded(operation.path.encode(), operation.inode)
+
+    def _resolve(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
+        """It needs no action, because it only tells of links that the key may see."""
+        path = encode_literal(operation.path)
+        if self._tracks_moves:
+            path = Follower(tree, self._rights(operation)).route(path, operation.to_write).path
+        result.entry.path = path.decode()
 
     def _changes(self, tree: Tree, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
         """A key with prefixes sees only its own paths."""
@@ -263,6 +295,7 @@ _HANDLERS: dict[int, Callable[[Reads, Tree, ns.ReadOperation, ns.OperationResult
     ns.ReadOperation.LEASE: Reads._lease,
     ns.ReadOperation.UPLOADS: Reads._uploads,
     ns.ReadOperation.PARTS: Reads._parts,
+    ns.ReadOperation.RESOLVE: Reads._resolve,
 }
 
 

@@ -72,6 +72,8 @@ class Tree:
         """Changed directory inodes, which are written once at the end of a command."""
         self.lookups = 0
         """Rows read so far, as a measure of work."""
+        self.followed: set[bytes] = set()
+        """Where symbolic links have led the present read."""
 
     def inode(self, number: int) -> ns.Inode:
         """Returns an inode that an entry refers to."""
