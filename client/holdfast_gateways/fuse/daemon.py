@@ -34,6 +34,8 @@ _LOG = structlog.get_logger("mount")
 _REQUEST_BYTES = 1 << 20
 _BACKGROUND_REQUESTS_MAX = 12
 _TICK_S = 0.25
+_YOUNG_OBJECTS_MAX = 20_000
+"""Most of what a mount allocates stays in its caches, so frequent collections find little."""
 _NO_INODE = 2**63
 
 
@@ -84,6 +86,7 @@ def serve(volume: Volume, config: MountConfig, on_ready: Callable[[bool], None])
         mount_points.load_root_attributes(config.mount_point)
         mount_points.set_read_ahead(config.mount_point, _REQUEST_BYTES)
         gc.freeze()
+        gc.set_threshold(_YOUNG_OBJECTS_MAX)
         on_ready(read_only)
         _LOG.info("mounted", source=source, at=str(config.mount_point), pid=os.getpid())
         while not select.select([readable], [], [], _TICK_S)[0]:

@@ -10,7 +10,7 @@ from typing import Any
 
 import structlog
 
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Unavailable
 from holdfast_gateways.fuse.attributes import Attributes
 from holdfast_gateways.fuse.files import Files
 from holdfast_gateways.fuse.listings import Listings
@@ -102,6 +102,10 @@ class FileSystem:
         finally:
             self._locks.close()
         self._mount.posix.close()
+        try:
+            self._mount.losses.report()
+        except OSError as error:
+            raise Unavailable(f"changes are lost ({error.strerror}): the log names them") from None
 
     def _answer(self, request: FuseRequest, operation: str, serve: Callable[[], object]) -> None:
         began_s, number, value = monotonic(), 0, None

@@ -11,7 +11,6 @@ from holdfast import FileRef, FileStat
 from holdfast.errors import NotFound
 from holdfast_gateways.fuse import protocol
 from holdfast_gateways.fuse.attributes import Attributes
-from holdfast_gateways.fuse.losses import DIRECTORIES
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.protocol import DIRECTORY_ENTRY_BYTES, EntryReply, is_showable
 from holdfast_gateways.fuse.tree import Node
@@ -108,7 +107,7 @@ class Listings:
     def fsyncdir(self, _: FuseRequest, __: Node) -> None:
         """Commits the deferred changes of the whole mount."""
         self._mount.posix.flush()
-        self._mount.losses.report(DIRECTORIES)
+        self._mount.losses.report()
 
     def readdirplus(
         self, _: FuseRequest, directory: Node, number: int, offset: int, capacity: int

@@ -39,6 +39,10 @@ class Names:
     def lookup(self, request: FuseRequest, directory: Node, raw: bytes) -> EntryReply:
         """The kernel keeps that a name is absent only while a lease vouches for it."""
         tree, text = self._tree, _existing_name(raw)
+        lease = self._mount.lease_number()
+        if lease and self._mount.posix.lacks(directory.entry.inode, text):
+            self._mount.resolver.check_walk(directory, request)
+            return self._absent(directory, text, lease)
         retry = self._mount.retries.find(request)
 
         def find(parent: FileRef) -> FileStat:

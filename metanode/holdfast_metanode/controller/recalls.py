@@ -26,8 +26,9 @@ class _Seen(NamedTuple):
 
 
 class RecallTimer:
-    """Every renewal of a lease began before its recall was committed. So any member may count from
-    when it first saw the recall, on its own clock, and a change of leader costs no time."""
+    """Every renewal of a lease began before its recall was committed, so the leader may count from
+    when it first saw the recall, on its own clock. A new leader starts again, because a holder can
+    commit nothing during an election."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -40,7 +41,7 @@ class RecallTimer:
     async def _step(self) -> float:
         member, before = self._member, self._seen
         with member.machine.view() as view:
-            rows = list(view.reader.scan(tables.RECALLS))
+            rows = list(view.reader.scan(tables.RECALLS)) if member.leads() else []
         now_ms, self._seen, expired = member.clock.monotonic_ms(), {}, []
         for key, value in rows:
             seen = before.get(key) or _Seen(value, now_ms, now_ms)
@@ -51,7 +52,7 @@ class RecallTimer:
                 expired.append(records.ExpiredRecall(key=key, value=value))
             elif now_ms - seen.first_ms > _EXTENDED_MS_MAX:
                 expired.append(records.ExpiredRecall(key=key))
-        if expired and member.leads():
+        if expired:
             command = records.LeaseCommand(expired=islice(expired, _EXPIRED_AT_ONCE))
             await member.proposer.propose(records.Command(change_leases=command))
         return _BUSY_S if rows else _IDLE_S

@@ -118,6 +118,16 @@ def _session(cell):
     return {"session": _prepare(cell, "OPEN_SESSION", path="in/file", lease_ms=60_000).session}
 
 
+def _lease(is_delegation):
+    def acquire(cell):
+        lease = {"path": "in/sub/", "lease": 7}
+        result = operate(cell, "Write", "ACQUIRE_LEASE", lease | {"is_delegation": is_delegation})
+        operate(cell, "Write", "RELEASE_LEASE", lease)
+        return result
+
+    return acquire
+
+
 def _marker(cell):
     cell.tenant.lake.objects.configure(versioning="enabled")
     return {
@@ -141,6 +151,7 @@ def _upload(kind, needs="write in/upload", given=given.upload, **fields):
 
 
 _NEW, _CHANGE = "create in/new", "write in/plain"
+_LEASE = "read in/sub/; list in/sub/"
 _WRITES = {
     "ALLOCATE": Row(write("ALLOCATE", "in/new", shapes=_SHAPES), _NEW),
     "RENEW": Row(write("RENEW"), given=_slice),  # The id of a slice is the permission.
@@ -189,6 +200,15 @@ _WRITES = {
         f"read in/plain; {_CHANGE}",
         given=_session,
     ),
+    "ACQUIRE_LEASE": Row(_lease(False), _LEASE),
+    "ACQUIRE_LEASE: delegation": Row(
+        _lease(True), f"{_LEASE}; write in/sub/; delete-current in/sub/"
+    ),
+    "EXTEND_LEASE": Row(write("EXTEND_LEASE", lease=7), "any volume"),
+    "RESUME_LEASE": Row(
+        write("RESUME_LEASE", "in/sub/", lease=7), "read in/sub/; write in/sub/", fails="expired"
+    ),
+    "RELEASE_LEASE": Row(write("RELEASE_LEASE", lease=7), "any volume"),
     "ALLOCATE_RECORDS": Row(write("ALLOCATE_RECORDS", "lake", shapes=_SHAPES), "write topic"),
     "APPEND_RECORDS": Row(
         write("APPEND_RECORDS", "lake", inline=_BATCH, batches=SUMMARY.pack(*summarize(0, _BATCH))),
@@ -222,6 +242,7 @@ _READS = {
         read("VERIFY", "in/file"), "read in/file", "Verify in/file", shows="marked-bytes"
     ),
     "RESOLVE": Row(read("RESOLVE", "in/file"), "any volume", "Resolve in/file"),
+    "LEASE": Row(read("LEASE", lease=7), "any volume", "Lease"),
     "LIST": Row(read("LIST", "in/"), "list in/", "List in/", shows="marked-name"),
     "LIST: all": Row(read("LIST", recursive=True), "list volume", "List", shows="hidden-name"),
     "VERSIONS": Row(read("VERSIONS", "in/"), "list in/", "Versions in/", shows="marked-name"),

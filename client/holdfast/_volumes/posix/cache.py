@@ -86,6 +86,13 @@ class Cache:
             raise MissError(directory, path, name)
         return self.inodes[number] if number else None
 
+    def lacks(self, number: int, name: str) -> bool:
+        """Returns whether a directory is known to have neither a file nor a directory `name`."""
+        if (directory := self.inodes.get(number)) is None:
+            return False
+        unknown = 0 if directory.is_complete else None
+        return directory.names.get(name, unknown) == directory.names.get(name + "/", unknown) == 0
+
     def parent(self, name: NameRef) -> tuple[Inode, str, str]:
         """Returns a name's directory, its path and the last component. Raises NotFound, "stale"."""
         path, text = split(name.path)

@@ -84,8 +84,9 @@ class CachedPosix(Posix):
 
     def flush(self) -> None:
         """Returns once all changes are durable, or raises why they are not."""
+        loss = self._holder.loss
         with self._holder.direct():
-            pass
+            self._holder.check_no_loss(loss)
 
     def close(self) -> None:
         """Flushes, and releases the lease."""
@@ -95,6 +96,11 @@ class CachedPosix(Posix):
             lease.release(self._timeout_s)
 
     # ------------------------------------------------------------------------ reading
+
+    def lacks(self, directory: int, name: str) -> bool:
+        """Returns whether the cache knows that a directory has no entry of this name."""
+        with self._changed:
+            return self.lease_left_s() > 0 and self._holder.cache.lacks(directory, name)
 
     def stat(self, file: FileRef | NameRef) -> FileStat:
         """See `Posix.stat`."""
@@ -228,9 +234,12 @@ class CachedPosix(Posix):
     # ------------------------------------------------------------------------ changing
 
     def _apply(self, operation: _Kind) -> FileStat:
+        loss = self._holder.loss
         if self._may_defer() and (entry := self._defer(operation)) is not None:
             return entry
         with self._sent(operation) as note:
+            if operation.kind in (_Kind.RENAME, _Kind.LINK):  # The file may lack its content.
+                self._holder.check_no_loss(loss)
             named = self._namespace.write(operation).entry
             note(entry := stat_of(named), named.inode.size)
         return entry

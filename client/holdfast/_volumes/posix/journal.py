@@ -58,7 +58,7 @@ class JournalEvents:
     """What a journal calls, on its own thread and without its lock."""
 
     lapsed: Callable[[], Sequence[ns.ChangeRecord] | None]
-    """Must end the deferring. Returns what others have changed since, or None if unknown."""
+    """Resumes the delegation. Returns what others have changed meanwhile, or None if unknown."""
     failed: Callable[[], None]
     """Must end the deferring."""
     lost: Callable[[Sequence[Deferred], HoldfastError], None]
@@ -84,8 +84,7 @@ class Journal:
         """The last step that may have been sent."""
         self._wanted = 0
         """The last step that somebody waits for."""
-        self._is_running = self._is_late = False
-        self._loss: HoldfastError | None = None
+        self._is_running = False
         self.last = self.committed = self.nbytes = 0
         self.refusal: HoldfastError | None = None
         """While there is no room for the next change: why."""
@@ -119,7 +118,7 @@ class Journal:
         return self.last
 
     def wait(self, step: int, timeout_s: float | None = None) -> None:
-        """Returns once the changes up to a step are durable, or raises why they are not."""
+        """Returns once the changes up to a step are durable or lost. Raises if neither happens."""
         if step <= self.committed:
             return
         self._wanted = max(self._wanted, step)
@@ -128,8 +127,8 @@ class Journal:
         self._changed.wait_for(
             lambda: step <= self.committed or self.refusal or not self._pending, timeout_s
         )
-        if step > self.committed:
-            error = (self.refusal if self._pending else self._loss) or Unavailable(
+        if step > self.committed and self._pending:
+            error = self.refusal or Unavailable(
                 f"{len(self._pending)} changes could not be committed for {timeout_s:g} s: see "
                 "`holdfast status`"
             )
@@ -152,8 +151,8 @@ class Journal:
                     self._pause(pauses, error)
             except HoldfastError as error:
                 if error.reason is Reason.LEASE_LOST:
-                    self._resume_late(error, pauses)
-                elif error.retryable or isinstance(error, OutcomeUnknown | Expired):
+                    self._resume(error, pauses)
+                elif _is_transient(error):
                     self._pause(pauses, None)
                 else:
                     self._drop(0, error)
@@ -174,7 +173,6 @@ class Journal:
 
     def _commit(self, batch: list[Deferred]) -> None:
         for each in batch:
-            each.operation.deferred.is_late = self._is_late
             del each.operation.pieces[:]
         with ExitStack() as stack:
             if stored := [(each.operation, each.data) for each in batch if each.data]:
@@ -202,15 +200,16 @@ class Journal:
             self._changed.notify_all()
             self._changed.wait_for(lambda: False, next(pauses))
 
-    def _resume_late(self, error: HoldfastError, pauses: Iterator[float]) -> None:
-        """Goes on without the delegation, up to the first change that meets one by others."""
+    def _resume(self, error: HoldfastError, pauses: Iterator[float]) -> None:
+        """Goes on after a lapse, up to the first change that meets one by others."""
         self._advance(int(error.details["steps"]))
         try:
-            others = None if self._is_late else self._events.lapsed()
-        except HoldfastError:
-            self._pause(pauses, None)
-            return
-        self._is_late = True
+            others = self._events.lapsed()
+        except HoldfastError as failure:
+            if _is_transient(failure):
+                self._pause(pauses, None)
+                return
+            others = None
         with self._changed:
             kept = 0 if others is None else _count_independent(self._pending, others)
         self._drop(kept, error)
@@ -224,8 +223,14 @@ class Journal:
         with self._changed:
             for _ in dropped:
                 self.nbytes -= len(self._pending.pop().data)
-            self._loss, self.refusal = error if dropped else self._loss, None
+            self.refusal = None
             self._changed.notify_all()
+
+
+def _is_transient(error: HoldfastError) -> bool:
+    """Slices expire if an outage falls between their upload and their commit."""
+    has_expired = isinstance(error, Expired) and error.reason is not Reason.LEASE_LOST
+    return error.retryable or has_expired or isinstance(error, OutcomeUnknown)
 
 
 def _merge(earlier: Deferred, later: _Kind, content: bytes | None) -> bool:

@@ -17,6 +17,7 @@ from holdfast._volumes.posix.cache import Cache
 from holdfast._volumes.posix.journal import Deferred, JournalEvents
 from holdfast._volumes.posix.subtree_lease import SubtreeLease
 from holdfast.errors import Expired, HoldfastError, InvalidArgument, OutcomeUnknown, Unavailable
+from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_proto import namespace_pb2 as ns
 
@@ -63,6 +64,8 @@ class LeaseHolder:
         self.sending = 0
         """The changes that are being sent without the journal."""
         self.ticks = 0
+        self.loss: HoldfastError | None = None
+        """Why deferred changes were last lost."""
         self._is_acquiring = self.is_closed = False
         self._not_before_s = {False: 0.0, True: 0.0}
         """By whether a delegation is wanted."""
@@ -78,6 +81,11 @@ class LeaseHolder:
         """See `CachedPosix.quiet_position`."""
         lease = self.lease or self._previous
         return lease.position if lease else 0
+
+    def check_no_loss(self, known: HoldfastError | None) -> None:
+        """Raises if deferred changes were lost since `loss` was `known`."""
+        if self.loss is not None and self.loss is not known:
+            raise from_wire(*to_wire(self.loss))
 
     def spoil(self) -> None:
         """Stops the use of the cache, and of the lease, because the cache may be wrong."""
@@ -225,11 +233,13 @@ class LeaseHolder:
 
     def _lapsed(self, lease: SubtreeLease) -> list[ns.ChangeRecord] | None:
         self.spoil()
+        lease.resume()
         changes = self._changes(lease.position, _CHANGE_PAGES_MAX)
         return changes and [each for each in changes if each.origin != self._origin]
 
     def _lost(self, changes: Sequence[Deferred], error: HoldfastError) -> None:
         self._user.changes_lost({each.inode: each.operation.path for each in changes}, error)
+        self.loss = error
 
     def _updated(self, result: ns.OperationResult) -> None:
         compact_if_due(self._reader, self._writer, result)

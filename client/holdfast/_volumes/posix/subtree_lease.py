@@ -7,6 +7,7 @@ import secrets
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Condition, Event, Thread
+from typing import Any
 
 from holdfast._volumes.data.writing import Writer
 from holdfast._volumes.leases import now_s
@@ -52,7 +53,7 @@ class SubtreeLease:
         self._changed = changed
         self._before_release, self._after_release = before_release, after_release
         self.journal = Journal(writer, prefix, self.id, changed, events(self))
-        self.is_delegation = self.is_ending = self.was_recalled = False
+        self.is_ending = self.was_recalled = self._has_lapsed = False
         self.inode_next = self.inode_end = self.hidden_changes = 0
         self.position = 0
         """Of the change log. Nobody else has changed the subtree between the grant and this."""
@@ -69,17 +70,24 @@ class SubtreeLease:
     def acquire(self, *, is_delegation: bool) -> bool:
         """Returns whether it was granted. A delegation upgrades it, and brings inode numbers."""
         began_s = now_s()
-        result = self._send(_Kind.ACQUIRE_LEASE, is_delegation)
+        is_upgrade = bool(self._valid_until_s)
+        result = self._send(_Kind.ACQUIRE_LEASE, is_delegation=is_delegation, is_upgrade=is_upgrade)
         granted = result.lease
         if granted.state != granted.HELD:
             return False
         with self._changed:
-            if not self._valid_until_s:
+            if not is_upgrade:
                 self.position, self.hidden_changes = result.position, granted.hidden_changes
                 self._valid_until_s = began_s + _VALID_S
-            self.is_delegation = is_delegation
             self.inode_next, self.inode_end = granted.inode_next, granted.inode_end
         return True
+
+    def resume(self) -> None:
+        """Takes a lapsed delegation back, only to commit the journal. Raises Expired."""
+        with self._changed:
+            self.end()
+            self._has_lapsed = True
+        self._send(_Kind.RESUME_LEASE)
 
     def keep(self) -> None:
         """Renews it from now on, and releases it once it is recalled, idle or ended."""
@@ -108,7 +116,8 @@ class SubtreeLease:
         result = self._namespace.read_waiting(query, _POLL_S)
         home = self._namespace.router.home_of(self._volume)
         with self._changed:
-            if result.lease.state == result.lease.HELD and (not home or home.location.is_local):
+            is_held = result.lease.state == result.lease.HELD and not self._has_lapsed
+            if is_held and (not home or home.location.is_local):
                 self._valid_until_s = began_s + _VALID_S
                 self.position = max(self.position, result.position)
                 left_s = began_s + _PAUSE_S - now_s()  # in case the member has not waited
@@ -129,7 +138,7 @@ class SubtreeLease:
             if self._drain(now_s() + (timeout_s or float("inf"))):
                 self._before_release()
                 result = self._send(_Kind.RELEASE_LEASE)
-                if result.lease.state != result.lease.LOST:
+                if result.lease.state != result.lease.LOST and not self._has_lapsed:
                     self.position, self.hidden_changes = (
                         result.position,
                         result.lease.hidden_changes,
@@ -156,7 +165,6 @@ class SubtreeLease:
                 self._send(_Kind.EXTEND_LEASE)
         return False
 
-    def _send(self, kind: _Kind.Kind.ValueType, is_delegation: bool = False) -> ns.OperationResult:
-        operation = _Kind(kind=kind, volume=self._volume, path=self._prefix, lease=self.id)
-        operation.is_delegation = is_delegation
+    def _send(self, kind: _Kind.Kind.ValueType, **flags: Any) -> ns.OperationResult:
+        operation = _Kind(kind=kind, volume=self._volume, path=self._prefix, lease=self.id, **flags)
         return self._namespace.write(operation)

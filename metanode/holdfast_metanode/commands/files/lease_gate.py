@@ -4,19 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from holdfast_kvstore.errors import Expired, FailedPrecondition, HoldfastError, InvalidArgument
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION
-from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName
+from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, lost
 from holdfast_proto import namespace_pb2 as ns
 
 _UNSEEN = frozenset(
     (
-        *(ops.AcquireLease, ops.ExtendLease, ops.ReleaseLease, ops.OpenSession, ops.RenewSession),
+        *(ops.AcquireLease, ops.ExtendLease, ops.ResumeLease, ops.ReleaseLease),
+        *(ops.OpenSession, ops.RenewSession),
         *(ops.CreateUpload, ops.PutPart, ops.CopyPart, ops.AbortUpload),
     )
 )
@@ -35,7 +36,7 @@ class LeaseGate:
         self._batch = batch
         self.held_back: dict[int, HoldfastError] = {}
         """By volume. Its later operations are held back too, so that they stay in order."""
-        self._own: dict[tuple[int, int], tuple[bytes, LeaseName, ns.SubtreeLease]] = {}
+        self._own: dict[tuple[int, int], tuple[LeaseName, ns.SubtreeLease]] = {}
         """By volume and id: the delegations under which deferred changes were applied."""
 
     def check(self, operation: ops.Operation) -> None:
@@ -97,8 +98,7 @@ class LeaseGate:
         target, editor = operation.target, self._batch.editor(operation.target.volume)
         if target.volume in self.held_back:
             raise self.held_back[target.volume]
-        own = self._delegation(operation, deferred)
-        kind, name, lease = own
+        name, lease = own = self._delegation(operation)
         if deferred.step <= lease.steps:
             return False
         if deferred.step != lease.steps + 1:
@@ -110,8 +110,6 @@ class LeaseGate:
         is_within = all(encode_literal(it).startswith(name.prefix) for it in paths)
         if not is_within or target.by_number or type(operation) in (*_UNSEEN, *_COPYING):
             raise InvalidArgument("a deferred change must be one of a file in its delegation")
-        if kind == LAPSED_DELEGATION:
-            self.check(operation)
         editor.volume.hidden_changes += type(operation) in _HIDDEN
         editor.log.chosen_etag = rules.checked_etag(deferred.etag)
         editor.changed_at_ns, editor.granted_inode = deferred.ctime_ns, deferred.inode
@@ -124,27 +122,24 @@ class LeaseGate:
         result.entry.inode.inline = result.entry.inode.extents = b""  # The holder has the content.
         return True
 
-    def _delegation(
-        self, operation: ops.Operation, deferred: ns.DeferredChange
-    ) -> tuple[bytes, LeaseName, ns.SubtreeLease]:
+    def _delegation(self, operation: ops.Operation) -> tuple[LeaseName, ns.SubtreeLease]:
         target, own_id = operation.target, operation.context.lease
-        if (own := self._own.get((target.volume, own_id))) is None:
-            leases, kinds = self._batch.leases(target.volume), [DELEGATION, LAPSED_DELEGATION]
-            names = leases.overlapping(kinds, encode_literal(target.path), is_tree=False)
-            name = next((it for it in names if it.id == own_id), None)
-            if name is not None and (found := leases.find(name, kinds)) is not None:
-                own = found[0], name, found[1]
-        restores = len(self._batch.editor(target.volume).volume.gaps)
-        if own and own[2].restores == restores and (own[0] == DELEGATION or deferred.is_late):
+        if (own := self._own.get((target.volume, own_id))) is not None:
             return own
-        raise Expired(
-            "this mount has lost its delegation, because it was paused or cut off",
-            reason=Reason.LEASE_LOST,
-            steps=str(own[2].steps if own else 0),
-        )
+        leases, kinds = self._batch.leases(target.volume), [DELEGATION, LAPSED_DELEGATION]
+        names = leases.overlapping(kinds, encode_literal(target.path), is_tree=False)
+        name = next((it for it in names if it.id == own_id), None)
+        if name is None or (found := leases.find(name, kinds)) is None:
+            raise lost(0)
+        kind, lease = found
+        if kind != DELEGATION or lease.restores != len(
+            self._batch.editor(target.volume).volume.gaps
+        ):
+            raise lost(lease.steps)
+        return name, lease
 
     def save(self) -> None:
         """Stores how far the delegations have come."""
         for (volume, _), own in self._own.items():
-            self._batch.leases(volume).put(*own)
+            self._batch.leases(volume).put(DELEGATION, *own)
         self._own.clear()

@@ -107,11 +107,17 @@ class AcquireLease(Operation):
     """Asks for the context's lease on the subtree at the target's path."""
 
     is_delegation: bool
+    is_upgrade: bool
 
 
 @dataclass(slots=True)
 class ExtendLease(Operation):
     """Keeps the context's delegation although it is recalled."""
+
+
+@dataclass(slots=True)
+class ResumeLease(Operation):
+    """Makes the context's lapsed delegation hold again."""
 
 
 @dataclass(slots=True)

@@ -15,7 +15,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 _INVISIBLE = (
     *(ops.Lock, ops.OpenSession, ops.RenewSession),
-    *(ops.AcquireLease, ops.ExtendLease, ops.ReleaseLease),
+    *(ops.AcquireLease, ops.ExtendLease, ops.ResumeLease, ops.ReleaseLease),
 )
 """They change nothing that another site caches."""
 

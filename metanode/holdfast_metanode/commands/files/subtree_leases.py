@@ -11,14 +11,14 @@ from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import rights_of
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION, READ_LEASE
-from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName
+from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, lost
 from holdfast_metanode.state.namespace.tree import is_directory_path
 from holdfast_proto import namespace_pb2 as ns
 
 
 @declare(
     ops.AcquireLease,
-    lambda m, t, c: ops.AcquireLease(t, c, m.is_delegation),
+    lambda m, t, c: ops.AcquireLease(t, c, m.is_delegation, m.is_upgrade),
     needs=(Action.READ, Action.LIST),
     audited=False,
     level=levels.RECOVERY,
@@ -45,7 +45,7 @@ def acquire(batch: Batch, operation: ops.AcquireLease, result: ns.OperationResul
         or batch.caller.site
         or (volume.home and kind == DELEGATION)  # Other sites read from their caches.
         or len(name.prefix) > LEASED_PREFIX_BYTES_MAX
-        or (found is None and volume.leases >= LEASES_MAX)
+        or (found is None and (operation.is_upgrade or volume.leases >= LEASES_MAX))
     )
     if is_excluded or set(others) - {name} or leases.is_contended(name.prefix):
         return
@@ -74,6 +74,27 @@ def extend(batch: Batch, operation: ops.ExtendLease, _: ns.OperationResult) -> N
     leases, name = batch.leases(operation.target.volume), _name_of(operation)
     if leases.find(name, [DELEGATION]) is not None:
         leases.extend(name)
+
+
+@declare(
+    ops.ResumeLease,
+    lambda _, t, c: ops.ResumeLease(t, c),
+    needs=(Action.READ, Action.WRITE),
+    grows=False,
+    audited=False,
+    level=levels.RECOVERY,
+)
+def resume(batch: Batch, operation: ops.ResumeLease, _: ns.OperationResult) -> None:
+    """Its holder can then see what others have changed meanwhile, and deliver what still fits."""
+    volume = batch.editor(operation.target.volume).volume
+    leases, name = batch.leases(volume.id), _name_of(operation)
+    found = leases.find(name, [DELEGATION, LAPSED_DELEGATION])
+    if found is None or found[1].restores != len(volume.gaps):
+        raise lost(0)
+    leases.require_free(HELD, name.prefix, is_tree=True, own_id=name.id)
+    if found[0] == LAPSED_DELEGATION:
+        leases.remove(LAPSED_DELEGATION, name)
+        leases.put(DELEGATION, name, found[1])
 
 
 @declare(

@@ -14,8 +14,9 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from holdfast_kvstore.cluster.sites import not_now
-from holdfast_kvstore.errors import HoldfastError
+from holdfast_kvstore.errors import Expired, HoldfastError
 from holdfast_kvstore.objects.limits import LEASED_PREFIX_BYTES_MAX
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.rows import (
     DELEGATION,
@@ -70,6 +71,15 @@ def recalled_by(key: bytes) -> tuple[int, LeaseName]:
 def in_use(volume: ns.VolumeRecord) -> HoldfastError:
     """Returns the error for a call that must wait for a recall."""
     return not_now(f"a mount of volume {volume.name!r} has not yet returned its lease")
+
+
+def lost(steps: int) -> HoldfastError:
+    """Returns the error for a deferred change without a delegation. `steps` were applied."""
+    return Expired(
+        "this mount has lost its delegation, because it was paused or cut off",
+        reason=Reason.LEASE_LOST,
+        steps=str(steps),
+    )
 
 
 class SubtreeLeases:
@@ -181,7 +191,7 @@ class WritableLeases(SubtreeLeases):
             raise in_use(self._volume)
 
     def expire(self, name: LeaseName, now_ms: int) -> None:
-        """Takes a lease away. The holder of a delegation can still deliver its changes, late."""
+        """Takes a lease away. A delegation is kept as lapsed, so that its holder can resume it."""
         if (found := self.find(name)) is None:
             return
         kind, lease = found

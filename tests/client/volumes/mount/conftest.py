@@ -1,5 +1,6 @@
-"""Two mounts of one volume, in which each test gets a directory."""
+"""Mounts of one volume, in which each test gets a directory."""
 
+import contextlib
 import itertools
 import os
 from types import SimpleNamespace
@@ -24,22 +25,37 @@ def _no_hanging():
 
 
 @pytest.fixture(scope="package")
-def two_mounts(flash_cluster, client, tmp_path_factory):
+def mounts(flash_cluster, client, tmp_path_factory):
     volume, folder = client.volume("mounted", create=True), tmp_path_factory.mktemp("mounts")
     # Other users need a line in /etc/fuse.conf for this option.
     options = ["--allow-other"] if os.geteuid() == 0 else []
-    mounts = [Mount(flash_cluster, "mounted", folder / name, *options) for name in "ab"]
-    with mounts[0] as first, mounts[1] as second:
-        yield volume, first, second
+    modes = {"durable": [], "write-back": ["--write-back"], "other": []}
+    started = {
+        name: Mount(flash_cluster, "mounted", folder / name, *options, *mode)
+        for name, mode in modes.items()
+    }
+    with contextlib.ExitStack() as stack:
+        yield volume, {name: stack.enter_context(mount) for name, mount in started.items()}
+
+
+def _shared(mounts, mode):
+    volume, points = mounts
+    name = f"test-{next(_numbers)}"
+    (points[mode] / name).mkdir()
+    first, second = points[mode] / name, points["other"] / name
+    return SimpleNamespace(volume=volume, prefix=f"{name}/", a=first, b=second)
+
+
+@pytest.fixture(params=["durable", "write-back"])
+def shared(mounts, request):
+    """One directory: as `a` in a mount of either mode, as `b` in another, and as `prefix`."""
+    return _shared(mounts, request.param)
 
 
 @pytest.fixture
-def shared(two_mounts):
-    """One directory: as `a` and `b` in the two mounts, and as `prefix` in `volume`."""
-    volume, first, second = two_mounts
-    name = f"test-{next(_numbers)}"
-    (first / name).mkdir()
-    return SimpleNamespace(volume=volume, prefix=f"{name}/", a=first / name, b=second / name)
+def durable(mounts):
+    """As `shared`, without write-back."""
+    return _shared(mounts, "durable")
 
 
 @pytest.fixture

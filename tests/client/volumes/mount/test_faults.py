@@ -1,16 +1,19 @@
 """Mounts while quotas run out, daemons die and garbage is collected."""
 
+import contextlib
 import errno
 import fcntl
 import os
 import random
 import signal
+import subprocess
+import threading
 
 import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.volumes.mount.mounts import WAIT_S, Mount, errno_of
+from tests.client.volumes.mount.mounts import WAIT_S, Mount, errno_of, python
 from tests.patience import PATIENT
 
 pytestmark = pytest.mark.process
@@ -26,7 +29,8 @@ def test_a_full_quota_is_reported_by_close_fsync_write_and_statfs(shared):
         space = os.statvfs(shared.a)
         assert (space.f_blocks, space.f_bavail) == (quota // space.f_frsize, MIB // space.f_frsize)
         descriptor = os.open(path, os.O_CREAT | os.O_RDWR)
-        errno_of(os.write, descriptor, bytes(2 * MIB))
+        assert os.write(descriptor, bytes(MIB // 2)) == MIB // 2
+        assert errno_of(os.write, descriptor, bytes(MIB - 8192)) == errno.EDQUOT
         assert errno_of(os.close, os.dup(descriptor)) == errno.EDQUOT
         assert errno_of(os.write, descriptor, b"x") == errno.EDQUOT
         assert errno_of(os.close, descriptor) == errno.EDQUOT
@@ -40,9 +44,67 @@ def test_a_full_quota_is_reported_by_close_fsync_write_and_statfs(shared):
         volume.update(quota_bytes=0)
 
 
+def test_a_file_that_did_not_fit_cannot_replace_a_good_one(shared):
+    volume, new, good = shared.volume, shared.a / "new", shared.a / "good"
+    good.write_bytes(b"good")
+    os.statvfs(shared.a)
+    volume.update(quota_bytes=volume.info().used_bytes + 100_000)
+    try:
+        script = "printf %500000s x > new && mv new good"
+        assert subprocess.run(["sh", "-c", script], cwd=shared.a, timeout=WAIT_S).returncode
+        assert errno_of(new.rename, good) == errno.EDQUOT
+        assert errno_of(os.link, new, shared.a / "linked") == errno.EDQUOT
+        assert volume.get(shared.prefix + "good") == b"good"
+        assert errno_of(os.truncate, good, MIB) == errno.EDQUOT
+        new.write_bytes(b"fits")
+        new.rename(good)
+        assert volume.get(shared.prefix + "good") == b"fits"
+    finally:
+        volume.update(quota_bytes=0)
+
+
+WRITER = """
+import os, sys
+file = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT)
+os.write(file, b"x" * 20_000)
+print("ready"); input()
+os.write(file, b"y" * 20_000)
+os.fsync(file)
+print("synced")
+"""
+
+
+def test_an_outage_loses_no_write_and_lets_programs_be_killed(tmp_path):
+    """It outlasts the lease on uploaded data. More programs wait than the mount has readers."""
+    layout = holdfast.LocalLayout(arena_mib=64, flash_mib=128, gc_grace_s=2, down_after_ms=60_000)
+    with holdfast.LocalCluster(layout) as local, local.connect(timeouts=PATIENT) as cluster:
+        volume, daemons = cluster.volume("v", create=True), (*local.members, *local.data_nodes)
+        with Mount(local, "v", tmp_path / "m") as point, contextlib.ExitStack() as stack:
+            kept, *killed = (stack.enter_context(python(WRITER, point / f"{n}")) for n in range(7))
+            for writer in (kept, *killed):
+                assert writer.stdout.readline() == "ready\n"
+            local.data_nodes[0].pause()
+            try:
+                for writer in (kept, *killed):
+                    print(file=writer.stdin, flush=True)
+                threading.Event().wait(1)
+                local.members[0].pause()
+                threading.Event().wait(5)
+                for writer in killed:
+                    writer.terminate()
+                assert {writer.wait(WAIT_S / 4) for writer in killed} == {-signal.SIGTERM}
+            finally:
+                for daemon in daemons:
+                    daemon.resume()
+            assert kept.stdout.readline() == "synced\n"
+            assert {(point / f"{n}").read_bytes()[:20_000] for n in range(7)} == {b"x" * 20_000}
+        assert volume.get("0") == b"x" * 20_000 + b"y" * 20_000
+
+
 def test_a_paused_or_killed_mount_loses_its_locks_and_cannot_write_under_them(
-    flash_cluster, shared, tmp_path
+    flash_cluster, durable, tmp_path
 ):
+    shared = durable
     (shared.a / "f").write_bytes(b"start")
     mount = Mount(flash_cluster, f"mounted/{shared.prefix}", tmp_path / "m", "--lock-lease", "1")
     with mount as point, (shared.a / "f").open("r+b", buffering=0) as other:

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -11,7 +12,8 @@ import numpy as np
 import pytest
 import safetensors.numpy
 
-from tests.client.volumes.mount.mounts import GIT, WAIT_S, python
+from bench.peers.gateways.work_tree import make_wheel
+from tests.client.volumes.mount.mounts import GIT, WAIT_S, Mount, python
 from tests.rounds import FULL, rounds
 
 pytestmark = pytest.mark.process
@@ -92,3 +94,32 @@ def test_safetensors_loads_weights_through_a_memory_map(shared):
     with safetensors.safe_open(shared.a / "model.safetensors", "numpy") as model:
         for name in reversed(tensors):
             assert np.array_equal(model.get_tensor(name), tensors[name])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("options", [(), ("--write-back",)])
+def test_git_pip_npm_and_sqlite_work_in_a_mounted_clone(
+    flash_cluster, volume, source, tmp_path, options
+):
+    if shutil.which("npm") is None:
+        pytest.fail("this test needs npm")
+    (source / "package.json").write_text('{"name": "local", "version": "1.0.0", "main": "i.js"}')
+    (source / "i.js").write_text("module.exports = 42")
+    npm = f"npm --offline --no-audit --no-fund --no-update-notifier --cache {tmp_path}/npm"
+    shell(f"git init -q && git add . && git commit -qm first && {npm} pack", source)
+    wheel = make_wheel(tmp_path)
+    with Mount(flash_cluster, volume.name, tmp_path / "base", "--write-back") as base:
+        shell(f"git clone -q file://{source} repository", base)
+        clone = volume.clone(volume.name + "-clone")
+    use = """git -C repository fsck --strict; git -C repository status -s
+    venv/bin/python -c 'import numpy; print(numpy.eye(3).sum())'; node -p 'require("local")'
+    venv/bin/python -c 'import sqlite3; print(*sqlite3.connect("db").execute("SELECT * FROM t"))'"""
+    with Mount(flash_cluster, clone.name, tmp_path / "clone", *options) as point:
+        shell("echo x > new; git add new; git commit -qm second; git gc -q", point / "repository")
+        shell(f"{sys.executable} -m venv venv; venv/bin/pip -q install --no-index {wheel}", point)
+        shell(f"echo {{}} > package.json; {npm} install {source}/local-1.0.0.tgz", point)
+        with contextlib.closing(sqlite3.connect(point / "db")) as database:
+            database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t AS SELECT 7")
+        assert shell(use, point) == "3.0\n42\n(7,)\n"
+    with Mount(flash_cluster, clone.name, tmp_path / "again") as point:
+        assert shell(use, point) == "3.0\n42\n(7,)\n"

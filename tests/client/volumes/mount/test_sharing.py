@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.volumes.mount.mounts import WAIT_S, Mount, errno_of
+from tests.client.volumes.mount.mounts import WAIT_S, Mount, errno_of, python
 from tests.rounds import rounds
 
 pytestmark = pytest.mark.process
@@ -118,6 +118,57 @@ def test_appends_from_two_mounts_are_all_kept(shared):
     expected = sorted(f"{mark}{number}" for mark in "ab" for number in range(10)) * 100
     for side in (shared.a, shared.b):
         assert sorted((side / "log").read_text().split()) == sorted(expected)
+
+
+APPENDER = """
+import os, sys
+for number in range(int(sys.argv[3])):
+    file = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND)
+    for _ in range(3):
+        os.write(file, sys.argv[2].encode() * 3000 + bytes([10]))
+    os.close(file)
+"""
+
+
+def test_appended_lines_stay_whole_and_followers_see_them_in_their_final_places(shared):
+    (shared.a / "log").touch()
+    count, sides = rounds(25, 300), (shared.a, shared.b)
+    total = 4 * count * 3 * 3001
+    with contextlib.ExitStack() as stack:
+        followers = {stack.enter_context((it / "log").open("rb", 0)): bytearray() for it in sides}
+        followers[stack.enter_context((shared.a / "log").open("a+b", 0))] = bytearray()
+        for side, letter in zip(sides * 2, "abcd", strict=True):
+            stack.enter_context(python(APPENDER, side / "log", letter, str(count)))
+        end_s = time.monotonic() + 2 * WAIT_S
+        while min(map(len, followers.values())) < total and time.monotonic() < end_s:
+            for file, seen in followers.items():
+                seen += os.pread(file.fileno(), 50_000, len(seen))
+    stored = shared.volume.get(shared.prefix + "log")
+    assert sorted(stored.splitlines()) == sorted([it.encode() * 3000 for it in "abcd"] * count * 3)
+    assert [seen == stored for seen in followers.values()] == [True] * 3
+
+
+def test_what_the_kernel_has_cached_under_a_lease_ends_with_it(shared):
+    def look():
+        assert not (shared.a / f"absent-{number}").exists()
+        assert sorted(os.listdir(shared.a)) == sorted(os.listdir(descriptor)) == names
+        assert [(shared.a / name).read_text() for name in names] == [str(number)] * len(names)
+
+    descriptor, names = os.open(shared.a, os.O_RDONLY), []
+    try:
+        for number in range(2):
+            end_s = time.monotonic() + 1.5  # A recalled mount waits before it asks for a lease.
+            while time.monotonic() < end_s:
+                look()
+            os.close(descriptor)
+            descriptor = os.open(shared.a, os.O_RDONLY)
+            look()
+            names.append(f"absent-{number}")
+            shared.volume.batch.put({shared.prefix + it: b"%d" % (number + 1) for it in names})
+            assert (shared.a / names[-1]).exists()
+            assert sorted(os.listdir(descriptor)) == names
+    finally:
+        os.close(descriptor)
 
 
 def test_writes_of_two_mounts_to_different_ranges_are_merged(shared):
