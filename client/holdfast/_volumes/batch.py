@@ -86,6 +86,25 @@ class VolumeBatch:
         ]
         return _finished(_entries(self._namespace.read_all(operations)), return_exceptions)
 
+    def resolve(
+        self, paths: Iterable[str], *, to_write: bool = False, return_exceptions: bool = False
+    ) -> list[Any]:
+        """Returns each path with the symbolic links in it replaced by where they lead.
+
+        The result need not exist. A link that leaves the volume or loops fails with NotFound, and
+        one that leaves the prefixes of the key that made it with PermissionDenied. With `to_write`,
+        that key must also have been able to write there.
+        """
+        paths, kind = checked_paths(paths), ns.ReadOperation.RESOLVE
+        outcomes = self._namespace.read_all(
+            [ns.ReadOperation(kind=kind, volume=self._id, path=p, to_write=to_write) for p in paths]
+        )
+        resolved = converted(outcomes, lambda result: result.entry.path)
+        # Metadata nodes of an earlier release do not know the operation, and follow no links.
+        pairs = zip(paths, resolved, strict=True)
+        found = [path if isinstance(it, InvalidArgument) else it for path, it in pairs]
+        return _finished(found, return_exceptions)
+
     def copy(
         self, pairs: Iterable[tuple[str, str]], *, return_exceptions: bool = False
     ) -> list[Any]:

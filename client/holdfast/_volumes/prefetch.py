@@ -75,7 +75,10 @@ class Prefetch:
             return [kinds(kind=kind, volume=volume, path=p, as_object=as_object) for p in paths]
 
         others = queries(kinds.OPEN, False) + queries(kinds.STAT, False) + queries(kinds.STAT, True)
-        self._namespace.read_all(others)
+        of_s3 = queries(kinds.OPEN, True) + queries(kinds.STAT, True)
+        for query in of_s3:
+            query.follow_links = True
+        self._namespace.read_all(others + of_s3)
         files = self._reader.open_each(queries(kinds.OPEN, True))
         for file in files:
             if isinstance(file, HoldfastError) and (

@@ -5,26 +5,35 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from glob import has_magic
 from pathlib import Path
-from typing import IO, Any, TypeVar, cast
+from typing import IO, Any, TypeVar
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
 
-from holdfast import Entry, ReadableFile, Timeouts, Tls, Transport, Volume, connect
-from holdfast.errors import HoldfastError, InvalidArgument, IsADirectory, NotFound, PermissionDenied
+from holdfast import Timeouts, Tls, Transport, Volume, connect
+from holdfast.errors import HoldfastError, IsADirectory, NotFound
 from holdfast.fsspec._connection import Connection, os_error, os_errors
-from holdfast.fsspec._file import HoldfastFile
+from holdfast.fsspec._file import HoldfastFile, open_for_saving
+from holdfast.fsspec._listing import (
+    Info,
+    directory_info,
+    following,
+    list_directory,
+    list_tree,
+    path_info,
+)
 from holdfast_kvstore.reasons import Reason
 
 _Result = TypeVar("_Result")
 _CHUNK_BYTES = 8 << 20
-Info = dict[str, Any]
+_MAGIC = re.compile(r"[*?[]")
 
 
 class HoldfastFileSystem(AbstractFileSystem):
@@ -82,6 +91,44 @@ class HoldfastFileSystem(AbstractFileSystem):
     def _call(self, path: str, action: Callable[[Volume, str], _Result]) -> _Result:
         return self._connection.call(self._strip_protocol(path), action)
 
+    def _read(self, path: str, read: Callable[[Volume, str], _Result]) -> _Result:
+        return self._call(
+            path, lambda volume, inner: following(volume, inner, partial(read, volume))
+        )
+
+    def _resolved(self, paths: Iterable[str], to_write: bool = True) -> dict[str, str]:
+        """Returns where the symbolic links in each path lead. Raises OSError."""
+        paths = set(paths)
+        found = {path: path for path in paths}
+        for path, inner in self._call_batch(
+            [path for path in paths if path.partition("/")[2]],
+            lambda volume, inners: volume.batch.resolve(inners, to_write=to_write),
+        ).items():
+            _raise_first([inner])
+            found[path] = f"{path.partition('/')[0]}/{inner}"
+        return found
+
+    def _to_change(self, paths: Sequence[str]) -> list[str]:
+        """Follows the links to each path's directory. A link at its end is itself changed."""
+        parts = [self._strip_protocol(path).rpartition("/") for path in paths]
+        directories = self._resolved(directory + slash for directory, slash, _ in parts)
+        return [directories[directory + slash] + name for directory, slash, name in parts]
+
+    def _expand_to_delete(self, path: Any, **options: Any) -> dict[str, bool]:
+        """Expands patterns, and tells of each path whether it was named literally.
+
+        It follows only the links that the caller has named. What lies behind any other link keeps
+        a path through that link, which no delete finds.
+        """
+        given = self._strip_protocol(path if isinstance(path, list) else [path])
+        heads = self._resolved(_MAGIC.split(it)[0].rpartition("/")[0] + "/" for it in given)
+        moved = sorted((it for it in heads if heads[it] != it), reverse=True)
+        found, literal = {}, set(given)
+        for name in self.expand_path(path, **options):
+            head = next(filter(name.startswith, moved), "")
+            found[heads.get(head, "") + name[len(head) :]] = name in literal
+        return found
+
     def _call_batch(
         self, paths: Iterable[str], action: Callable[[Volume, list[str]], list[Any]]
     ) -> dict[str, Any]:
@@ -104,7 +151,7 @@ class HoldfastFileSystem(AbstractFileSystem):
             except OSError as error:
                 outcomes = [error] * len(inners)
             for inner, outcome in zip(inners, outcomes, strict=True):
-                path = f"{name}/{inner}".removesuffix("/")
+                path = f"{name}/{inner}" if inner else name
                 is_error = isinstance(outcome, HoldfastError)
                 results[path] = os_error(outcome, path) if is_error else outcome
         return results
@@ -114,7 +161,7 @@ class HoldfastFileSystem(AbstractFileSystem):
     def info(self, path: str, **kwargs: Any) -> Info:
         if not self._strip_protocol(path):
             return directory_info("")
-        return self._call(path, lambda volume, inner: entry_info(volume, volume.stat(inner)))
+        return self._call(path, path_info)
 
     def _type(self, path: str) -> str | None:
         """Unlike fsspec's defaults, does not take an unreachable cluster for a missing file."""
@@ -166,8 +213,31 @@ class HoldfastFileSystem(AbstractFileSystem):
 
     # ------------------------------------------------------------------------ content
 
+    def open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: Any = None,
+        compression: str | None = None,
+        **kwargs: Any,
+    ) -> Any:
+        """Opens a file. One that is written is not stored if its `with` block raises."""
+        kwargs |= {"block_size": block_size, "cache_options": cache_options}
+        if mode.startswith(("w", "x")):
+            return open_for_saving(self, path, mode, compression, **kwargs)
+        return super().open(path, mode, compression=compression, **kwargs)
+
     def _open(self, path: str, mode: str = "rb", **options: Any) -> IO[bytes]:
-        opener = partial(self._call, path, lambda volume, inner: volume.open(inner, mode))
+        def open_file(volume: Volume, inner: str) -> IO[bytes]:
+            return volume.open(inner, mode)
+
+        if mode == "rb":
+            opener = partial(self._read, path, open_file)
+        elif "w" in mode or "x" in mode:
+            opener = partial(self._call, self._to_change([path])[0], open_file)
+        else:
+            opener = partial(self._call, self._resolved([path])[path], open_file)
         return opener() if "+" in mode else HoldfastFile(self, path, mode, opener, **options)
 
     def cat_file(
@@ -180,7 +250,7 @@ class HoldfastFileSystem(AbstractFileSystem):
                 file.seek(first)
                 return bytes(file.read(max(0, last - first)))
         length = None if end is None else max(0, end - first)
-        return self._call(path, lambda volume, inner: volume.get(inner, first, length))
+        return self._read(path, lambda volume, inner: volume.get(inner, first, length))
 
     def cat(
         self, path: Any, recursive: bool = False, on_error: str = "raise", **kwargs: Any
@@ -190,9 +260,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         paths = self.expand_path(path, recursive=recursive)
         if not isinstance(path, list) and paths == [self._strip_protocol(path)]:
             return self.cat_file(paths[0])
-        found = self._call_batch(
-            paths, lambda volume, inners: volume.batch.get(inners, return_exceptions=True)
-        )
+        found = self._call_batch(paths, _get_all)
         if recursive:
             found = {p: v for p, v in found.items() if not isinstance(v, IsADirectoryError)}
         if on_error == "raise":
@@ -203,13 +271,14 @@ class HoldfastFileSystem(AbstractFileSystem):
         if self._intrans:
             super().pipe_file(path, value, mode, **kwargs)
         else:
+            (path,) = self._to_change([path])
             self._call(path, lambda volume, at: volume.put(at, value, if_absent=mode == "create"))
 
     def pipe(self, path: Any, value: Any = None, **kwargs: Any) -> None:
         if not isinstance(path, dict) or kwargs or self._intrans:
             super().pipe(path, value, **kwargs)
             return
-        values = {self._strip_protocol(name): data for name, data in path.items()}
+        values = dict(zip(self._to_change(list(path)), path.values(), strict=True))
 
         def put(volume: Volume, inners: list[str]) -> list[Any]:
             files = [(at, values[f"{volume.name}/{at}".removesuffix("/")]) for at in inners]
@@ -256,6 +325,11 @@ class HoldfastFileSystem(AbstractFileSystem):
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
         """Creates directories, but no volume: libraries call it unasked, also for mistyped URLs."""
+        path = self._strip_protocol(path)
+        if exist_ok:
+            path = self._resolved([f"{path}/"])[f"{path}/"]
+        else:
+            (path,) = self._to_change([path])
         self._call(path, lambda volume, inner: volume.mkdir(inner, exist_ok=exist_ok))
 
     def rmdir(self, path: str) -> None:
@@ -264,6 +338,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         if "/" in path:
             if self.isfile(path):
                 raise NotADirectoryError(errno.ENOTDIR, "it is a file", path)
+            (path,) = self._to_change([path])
             self._call(path, lambda volume, inner: volume.delete(f"{inner}/"))
         elif "@" in path:
             raise PermissionError(errno.EPERM, "a snapshot is read-only", path)
@@ -272,17 +347,23 @@ class HoldfastFileSystem(AbstractFileSystem):
                 self._connection.cluster.delete_volume(path)
 
     def cp_file(self, path1: str, path2: str, **kwargs: Any) -> None:
-        """Copies a file without moving its data."""
+        """Copies a file without moving its data. A link that cannot be followed stays a link."""
+        path1, path2 = self._strip_protocol([path1, path2])
+        (destination,), origin = self._to_change([path2]), self._leads_to(path1)
+        if origin is None or (origin != path1 and not self.exists(origin)):
+            directory, slash, base = path1.rpartition("/")
+            origin = (self._leads_to(directory + slash) or directory + slash) + base
+        if origin == destination and path1 != path2:
+            raise OSError(errno.EINVAL, "the source and the destination are the same file", path2)
+        name, _, target = destination.partition("/")
 
         def copy(source: Volume, inner: str) -> None:
-            name, _, target = self._strip_protocol(path2).partition("/")
-            volume = self._connection.volume(name)
             try:
-                volume.copy(inner, target, source_volume=source)
+                self._connection.volume(name).copy(inner, target, source_volume=source)
             except IsADirectory:
-                volume.mkdir(target, exist_ok=True)
+                self.makedirs(path2, exist_ok=True)
 
-        self._call(path1, copy)
+        self._call(origin, copy)
 
     def mv(
         self,
@@ -299,34 +380,44 @@ class HoldfastFileSystem(AbstractFileSystem):
             keeps_name = not path1.endswith("/") and source != target
             if keeps_name and (path2.endswith("/") or self.isdir(target)):
                 target = f"{target}/{source.rpartition('/')[2]}"
+            source, target = self._to_change([source, target])
             if source == target:
                 return
+            if self._leads_to(source) == target:
+                raise OSError(errno.EINVAL, "the source is a link to the destination", path2)
             name, _, inner = target.partition("/")
             if source.startswith(f"{name}/") and maxdepth is None and not is_content:
                 self._call(source, lambda volume, old: volume.rename(old, inner))
                 return
         self._copy_and_delete(path1, path2, recursive, maxdepth)
 
+    def _leads_to(self, path: str) -> str | None:
+        """Returns where the links in a path lead, or None if they cannot be followed."""
+        with contextlib.suppress(FileNotFoundError, PermissionError):
+            return self._resolved([path], to_write=False)[path]
+        return None
+
     def _copy_and_delete(
         self, path1: Any, path2: Any, recursive: bool, maxdepth: int | None
     ) -> None:
-        sources = self.expand_path(path1, recursive=recursive, maxdepth=maxdepth)
+        sources = list(self._expand_to_delete(path1, recursive=recursive, maxdepth=maxdepth))
         files = [path for path in sources if not self.isdir(path)]
         if not recursive and len(files) < len(sources):
             raise IsADirectoryError(errno.EISDIR, "pass recursive=True to move a directory", path1)
         targets = self._strip_protocol(path2 if isinstance(path2, list) else [path2])
+        targets = [*self._to_change(targets), *map(self._leads_to, targets)]
         if {*sources, *map(self._parent, sources)}.intersection(targets):
             raise OSError(errno.EINVAL, "the source and the destination overlap", str(path2))
         self.copy(path1, path2, recursive=recursive, maxdepth=maxdepth, on_error="raise")
         self._delete(sources)
 
     def rm_file(self, path: str) -> None:
-        self._call(path, lambda volume, inner: volume.delete(inner))
+        self._call(self._to_change([path])[0], lambda volume, inner: volume.delete(inner))
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Deletes files and trees, each atomically. A volume is emptied, but not deleted."""
         if maxdepth is not None:
-            self._delete(self.expand_path(path, recursive=recursive, maxdepth=maxdepth))
+            self._delete(list(self._expand_to_delete(path, recursive=recursive, maxdepth=maxdepth)))
             return
         if path == []:
             return
@@ -337,14 +428,17 @@ class HoldfastFileSystem(AbstractFileSystem):
                 return [None] * len(inners)
             return volume.batch.delete(inners, recursive=recursive, return_exceptions=True)
 
-        paths = self.expand_path(path)[::-1]
+        is_literal = self._expand_to_delete(path)
+        paths = list(is_literal)[::-1]
         parents = set(map(self._parent, paths))
         outcomes = self._call_batch(paths, delete)
         # A directory may have gone with its last entry.
         _raise_first(
             outcome
             for name, outcome in outcomes.items()
-            if not (isinstance(outcome, FileNotFoundError) and name in parents)
+            if not (
+                isinstance(outcome, FileNotFoundError) and (name in parents or not is_literal[name])
+            )
         )
 
     def _delete(self, paths: Sequence[str]) -> None:
@@ -357,63 +451,20 @@ class HoldfastFileSystem(AbstractFileSystem):
         _raise_first(each for each in outcomes.values() if each and each.errno not in harmless)
 
 
+def _get_all(volume: Volume, paths: list[str]) -> list[Any]:
+    """Returns the bytes or the error of each file, also of those behind links to directories."""
+    found = dict(zip(paths, volume.batch.get(paths, return_exceptions=True), strict=True))
+    missing = [path for path in paths if isinstance(found[path], NotFound)]
+    resolved = dict(
+        zip(missing, volume.batch.resolve(missing, return_exceptions=True), strict=True)
+    )
+    found |= {path: it for path, it in resolved.items() if not isinstance(it, str)}
+    moved = {path: it for path, it in resolved.items() if isinstance(it, str) and it != path}
+    found |= zip(moved, volume.batch.get(moved.values(), return_exceptions=True), strict=True)
+    return [found[path] for path in paths]
+
+
 def _raise_first(outcomes: Iterable[Any]) -> None:
     for outcome in outcomes:
         if isinstance(outcome, OSError):
             raise outcome
-
-
-def directory_info(name: str) -> Info:
-    """Describes a directory of which only the name is known."""
-    return {"name": name, "type": "directory", "size": 0}
-
-
-def entry_info(volume: Volume, entry: Entry) -> Info:
-    """Describes an entry. A symbolic link to a file is described as that file."""
-    name = f"{volume.name}/{entry.path}".removesuffix("/")
-    link = {"islink": True, "destination": entry.target} if entry.target else {"islink": False}
-    if entry.target:
-        try:
-            with volume.open(entry.path) as file:
-                entry = cast(ReadableFile, file).entry
-        except (NotFound, IsADirectory, InvalidArgument, PermissionDenied):
-            pass
-    return {
-        "name": name,
-        "type": "other" if entry.kind == "symlink" else entry.kind,
-        "size": entry.size,
-        "mtime": entry.mtime,
-        "mode": entry.mode,
-        "etag": entry.etag,
-        "metadata": dict(entry.metadata),
-        **link,
-    }
-
-
-def list_directory(volume: Volume, path: str) -> list[Info]:
-    """Describes the entries of a directory, or one file."""
-    prefix = path and f"{path}/"
-    entries = [entry for entry in volume.list(prefix) if entry.path != prefix]
-    if not entries and not (top := volume.stat(path)).is_dir:
-        entries = [top]
-    return [entry_info(volume, entry) for entry in entries]
-
-
-def list_tree(volume: Volume, path: str, with_directories: bool) -> Iterator[Info]:
-    """Describes all that is below a directory, from one recursive listing, or one file."""
-    prefix = path and f"{path}/"
-    previous = None
-    for entry in volume.list(prefix, recursive=True):
-        # The listing leaves out the directories that exist only because they have entries.
-        end = entry.path.find("/", len(prefix)) + 1
-        while with_directories and 0 < end < len(entry.path):
-            if previous is None or not previous.startswith(entry.path[:end]):
-                yield directory_info(f"{volume.name}/{entry.path[: end - 1]}")
-            end = entry.path.find("/", end) + 1
-        previous = entry.path
-        if with_directories or not entry.is_dir:
-            yield entry_info(volume, entry)
-    if previous is None or with_directories:
-        top = volume.stat(path if previous is None else prefix)
-        if with_directories or not top.is_dir:
-            yield entry_info(volume, top)

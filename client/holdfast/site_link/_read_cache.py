@@ -20,7 +20,7 @@ _ENTRY_BYTES = 400
 """What Python needs for an entry, beyond its content."""
 _REPLY_BYTES_MAX = 4 << 20
 _Kind = ns.ReadOperation
-_CACHED_KINDS = (_Kind.STAT, _Kind.OPEN, _Kind.LIST, _Kind.VERSIONS, _Kind.CHANGES)
+_CACHED_KINDS = (_Kind.STAT, _Kind.OPEN, _Kind.LIST, _Kind.VERSIONS, _Kind.CHANGES, _Kind.RESOLVE)
 _Key = tuple[int, bytes, bytes]
 """The volume, what the caller's key permits, and the request."""
 

@@ -73,7 +73,11 @@ class Call:
 
     def on_objects(self, action: Callable[[Objects], Awaitable[Result]]) -> Awaitable[Result]:
         """As `on_volume`, for the calls of `objects.aio`."""
-        return self._client.volumes.run_async(self.bucket, lambda volume: action(volume.objects))
+        return self._client.volumes.run_async(self.bucket, lambda it: action(self.objects(it)))
+
+    def objects(self, volume: Volume) -> Objects:
+        """An unsigned request follows no symbolic link, because an ACL is for one object."""
+        return volume.objects if self.is_anonymous else volume.objects.following_links
 
     async def get_property(self, name: str) -> str:
         """Returns a property of the bucket, or nothing."""

@@ -62,17 +62,24 @@ class Objects:
             file.read(0, 3)
 
     A key is any text of 1 to 1,024 bytes without NUL. A directory from `mkdir` is an empty object,
-    and a symbolic link one that holds its target. The `_many` calls share round trips, and return
-    each failure in place of its value. Errors are those of `Volume`. If a delete marker was found
-    instead of an object, `details["delete_marker"]` of NotFound is its version id.
+    and a symbolic link one that holds its target, except through `following_links`. The `_many`
+    calls share round trips, and return each failure in place of its value. Errors are those of
+    `Volume`. If a delete marker was found instead of an object, `details["delete_marker"]` of
+    NotFound is its version id.
     """
 
-    def __init__(self, reader: Reader, writer: Writer) -> None:
+    def __init__(self, reader: Reader, writer: Writer, follows_links: bool = False) -> None:
+        self._follows_links = follows_links
         self._reader = reader
         self._writer = writer
         self._namespace = writer.namespace
         self._id = writer.volume.id
         self.uploads = ObjectUploads(writer)
+
+    @cached_property
+    def following_links(self) -> Objects:
+        """The same objects, where reads and listings of current versions follow symbolic links."""
+        return Objects(self._reader, self._writer, follows_links=True)
 
     @cached_property
     def aio(self) -> ObjectsAio:
@@ -143,6 +150,7 @@ class Objects:
         check_integer("limit", limit, 0, PAGE_MAX)
         kind = ns.ReadOperation.VERSIONS if versions else ns.ReadOperation.LIST
         query = ns.ReadOperation(kind=kind, volume=self._id, path=prefix, as_object=True)
+        query.follow_links = self._follows_links
         query.cursor = encode_literal(after, _AFTER_BYTES_MAX)
         if versions and (marker := _MARKER.fullmatch(after_version or "")):
             query.cursor += b"\0" + bytes.fromhex(marker["position"])
@@ -161,6 +169,7 @@ class Objects:
             path=checked_key(key),
             as_object=True,
             version=version_number(version),
+            follow_links=self._follows_links,
         )
 
     # ------------------------------------------------------------------------ writing

@@ -26,6 +26,7 @@ class ObjectInfo(NamedTuple):
     size: int
     etag: str
     mtime_ns: int
+    """S3's Last-Modified: when the key got this content, whatever the file's own time says."""
     version: str
     """ "null" unless it was written while versioning was enabled."""
     is_latest: bool
@@ -33,6 +34,8 @@ class ObjectInfo(NamedTuple):
     metadata: Mapping[str, str]
     tags: Mapping[str, str]
     xattrs: Mapping[str, bytes]
+    resolved_key: str = ""
+    """If symbolic links were followed: the key that they led to."""
 
 
 def object_of(named: ns.NamedInode) -> ObjectInfo:
@@ -49,6 +52,7 @@ def object_of(named: ns.NamedInode) -> ObjectInfo:
         dict(inode.metadata) if inode.metadata else {},
         dict(inode.tags) if inode.tags else {},
         dict(inode.xattrs) if inode.xattrs else {},
+        named.resolved_path,
     )
 
 

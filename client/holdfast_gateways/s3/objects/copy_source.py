@@ -46,7 +46,7 @@ class Source:
         if not (bucket and key):
             raise S3Error("InvalidArgument", "x-amz-copy-source must be BUCKET/KEY")
         name = check_key(key), decoded(query) or None
-        volume, file = client.volumes.run(bucket, lambda it: (it, it.objects.open(*name)))
+        volume, file = client.volumes.run(bucket, lambda it: (it, call.objects(it).open(*name)))
         if not conditions.is_modified(call.keep(file).info, call.headers, _PREFIX):
             raise conditions.failed(f"{_PREFIX}If-None-Match or {_PREFIX}If-Modified-Since")
         return cls(volume, file, (bucket, key, query) == (call.bucket, call.key, ""))
@@ -55,6 +55,8 @@ class Source:
     def reference(self) -> CopySource:
         """The source for the cluster, which refuses the copy if it has changed meanwhile."""
         info = self.file.info
+        if info.resolved_key:
+            return CopySource(self.volume.objects, info.resolved_key, None, info.etag)
         return CopySource(self.volume.objects, info.key, info.version, info.etag)
 
     async def digest(self, checksum: Hash, start: int, end: int) -> bytes:

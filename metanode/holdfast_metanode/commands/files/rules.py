@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import (
     AlreadyExists,
     ConditionFailed,
+    FailedPrecondition,
     InvalidArgument,
     IsADirectory,
     NotFound,
@@ -28,7 +29,7 @@ from holdfast_metanode.state.namespace import catalog, objects, versions
 from holdfast_metanode.state.namespace.editor import Editor, bytes_freed
 from holdfast_metanode.state.namespace.extent_tree import check_extent_count
 from holdfast_metanode.state.namespace.listing import describe_object
-from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, Node, Tree
+from holdfast_metanode.state.namespace.tree import DIRECTORY, FILE, SYMLINK, Node, Tree
 from holdfast_proto import namespace_pb2 as ns
 
 _MODE_MAX = 0o7777
@@ -64,9 +65,22 @@ def find_replaced(editor: Editor, target: Target) -> tuple[bytes, Node | None]:
     """Returns the path of a new file and what it replaces, if the conditions hold."""
     path = new_path(target)
     replaced = objects.find_object(editor.tree, path)
+    if replaced is None and target.as_object and editor.confines_links:
+        _check_not_below_link(editor, path)
     if replaced is not None or target.if_match:
         check_conditions(target, replaced)
     return path, replaced
+
+
+def _check_not_below_link(editor: Editor, key: bytes) -> None:
+    """A new directory with the name of a symbolic link would hide all that the link leads to."""
+    found, _ = editor.tree.deepest_directory(key[: key.rfind(b"/") + 1])
+    name, slash, _ = key[len(found) :].partition(b"/")
+    link = editor.tree.exact(found + name) if name and slash else None
+    if link is not None and link.inode.kind == SYMLINK:
+        raise FailedPrecondition(
+            f"{link.quoted} is a symbolic link: write to where it leads, or delete it first"
+        )
 
 
 def free_path(editor: Editor, target: Target) -> bytes:
