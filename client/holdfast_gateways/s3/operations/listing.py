@@ -39,7 +39,7 @@ class _Listing:
         self, after: str, versions: bool = False, after_version: str | None = None
     ) -> ObjectPage:
         page = await self._call.on_volume(
-            lambda volume: volume.objects.list_page(
+            lambda volume: self._call.objects(volume).list_page(
                 self.prefix,
                 delimiter=self.delimiter,
                 after=after,

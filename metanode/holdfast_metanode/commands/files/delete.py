@@ -11,7 +11,7 @@ from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import link_limit
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace import links, objects, orphans, versions
-from holdfast_metanode.state.namespace.editor import Editor, bytes_freed
+from holdfast_metanode.state.namespace.editor import Editor, bytes_freed, has_level
 from holdfast_metanode.state.namespace.tree import DIRECTORY, SYMLINK, Node
 from holdfast_proto import namespace_pb2 as ns
 
@@ -109,7 +109,7 @@ def _delete_object(batch: Batch, operation: ops.Delete, result: ns.OperationResu
     editor, key = batch.editor(operation.target.volume), operation.target.path.encode()
     node = objects.find_object(editor.tree, key)
     if node is not None:
-        _check_conditions(operation, node)
+        _check_conditions(editor, operation, node)
     elif operation.if_ctime_ns:
         raise ConditionFailed("the object was deleted meanwhile")
     elif operation.target.if_match or _describes_object(operation):
@@ -140,11 +140,11 @@ def _delete_version(
     if current is not None and current.inode.version == version:
         if operation.if_noncurrent:
             raise ConditionFailed(f"this version of {current.quoted} is the current one")
-        _check_conditions(operation, current)
+        _check_conditions(editor, operation, current)
         rules.describe(editor.tree, operation.target, current, result)
         _remove(editor, current)
     elif archived := versions.find_archived(editor.tree, key, version):
-        _check_conditions(operation, archived.node)
+        _check_conditions(editor, operation, archived.node)
         rules.describe(editor.tree, operation.target, archived.node, result)
         versions.drop_archived(editor, archived)
     if result.entry.is_latest and (restored := versions.restore_newest(editor, key)):
@@ -158,9 +158,11 @@ def _remove(editor: Editor, node: Node) -> None:
     editor.log.append("attributes" if stays else "delete", node)
 
 
-def _check_conditions(operation: ops.Delete, node: Node) -> None:
+def _check_conditions(editor: Editor, operation: ops.Delete, node: Node) -> None:
     rules.check_conditions(operation.target, node)
     file = objects.as_file(node.inode)
+    if operation.if_mtime_s is not None and has_level(editor.writer, levels.RECOVERY):
+        file.mtime_ns = objects.ObjectTimes(editor.tree).modified_ns(node)
     if (
         operation.if_size not in (None, file.size)
         or operation.if_mtime_s not in (None, file.mtime_ns // 10**9)
