@@ -1,0 +1,210 @@
+"""A save replaces a file as a whole, or not at all."""
+
+import asyncio
+import contextlib
+import errno
+import gc
+import gzip
+import io
+import random
+import zipfile
+
+import fsspec
+import numpy as np
+import pytest
+
+import holdfast
+from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES
+from tests.patience import PATIENT
+from tests.rounds import draw_seed, rounds
+
+pytestmark = pytest.mark.process
+OPENERS = {
+    "volume": lambda volume, fs, path, mode: volume.open("f", mode),
+    "closing": lambda volume, fs, path, mode: contextlib.closing(volume.open("f", mode)),
+    "fs": lambda volume, fs, path, mode: fs.open(path, mode),
+    "fs+": lambda volume, fs, path, mode: fs.open(path, mode.replace("w", "w+")),
+    "OpenFile": lambda volume, fs, path, mode: fsspec.core.OpenFile(fs, path, mode),
+}
+
+
+@pytest.fixture
+def options(flash_cluster):
+    local = flash_cluster
+    return {"address": local.address, "tenant": local.tenant, "key": local.key, "timeouts": PATIENT}
+
+
+@pytest.fixture
+def fs(options):
+    return fsspec.filesystem("holdfast", **options)
+
+
+@pytest.fixture
+def path(volume):
+    """The file "f", which has good content."""
+    volume.put("f", b"good")
+    return f"{volume.name}/f"
+
+
+def fail_to_save(context, data):
+    with contextlib.suppress(KeyboardInterrupt), context as file:
+        file.write(data)
+        file.flush()
+        raise KeyboardInterrupt
+
+
+@pytest.mark.parametrize("mode", ["wb", "w"])
+@pytest.mark.parametrize("opener", OPENERS)
+def test_only_a_block_that_ends_well_replaces_the_file(volume, fs, path, opener, mode):
+    data = b"new" if "b" in mode else "new"
+    fail_to_save(OPENERS[opener](volume, fs, path, mode), data)
+    assert volume.get("f") == b"good"
+    with OPENERS[opener](volume, fs, path, mode) as file:
+        file.write(data)
+    assert volume.get("f") == b"new"
+
+
+@pytest.mark.parametrize("mode", ["wb", "wt"])
+@pytest.mark.parametrize("codec", ["gzip", "bz2", "xz", "zip"])
+def test_compressed_saves(volume, fs, path, codec, mode):
+    data = b"new" if "b" in mode else "new"
+    for opener in (fs.open, lambda *where, **how: fsspec.core.OpenFile(fs, *where, **how)):
+        volume.put("f", b"good")
+        fail_to_save(opener(path, mode, compression=codec), data)
+        gc.collect(0)
+        assert volume.get("f") == b"good"
+        with opener(path, mode, compression=codec) as file:
+            file.write(data)
+        with fs.open(path, compression=codec) as file:
+            assert file.read() == b"new"
+
+
+def test_a_compressed_save_reports_that_it_was_not_stored(volume, fs, path):
+    volume.update(quota_bytes=10)
+    with pytest.raises(OSError, match="quota") as caught:
+        with fs.open(path, "wb", compression="gzip") as file:
+            file.write(b"new")
+    assert (caught.value.errno, volume.get("f")) == (errno.EDQUOT, b"good")
+
+
+def test_libraries_that_open_or_wrap_the_file(volume, options, path):
+    import pandas as pd
+
+    class Unprintable:
+        def __str__(self):
+            raise KeyError
+
+    with pytest.raises(KeyError):
+        pd.DataFrame([1, Unprintable()]).to_csv(f"holdfast://{path}", storage_options=options)
+    fail_to_save(gzip.GzipFile(mode="wb", fileobj=volume.open("f", "wb")), b"new")
+    with contextlib.suppress(KeyError), volume.open("f", "wb") as file:
+        np.savez(file, weights=np.zeros(10))
+        raise KeyError
+    assert volume.get("f") == b"good"
+
+
+def test_a_cancelled_task_saves_nothing(volume, fs, path):
+    async def save(opener):
+        async with contextlib.AsyncExitStack() as stack:
+            stack.enter_context(OPENERS[opener](volume, fs, path, "w")).write("new")
+            asyncio.current_task().cancel()
+            await asyncio.Event().wait()
+
+    for opener in OPENERS:
+        with pytest.raises(asyncio.CancelledError):
+            asyncio.run(save(opener))
+    assert volume.get("f") == b"good"
+
+
+def test_a_transaction_leaves_out_a_save_that_failed(volume, fs, path):
+    with fs.transaction:
+        fail_to_save(fs.open(path, "w"), "new")
+        fail_to_save(fsspec.core.OpenFile(fs, path, "wb"), b"new")
+        with fs.open(f"{path}.gz", "w", compression="infer") as file:
+            file.write("other")
+        assert not volume.exists("f.gz")
+        with pytest.raises(OSError, match="in a transaction"):
+            fs.open(path, "w+b")
+    assert (volume.get("f"), gzip.decompress(volume.get("f.gz"))) == (b"good", b"other")
+
+
+@pytest.mark.parametrize("opener", ["volume", "fs", "OpenFile"])
+def test_saving_while_an_error_is_handled_works(volume, fs, path, opener):
+    @contextlib.contextmanager
+    def reporting():
+        try:
+            yield
+        except KeyError:
+            with OPENERS[opener](volume, fs, path, "w") as report:
+                report.write("report")
+
+    with reporting():
+        raise KeyError
+    assert volume.get("f") == b"report"
+    context = OPENERS[opener](volume, fs, path, "w")
+    context.__enter__().write("deliberate")
+    try:
+        raise KeyError
+    except KeyError:
+        context.close()
+    assert volume.get("f") == b"deliberate"
+
+
+@pytest.mark.parametrize(("mode", "data"), [("wb", b"new"), ("w", "new")])
+@pytest.mark.parametrize("opener", ["volume", "fs"])
+def test_a_file_that_is_never_closed_is_stored_unless_it_is_blank(
+    volume, fs, path, opener, mode, data
+):
+    with pytest.raises(KeyError):
+        OPENERS[opener](volume, fs, path, mode).write({}["missing"])
+    assert volume.get("f") == b"good"
+    OPENERS[opener](volume, fs, path, mode).write(data)
+    assert volume.get("f") == b"new"
+    OPENERS[opener](volume, fs, path, mode).close()
+    assert volume.get("f") == b""
+
+
+def test_an_open_that_fails_replaces_nothing(volume, fs, path):
+    for call in (
+        lambda: volume.open("f", "w", encoding="unknown"),
+        lambda: fs.open(path, "w", encoding="unknown", compression="gzip"),
+        lambda: fs.open(path, "wb", compression="unknown"),
+    ):
+        with pytest.raises((LookupError, ValueError), match="unknown"):
+            call()
+    gc.collect()
+    assert volume.get("f") == b"good"
+
+
+@pytest.mark.parametrize("scale", [100, STREAM_BUFFER_BYTES])
+def test_a_new_file_can_be_changed_anywhere_before_it_appears(volume, path, tmp_path, scale):
+    print("seed", seed := draw_seed())
+    draw = random.Random(seed)
+    with volume.open("f", "w+b") as ours, (tmp_path / "f").open("w+b") as theirs:
+        for _ in range(rounds(25, 100)):
+            call = draw.choice(
+                [
+                    *[("write", draw.randbytes(draw.randrange(scale // 2)))] * 3,
+                    *[("seek", draw.randrange(2 * scale))] * 2,
+                    ("seek", 0, io.SEEK_END),
+                    ("read", draw.randrange(scale)),
+                    ("truncate", draw.randrange(3 * scale)),
+                ]
+            )
+            is_equal = getattr(ours, call[0])(*call[1:]) == getattr(theirs, call[0])(*call[1:])
+            assert is_equal, call[0]
+        assert volume.get("f") == b"good"
+    is_equal = volume.get("f") == (tmp_path / "f").read_bytes()
+    assert is_equal
+
+
+@pytest.mark.parametrize("actions", [["write"], ["create", "read"]])
+def test_limited_keys_can_save_a_large_archive(flash_cluster, client, volume, actions):
+    key = client.keys.create(volumes=[volume.name], actions=actions).token
+    data = random.Random(0).randbytes(STREAM_BUFFER_BYTES + 1)
+    with holdfast.connect(flash_cluster.address, key=key, timeouts=PATIENT) as limited:
+        with limited.volume(volume.name).open("f", "wb") as file:
+            with zipfile.ZipFile(file, "w") as archive:
+                archive.writestr("member", data)
+    is_equal = zipfile.ZipFile(io.BytesIO(volume.get("f"))).read("member") == data
+    assert is_equal
