@@ -60,6 +60,17 @@ def test_files_are_edited_linked_moved_and_deleted(storage):
     assert [entry.path for entry in storage.List().entries] == ["copy"]
 
 
+def test_files_are_listed_once_while_they_are_deleted(storage):
+    paths, listed, token = ["a", "b/c", "b/d", "e/f", "g"], [], None
+    for path in paths:
+        storage.Put(path=path, data=b"x")
+    while token != "":
+        page = storage.List(recursive=True, page_size=2, page_token=token)
+        listed, token = listed + [entry.path for entry in page.entries], page.next_page_token
+        storage.Delete(path=listed[-1])
+    assert listed == paths
+
+
 def test_errors_have_standard_statuses(storage):
     old = storage.Put(path="f", data=b"1", if_absent=True)
     storage.Put(path="f", data=b"2", if_match=old.etag)

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from itertools import islice
 
 from holdfast._volumes.namespace import Namespace
-from holdfast._volumes.objects.values import ObjectInfo, ObjectPage, object_of
+from holdfast._volumes.objects.values import ObjectPage, object_of
 from holdfast_kvstore.objects.limits import PAGE_MAX
+from holdfast_kvstore.objects.names import version_id
 from holdfast_proto import namespace_pb2 as ns
 
 _BEHIND = b"\xff"
@@ -27,17 +28,22 @@ def list_objects(
     more, found = len(found) > limit, found[:limit]
     last = found[-1] if found else ""
     return ObjectPage(
-        [each for each in found if not isinstance(each, str)],
+        [object_of(each) for each in found if not isinstance(each, str)],
         [each for each in found if isinstance(each, str)],
         more,
-        last if isinstance(last, str) else last.key,
-        last.version if is_versions and not isinstance(last, str) else None,
+        last if isinstance(last, str) else last.path,
+        _marker(last) if is_versions and not isinstance(last, str) else None,
     )
+
+
+def _marker(entry: ns.NamedInode) -> str:
+    version = version_id(entry.inode.version)
+    return f"{version}.{entry.position.hex()}" if entry.position else version
 
 
 def _rolled_up(
     namespace: Namespace, query: ns.ReadOperation, delimiter: str
-) -> Iterator[ObjectInfo | str]:
+) -> Iterator[ns.NamedInode | str]:
     skipped = _common_prefix(query.cursor.partition(b"\0")[0].decode(), query.path, delimiter)
     while True:
         if skipped and query.cursor.startswith(skipped.encode()):
@@ -47,7 +53,7 @@ def _rolled_up(
         for entry in result.entries:
             common = _common_prefix(entry.path, query.path, delimiter)
             if common is None:
-                yield object_of(entry)
+                yield entry
             elif common != skipped:
                 skipped = common
                 yield common

@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Iterator
 from itertools import chain
 
-from holdfast_metanode.state.namespace import versions
+from holdfast_metanode.state.namespace import version_cursors, versions
 from holdfast_metanode.state.namespace.entries import scan_entries
 from holdfast_metanode.state.namespace.objects import as_file, find_object
 from holdfast_metanode.state.namespace.tree import FILE, Node, Tree
@@ -26,8 +26,8 @@ def list_page(tree: Tree, query: ns.ReadOperation, limit: int, result: ns.Operat
     prefix, after = query.path.encode(), query.cursor
     is_versions = query.kind == ns.ReadOperation.VERSIONS
     recursive, as_object = query.recursive or is_versions, query.as_object or is_versions
-    if is_versions and query.HasField("version"):
-        after = _behind_version(tree, after, query.version)
+    if is_versions:
+        after = version_cursors.resume(tree, query)
     names = _walk(tree, prefix, recursive, after)
     if (
         as_object
@@ -42,8 +42,8 @@ def list_page(tree: Tree, query: ns.ReadOperation, limit: int, result: ns.Operat
     for name, number in names:
         is_full = len(result.entries) >= limit or nbytes > _PAGE_BYTES_MAX
         if (is_full and number) or (tree.lookups > lookups_max and last != after):
-            result.cursor = last
-            return
+            result.cursor = version_cursors.behind(tree, last) if is_versions else last
+            break
         tree.lookups += 1
         last = name
         if number and not ((inode := tree.inode(number)).implicit and recursive):
@@ -52,6 +52,8 @@ def list_page(tree: Tree, query: ns.ReadOperation, limit: int, result: ns.Operat
             describe_object(tree, node, entry) if as_object else node.describe(entry)
             nbytes += entry.ByteSize()
             tree.lookups += len(inode.extents) >> 14
+    if is_versions:
+        version_cursors.add_positions(tree, result.entries)
 
 
 def describe_object(
@@ -61,19 +63,6 @@ def describe_object(
     file = node if node.inode.kind == FILE else node._replace(inode=as_file(node.inode))
     file.describe(entry, with_content=with_content)
     entry.is_latest = versions.is_latest(tree, node)
-
-
-def _behind_version(tree: Tree, key: bytes, version: int) -> bytes:
-    """Returns the cursor behind a version, which may have been deleted since it was listed."""
-    current = find_object(tree, key)
-    if current is not None and current.inode.version == version:
-        return key
-    is_gone = versions.find_archived(tree, key, version) is None
-    if current is not None and is_gone and not 0 < version < current.inode.version:
-        # An older version may have become the current one, so the key is listed again.
-        return key[:-1] + bytes([key[-1] - 1]) + b"\xff" * 10
-    rank = versions.rank_of(tree, key, version)
-    return versions.archive_name(key, rank) if rank else key
 
 
 def _archived(tree: Tree, prefix: bytes, after: bytes) -> Iterator[tuple[bytes, int]]:

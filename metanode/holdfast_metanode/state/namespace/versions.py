@@ -27,7 +27,7 @@ from holdfast_proto import namespace_pb2 as ns
 
 ARCHIVE = 0
 _NULL_RANKS = 2**64 - 1
-_RANK_MAX = 2**64 - 1
+RANK_MAX = 2**64 - 1
 
 
 class Archived(NamedTuple):
@@ -39,7 +39,12 @@ class Archived(NamedTuple):
 
 def archive_name(key: bytes, rank: int) -> bytes:
     """Returns the name of an archived version. Rank 0 sorts behind all versions of the key."""
-    return key + b"\0" + (_RANK_MAX - rank).to_bytes(8, "big")
+    return key + b"\0" + (RANK_MAX - rank).to_bytes(8, "big")
+
+
+def rank_in(name: bytes) -> int:
+    """Returns the rank that the name of an archived version holds."""
+    return RANK_MAX - int.from_bytes(name[-8:], "big")
 
 
 def scan_archive(tree: Tree, start: bytes) -> Iterator[tuple[bytes, int]]:
@@ -62,15 +67,14 @@ def find_archived(tree: Tree, key: bytes, version: int) -> Archived | None:
     return Archived(rank, Node(key, number, inode))
 
 
-def archived_versions(tree: Tree, key: bytes, rank_max: int = _RANK_MAX) -> Iterator[Archived]:
+def archived_versions(tree: Tree, key: bytes, rank_max: int = RANK_MAX) -> Iterator[Archived]:
     """Yields the archived versions of a key, the newest first."""
     for name, number in scan_archive(tree, archive_name(key, rank_max)):
         tree.lookups += 1
         if not name.startswith(key + b"\0"):
             return
         if number:
-            rank = _RANK_MAX - int.from_bytes(name[-8:], "big")
-            yield Archived(rank, Node(key, number, tree.inode(number)))
+            yield Archived(rank_in(name), Node(key, number, tree.inode(number)))
 
 
 def is_latest(tree: Tree, node: Node) -> bool:

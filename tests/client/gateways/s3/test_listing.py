@@ -3,6 +3,7 @@
 import itertools
 import random
 from concurrent.futures import ThreadPoolExecutor
+from operator import itemgetter
 
 import pytest
 
@@ -86,3 +87,84 @@ def test_deleting_a_directorys_last_object_loses_no_concurrent_put(bucket, signe
     with ThreadPoolExecutor(3) as threads:
         list(threads.map(churn, "abc"))
     assert "CommonPrefixes" not in bucket.list_objects_v2(Delimiter="/")
+
+
+def paged_while_deleting(pages, field, identity, delete):
+    """Deletes the last entry of each page before it asks for the next. Returns all that it saw."""
+    seen = []
+    for page in pages:
+        seen += map(identity, page.get(field, ()))
+        delete(seen[-1])
+    return seen
+
+
+def pages_of(bucket, operation, **options):
+    paginator = bucket.client.get_paginator(operation)
+    return paginator.paginate(PaginationConfig={"PageSize": 2}, **options)
+
+
+@pytest.mark.parametrize("operation", ["list_objects", "list_objects_v2"])
+def test_objects_and_prefixes_are_listed_once_while_they_are_deleted(bucket, operation):
+    for field, name, suffix in [("Contents", "Key", ""), ("CommonPrefixes", "Prefix", "/")]:
+        keys = [f"{field}{number}{suffix}" for number in range(5)]
+        for key in keys:
+            bucket.put(key)
+        pages = pages_of(bucket, operation, Bucket=bucket.name, Prefix=field, Delimiter="/")
+        seen = paged_while_deleting(
+            pages, field, itemgetter(name), lambda key: bucket.delete_object(Key=key)
+        )
+        assert seen == keys
+
+
+def test_versions_are_listed_once_wherever_the_null_version_is(bucket):
+    states = ["Enabled"] * 4
+    for place in range(4):
+        for state in [*states[:place], "Suspended", *states[place + 1 :]]:
+            bucket.versioned(state)
+            bucket.put(f"key{place}")
+    identity = itemgetter("Key", "VersionId")
+    versions = list(map(identity, bucket.list_object_versions()["Versions"]))
+    seen = paged_while_deleting(
+        pages_of(bucket, "list_object_versions", Bucket=bucket.name),
+        "Versions",
+        identity,
+        lambda it: bucket.delete_object(Key=it[0], VersionId=it[1]),
+    )
+    assert len(versions) == 16 and seen == versions
+
+
+def test_uploads_and_parts_are_listed_once_while_they_change(bucket):
+    uploads = sorted((key, bucket.create_multipart_upload(Key=key)["UploadId"]) for key in "aaabb")
+    upload = {"Key": "a", "UploadId": uploads[0][1]}
+
+    def put_part(number):
+        bucket.upload_part(PartNumber=number, Body=b"x", **upload)
+
+    for number in (1, 2, 5, 7, 8):
+        put_part(number)
+    pages = pages_of(bucket, "list_parts", Bucket=bucket.name, **upload)
+    assert paged_while_deleting(pages, "Parts", itemgetter("PartNumber"), put_part) == [
+        1,
+        2,
+        5,
+        7,
+        8,
+    ]
+    assert uploads == paged_while_deleting(
+        pages_of(bucket, "list_multipart_uploads", Bucket=bucket.name),
+        "Uploads",
+        itemgetter("Key", "UploadId"),
+        lambda it: bucket.abort_multipart_upload(Key=it[0], UploadId=it[1]),
+    )
+
+
+def test_buckets_are_listed_once_while_they_are_deleted(bucket, s3):
+    names = [f"{bucket.name}-paged-{number}" for number in range(5)]
+    for name in names:
+        s3.create_bucket(Bucket=name)
+    pages = pages_of(bucket, "list_buckets", Prefix=f"{bucket.name}-paged")
+    assert names == paged_while_deleting(
+        pages, "Buckets", itemgetter("Name"), lambda name: s3.delete_bucket(Bucket=name)
+    )
+    for name in names[:4:2]:
+        s3.delete_bucket(Bucket=name)

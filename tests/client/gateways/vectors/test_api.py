@@ -89,6 +89,18 @@ def test_segments_and_pages_list_every_key_once(api, index):
     assert sorted(vector["key"] for part in segments for vector in part) == sorted(keys)
 
 
+def test_vectors_are_listed_once_while_they_are_deleted(api, index):
+    keys, listed = [f"key-{number}" for number in range(7)], []
+    index.put_vectors(vectors=[{"key": key, "data": {"float32": [1, 2]}} for key in keys])
+    names = {"vectorBucketName": index.bucket, "indexName": index.name}
+    for page in api.get_paginator("list_vectors").paginate(
+        PaginationConfig={"PageSize": 2}, **names
+    ):
+        listed += [vector["key"] for vector in page["vectors"]]
+        index.delete_vectors(keys=listed[-1:])
+    assert listed == keys
+
+
 def test_filters(index):
     values = {"a": "a", "ab": ["ab", "b"], "one": 1, "text": "1", "true": True, "mixed": [2.5, "a"]}
     metadata = {key: {"v": value} for key, value in {**values, "empty": []}.items()}

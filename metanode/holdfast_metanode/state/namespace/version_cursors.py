@@ -1,0 +1,117 @@
+"""Continues a listing of versions within a key, whatever was deleted since the page before.
+
+Deletes move versions: the newest archived one becomes current, and a delete marker archives it
+again. A numbered version keeps its place in the order meanwhile, so its id usually says what is
+left to list. The null version has no lasting place, and a rename can put an old number first. The
+cursor of such a key therefore ends in a `_Position`.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+from holdfast_metanode.state.namespace import versions
+from holdfast_metanode.state.namespace.objects import find_object
+from holdfast_metanode.state.namespace.tree import Tree
+from holdfast_proto import namespace_pb2 as ns
+
+_RANK_BYTES = 8
+_TAIL = struct.Struct(">Q?")
+"""Follows the name of an archived version. Earlier releases continue behind that name."""
+
+
+class _Position(NamedTuple):
+    """Says which versions of a key are left to list."""
+
+    rank: int
+    """Those of a lower rank are left."""
+    listed: int = 0
+    """The number of a current version that was listed although it is lower, or 0."""
+    is_null_left: bool = False
+
+    def cursor(self, key: bytes) -> bytes:
+        return versions.archive_name(key, self.rank) + _TAIL.pack(self.listed, self.is_null_left)
+
+
+class _Key:
+    """What the positions within one key depend on."""
+
+    def __init__(self, tree: Tree, key: bytes) -> None:
+        current = find_object(tree, key)
+        self.current = None if current is None else current.inode.version
+        self.null_rank = versions.rank_of(tree, key, 0)
+        self.newest_rank = _rank_below(tree, key, None)
+
+    def behind(self, rank: int | None) -> _Position:
+        """Returns the position behind an archived version, or for None the current one."""
+        rank = self.newest_rank + 1 if rank is None else rank
+        listed = self.current if self.current and self.current < rank else 0
+        return _Position(rank, listed, 0 < self.null_rank < rank)
+
+    def is_numbered_in_order(self) -> bool:
+        return not self.null_rank and (self.current is None or self.current > self.newest_rank)
+
+
+def behind(tree: Tree, name: bytes) -> bytes:
+    """Returns the cursor behind a name of the tree or the archive."""
+    key, separator, rank = name.partition(b"\0")
+    if not tree.volume.versioning or (separator and len(rank) != _RANK_BYTES):
+        return name
+    return _Key(tree, key).behind(versions.rank_in(name) if rank else None).cursor(key)
+
+
+def add_positions(tree: Tree, entries: Sequence[ns.NamedInode]) -> None:
+    """Gives a position to each entry of a page whose id is not enough to continue behind it."""
+    groups = [list(group) for _, group in groupby(entries, lambda entry: entry.path)]
+    is_suspended = tree.volume.versioning == ns.VERSIONING_SUSPENDED
+    for group in groups if tree.volume.versioning else ():
+        if len(group) == 1 and group is not groups[0] and group is not groups[-1]:
+            continue  # It is the only version of its key.
+        key = group[0].path.encode()
+        if (state := _Key(tree, key)).is_numbered_in_order():
+            continue
+        for entry in group:
+            version = entry.inode.version
+            rank = (version or entry.number) if entry.inode.archived_at_ms else None
+            # While versioning is suspended, a delete makes a new null version, at the top.
+            if version or is_suspended or _rank_below(tree, key, rank):
+                entry.position = state.behind(rank).cursor(key)[len(key) + 1 :]
+
+
+def resume(tree: Tree, query: ns.ReadOperation) -> bytes:
+    """Returns the name behind which a listing of versions continues."""
+    key, _, rest = query.cursor.partition(b"\0")
+    if len(rest) == _RANK_BYTES + _TAIL.size:
+        rank = versions.rank_in(query.cursor[: -_TAIL.size])
+        return _resume_at(tree, key, _Position(rank, *_TAIL.unpack(rest[_RANK_BYTES:])))
+    if not query.HasField("version"):
+        return query.cursor
+    state = _Key(tree, key)
+    if state.current == query.version:
+        return key
+    # Without a position, a null version is the oldest of its key.
+    rank = query.version or state.null_rank
+    return _resume_at(tree, key, _Position(rank, 0, bool(rank) and state.current == 0))
+
+
+def _resume_at(tree: Tree, key: bytes, position: _Position) -> bytes:
+    state, (rank, listed, is_null_left) = _Key(tree, key), position
+    if listed and versions.find_archived(tree, key, listed):
+        rank = min(rank, listed)
+    # A version that is left can only have moved up if all that were listed are gone.
+    current = state.current
+    is_left = current is not None and (listed != current < rank if current else is_null_left)
+    if is_left and state.newest_rank < rank:
+        return key[:-1] + bytes([key[-1] - 1]) + b"\xff" * 10  # just before the key
+    if is_null_left and _rank_below(tree, key, state.null_rank) < rank <= state.null_rank:
+        rank = state.null_rank + 1
+    return versions.archive_name(key, rank)
+
+
+def _rank_below(tree: Tree, key: bytes, rank: int | None) -> int:
+    """Returns the highest rank in the archive that is below `rank`, or 0 if there is none."""
+    highest = versions.RANK_MAX if rank is None else max(rank - 1, 0)
+    return next((each.rank for each in versions.archived_versions(tree, key, highest)), 0)
