@@ -29,6 +29,8 @@ class Holdfast(MountableStore):
     """One metadata node and one data node, which always sync."""
 
     key_volumes: tuple[str, ...] | None = None
+    mounted_volume = BUCKET
+    """The volume of the next mount."""
 
     def serve_s3(self) -> Endpoint:
         self._start("s3")
@@ -45,7 +47,8 @@ class Holdfast(MountableStore):
             cluster.volume(BUCKET, create=True)
 
     def start_mount(self, directory: Path, *options: str) -> subprocess.Popen[bytes]:
-        command = (sys.executable, "-m", "holdfast_cli", "mount", f"holdfast://{BUCKET}", directory)
+        source = f"holdfast://{self.mounted_volume}"
+        command = (sys.executable, "-m", "holdfast_cli", "mount", source, directory)
         environment = {
             "HOLDFAST_ADDRESS": self._local.address,
             "HOLDFAST_TENANT": self._local.tenant,
@@ -54,6 +57,10 @@ class Holdfast(MountableStore):
         return self.spawn(
             "mount", (*command, "--foreground", *options), directory.is_mount, environment
         )
+
+    def connect(self) -> holdfast.Cluster:
+        """Returns a client of the running cluster."""
+        return self._local.connect(timeouts=holdfast.Timeouts(metadata_s=60))
 
     def drop_caches(self) -> None:
         self._local.restart()  # The data node's memory tier holds what was written.

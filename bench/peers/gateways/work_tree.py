@@ -37,8 +37,8 @@ _ENVIRONMENT = {
 }
 
 
-def _seconds(*command: str | Path, directory: Path) -> float:
-    """Runs a command that must print nothing."""
+def seconds_of(*command: str | Path, directory: Path) -> float:
+    """Returns the time of a command, which must print nothing."""
     options: dict[str, Any] = {"cwd": directory, "env": os.environ | _ENVIRONMENT}
     began_s = time.perf_counter()
     with subprocess.Popen(command, stdout=subprocess.PIPE, **options) as process:
@@ -48,7 +48,9 @@ def _seconds(*command: str | Path, directory: Path) -> float:
         seconds = time.perf_counter() - began_s
         timer.cancel()
     if output or process.returncode:
-        raise RuntimeError(f"{command} exited with {process.returncode}, and printed {output[:200]!r}")
+        raise RuntimeError(
+            f"{command} exited with {process.returncode}, and printed {output[:200]!r}"
+        )
     return seconds
 
 
@@ -62,7 +64,7 @@ def make_repository(root: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(" ".join(random.choices(words, k=int(2 ** random.uniform(8, 16)) // 7)))
     for command in ("init -q", "add .", "commit -qm files", "gc -q"):
-        _seconds("git", *command.split(), directory=root)
+        seconds_of("git", *command.split(), directory=root)
 
 
 def make_wheel(folder: Path) -> Path:
@@ -81,14 +83,14 @@ def make_wheel(folder: Path) -> Path:
 def clone(source: Path, target: Path) -> float:
     """Returns the seconds of a clone."""
     os.sync()
-    return _seconds("git", "clone", "-q", source.as_uri(), target, directory=source)
+    return seconds_of("git", "clone", "-q", source.as_uri(), target, directory=source)
 
 
 def status(repository: Path) -> float:
     """Returns the mean seconds of a repeated `git status`, which must find no difference."""
     time.sleep(_RACY_S)
     runs = range(STATUS_WARM_UPS + STATUS_RUNS)
-    times = [_seconds("git", "status", "--short", directory=repository) for _ in runs]
+    times = [seconds_of("git", "status", "--short", directory=repository) for _ in runs]
     return mean(times[STATUS_WARM_UPS:])
 
 
@@ -97,9 +99,9 @@ def install(wheel: Path, target: Path) -> float:
     os.sync()
     python, folder = target / "bin/python", wheel.parent
     pip = ("-m", "pip", "install", "-q", "--no-index", "--disable-pip-version-check", wheel)
-    seconds = _seconds(sys.executable, "-m", "venv", target, directory=folder)
-    seconds += _seconds(python, *pip, directory=folder)
-    _seconds(python, "-c", "import numpy; assert numpy.eye(3).sum() == 3", directory=folder)
+    seconds = seconds_of(sys.executable, "-m", "venv", target, directory=folder)
+    seconds += seconds_of(python, *pip, directory=folder)
+    seconds_of(python, "-c", "import numpy; assert numpy.eye(3).sum() == 3", directory=folder)
     return seconds
 
 

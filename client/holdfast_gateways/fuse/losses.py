@@ -18,12 +18,16 @@ class Losses:
         """The error number, by inode."""
         self._unreported: LruCache[int, int] = LruCache(_FILES_MAX)
 
-    def add(self, inode: int, number: int, *, is_reported: bool) -> None:
-        """Notes a loss. Unless a handle reports it, the next `fsync` does, and the file's."""
+    def add(self, inode: int, number: int) -> None:
+        """Notes a loss that the file's handles report."""
         self._incomplete.put(inode, number)
-        if not is_reported:
+
+    def add_unreported(self, incomplete: set[int], number: int) -> None:
+        """Notes a loss that the next `fsync` reports, and the next one of each incomplete file."""
+        for inode in incomplete:
+            self.add(inode, number)
+        for inode in (*incomplete, _ANY):
             self._unreported.put(inode, number)
-            self._unreported.put(_ANY, number)
 
     def check_complete(self, inode: int) -> None:
         """Raises the error that has cost a file some of its changes."""

@@ -91,11 +91,11 @@ class MountedVolume:
         """See `CacheUser`."""
         return self.headroom.claim(0, 1, _DEFERRED_SHARE)
 
-    def changes_lost(self, files: dict[int, str], error: HoldfastError) -> None:
+    def changes_lost(self, paths: list[str], incomplete: set[int], error: HoldfastError) -> None:
         """See `CacheUser`."""
-        paths = list(files.values())[:_LOGGED_PATHS_MAX]
-        _LOG.error("changes to files are lost", files=len(files), paths=paths, error=str(error))
-        for inode in files:
-            self.losses.add(inode, number_of(error), is_reported=False)
+        shown = list(dict.fromkeys(paths))[:_LOGGED_PATHS_MAX]
+        _LOG.error("changes to files are lost", changes=len(paths), paths=shown, error=str(error))
+        self.losses.add_unreported(incomplete, number_of(error))
+        for inode in incomplete:
             self.on_loss(inode, number_of(error))
         self.feed.doubt_everything()

@@ -327,7 +327,7 @@ class OpenFile:
             with self._lock:
                 self._sending, self._pending = None, _Changes()
                 self.errno, self.failures = number_of(error), self.failures + 1
-            self._mount.losses.add(self.node.entry.inode, self.errno, is_reported=True)
+            self._mount.losses.add(self.node.entry.inode, self.errno)
             if self.errno in (errno.EDQUOT, errno.ENOSPC):
                 self._mount.headroom.note_full()
             self.node.is_fresh = False

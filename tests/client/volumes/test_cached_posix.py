@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+import holdfast
 from holdfast import CachedPosix, FileRef, FileWrite, NameRef
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.posix import journal
@@ -21,7 +22,7 @@ _PATHS = ["a", "b", "c", "d", "d/a", "d/b", "a/a", "a/b", "d/a/b"]
 
 class User:
     def __init__(self):
-        self.ended, self.lost = 0, {}
+        self.ended = 0
 
     def lease_begins(self):
         pass
@@ -32,8 +33,8 @@ class User:
     def may_defer(self):
         return True
 
-    def changes_lost(self, files, error):
-        self.lost |= files
+    def changes_lost(self, paths, incomplete, error):
+        raise AssertionError(paths)
 
 
 class Files:
@@ -68,7 +69,7 @@ class Files:
 
     def read(self, path):
         with self.posix.open(self.name(path)) as pinned:
-            return pinned.info, b"" if pinned.info.is_dir else pinned.read()
+            return pinned.info, b"" if pinned.info.is_dir or pinned.info.target else pinned.read()
 
     def mkdir(self, path):
         return self.posix.mkdir(self.name(path))
@@ -204,6 +205,12 @@ def test_repeated_reads_do_not_reach_the_cluster(volume, monkeypatch):
         wait_for("reads without a call", is_served_from_the_cache, WAIT_S)
 
 
+def upload(volume, path):
+    started = volume.create_upload(path)
+    started.put_part(1, b"part")
+    started.complete()
+
+
 CHANGES = {
     "put": lambda v: v.put("top/w/f", b"new"),
     "append": lambda v: v.append("top/w/f", b"new"),
@@ -216,7 +223,7 @@ CHANGES = {
     "delete above": lambda v: (v.delete("top", recursive=True), v.put("top/w/g", b"")),
     "rollback": lambda v: v.rollback("empty"),
     "link out": lambda v: (v.link("top/w/f", "g"), v.write("g", 0, b"NEW")),
-    "upload": lambda v: v.create_upload("top/w/g").complete([]),
+    "upload": lambda v: upload(v, "top/w/g"),
 }
 
 
@@ -235,7 +242,7 @@ def test_each_change_by_others_is_seen_at_once(volume, change):
 def test_a_hard_link_that_is_made_between_two_leases_is_not_cached(flash_cluster, client, volume):
     volume.batch.put({"w/f": b"old"})
     key = client.keys.create(volumes=[volume.name], prefixes=["w/"], actions=["read", "list"])
-    with flash_cluster.connect(key=key.token, timeouts=PATIENT) as narrow:
+    with holdfast.connect(flash_cluster.address, key=key.token, timeouts=PATIENT) as narrow:
         posix = CachedPosix(narrow.volume(volume.name).posix, "w/", User(), write_back=False)
         files = Files(posix, "w/")
 
@@ -257,6 +264,7 @@ READS = {
     "list above": lambda v: b"data" * [it.path for it in v.list(recursive=True)].count("top/w/f"),
     "copy": lambda v: v.copy("top/w/f", "g") and v.get("g"),
     "link": lambda v: v.get("link"),
+    "object behind a link": lambda v: v.objects.following_links.open("link").read(),
     "snapshot": lambda v: v.snapshot("s").get("top/w/f"),
     "clone": lambda v: v.clone(v.name + "-clone").get("top/w/f"),
     "move above": lambda v: v.rename("top", "new") and v.get("new/w/f"),
@@ -281,7 +289,7 @@ def test_neighbors_and_denied_calls_recall_nothing(flash_cluster, client, volume
         neighbor.put("f", b"other")
         assert volume.get("w2/f") == b"other"
         volume.put("wf", b"")
-        with flash_cluster.connect(key=key.token, timeouts=PATIENT) as narrow:
+        with holdfast.connect(flash_cluster.address, key=key.token, timeouts=PATIENT) as narrow:
             for call in (lambda it: it.get("w/f"), lambda it: it.put("w/f", b"")):
                 with pytest.raises(PermissionDenied):
                     call(narrow.volume(volume.name))

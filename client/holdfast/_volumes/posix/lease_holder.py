@@ -31,6 +31,7 @@ _UNSUPPORTED_S = 30.0
 _WAIT_S = 0.5
 """For how long an acquisition waits for running changes, and new calls for the acquisition."""
 _CHANGE_PAGES_MAX = 100
+_OF_CONTENT = (ns.WriteOperation.CREATE, ns.WriteOperation.PUT, ns.WriteOperation.UPDATE)
 
 
 class CacheUser(Protocol):
@@ -45,8 +46,9 @@ class CacheUser(Protocol):
     def may_defer(self) -> bool:
         """Returns whether the quotas surely have room for another change."""
 
-    def changes_lost(self, files: dict[int, str], error: HoldfastError) -> None:
-        """Gets the inodes and paths of deferred changes that will never be committed."""
+    def changes_lost(self, paths: list[str], incomplete: set[int], error: HoldfastError) -> None:
+        """Gets the paths of deferred changes that will never be committed, and the inodes that
+        lack content because of that."""
 
 
 class LeaseHolder:
@@ -238,7 +240,8 @@ class LeaseHolder:
         return changes and [each for each in changes if each.origin != self._origin]
 
     def _lost(self, changes: Sequence[Deferred], error: HoldfastError) -> None:
-        self._user.changes_lost({each.inode: each.operation.path for each in changes}, error)
+        incomplete = {each.inode for each in changes if each.operation.kind in _OF_CONTENT}
+        self._user.changes_lost([each.operation.path for each in changes], incomplete, error)
         self.loss = error
 
     def _updated(self, result: ns.OperationResult) -> None:

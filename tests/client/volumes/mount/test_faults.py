@@ -29,8 +29,8 @@ def test_a_full_quota_is_reported_by_close_fsync_write_and_statfs(shared):
         space = os.statvfs(shared.a)
         assert (space.f_blocks, space.f_bavail) == (quota // space.f_frsize, MIB // space.f_frsize)
         descriptor = os.open(path, os.O_CREAT | os.O_RDWR)
-        assert os.write(descriptor, bytes(MIB // 2)) == MIB // 2
-        assert errno_of(os.write, descriptor, bytes(MIB - 8192)) == errno.EDQUOT
+        outcomes = [errno_of(os.write, descriptor, bytes(4096)) for _ in range(MIB // 4096 + 1)]
+        assert outcomes == [0] * (MIB // 4096) + [errno.EDQUOT]
         assert errno_of(os.close, os.dup(descriptor)) == errno.EDQUOT
         assert errno_of(os.write, descriptor, b"x") == errno.EDQUOT
         assert errno_of(os.close, descriptor) == errno.EDQUOT

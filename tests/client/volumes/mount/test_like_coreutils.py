@@ -123,9 +123,10 @@ def run_reference(top, command, option, paths):
 
 
 @pytest.fixture
-def world(two_mounts, volume, run):
-    mounted, *mounts = two_mounts
-    return SimpleNamespace(first=mounted, second=volume, mounts=mounts, run=run)
+def world(mounts, volume, run):
+    mounted, points = mounts
+    both = [points["durable"], points["other"]]
+    return SimpleNamespace(first=mounted, second=volume, mounts=both, run=run)
 
 
 def spelled(draw, world, top, prefix, command, paths):

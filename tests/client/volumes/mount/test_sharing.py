@@ -142,7 +142,7 @@ def test_appended_lines_stay_whole_and_followers_see_them_in_their_final_places(
         end_s = time.monotonic() + 2 * WAIT_S
         while min(map(len, followers.values())) < total and time.monotonic() < end_s:
             for file, seen in followers.items():
-                seen += os.pread(file.fileno(), 50_000, len(seen))
+                seen.extend(os.pread(file.fileno(), 50_000, len(seen)))
     stored = shared.volume.get(shared.prefix + "log")
     assert sorted(stored.splitlines()) == sorted([it.encode() * 3000 for it in "abcd"] * count * 3)
     assert [seen == stored for seen in followers.values()] == [True] * 3

@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 
 import pytest
 
@@ -72,6 +73,7 @@ def pause_with_deferred_changes(mount, cluster):
             f"pathlib.Path({name!r}).write_bytes(b'late' * 1000)"
             for name in ("directory/first", "shared", "last")
         )
+        script += "\nos.rename('directory', 'moved'); os.rename('moved', 'directory')"
         subprocess.run([sys.executable, "-S", "-c", script, mount.path], check=True, timeout=WAIT_S)
         mount.process.send_signal(signal.SIGSTOP)
     finally:
@@ -112,3 +114,19 @@ def test_a_late_change_never_replaces_a_newer_one_and_is_reported(flash_cluster,
     assert volume.get("directory/first") == b"late" * 1000
     assert names(volume) == {"directory/", "shared"}
     assert not (mount.path / "last").exists()
+    (mount.path / "directory").rename(mount.path / "moved")
+
+
+def test_a_late_change_spares_what_another_mount_has_deferred(
+    flash_cluster, mount, volume, tmp_path
+):
+    with Mount(flash_cluster, volume.name, tmp_path / "other", "--write-back") as other:
+        pause_with_deferred_changes(mount, flash_cluster)
+        try:
+            assert (other / "shared").read_bytes() == b"old"
+            threading.Event().wait(1.5)  # It gets no delegation just after a recall.
+            (other / "shared").write_bytes(b"new")
+        finally:
+            mount.process.send_signal(signal.SIGCONT)
+        assert sync(mount.path) == errno.EIO
+        assert volume.get("shared") == b"new"
