@@ -15,7 +15,7 @@ from pathlib import Path
 
 from tests.chaos import report
 from tests.chaos.cluster import DATA_HOSTS, METADATA_HOSTS, ChaosCluster
-from tests.chaos.faults import FAULTS, NEED_NETWORK
+from tests.chaos.faults import FAULTS, NEED_MOUNTS, NEED_NETWORK
 from tests.chaos.gateways.mount import why_no_mounts
 from tests.chaos.network import Network, enter_own_namespace
 from tests.chaos.run import Outcome, run
@@ -45,7 +45,7 @@ def main() -> int:
         print(f"partitions are left out: {no_network}")
     if no_mounts := no_network or why_no_mounts():
         print(f"mounts are left out: {no_mounts}")
-        faults = [name for name in faults if name != "mount"]
+        faults = [name for name in faults if name not in NEED_MOUNTS]
     if not faults:
         return 2
     replay = f"make chaos SEED={arguments.seed} MINUTES={arguments.minutes:g}"

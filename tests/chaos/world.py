@@ -14,7 +14,7 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.chaos.client import RecordingClient
 from tests.chaos.cluster import START_DEADLINE_S, ChaosCluster, Daemon
 from tests.chaos.gateways.kafka import KafkaGateway
-from tests.chaos.gateways.mount import Mount
+from tests.chaos.gateways.mount import SUBTREE, Mount
 from tests.chaos.gateways.process import ROOT, VOLUME
 from tests.chaos.gateways.s3 import S3Gateway
 from tests.chaos.history import DiskLoss, Interval, Operation, SpaceSpec
@@ -48,6 +48,8 @@ class World:
         self.s3_gateways: list[S3Gateway] = []
         self.kafka_gateways: list[KafkaGateway] = []
         self.mounts: list[Mount] = []
+        self.subtree_mounts: list[Mount] = []
+        """Each of a volume of its own: one with durable closes, and one with `--write-back`."""
         self.intervals: list[Interval] = []
         self.keys = KeyWindow(self.now)
         self.history: list[Operation] = []
@@ -100,10 +102,23 @@ class World:
             if can_mount:
                 options = cluster.tenant_options()
                 self.mounts.append(Mount(f"mount-{number}", cluster.folder, options, self.now))
-        for gateway in (*self.s3_gateways, *self.kafka_gateways, *self.mounts):
+        if can_mount:
+            self._add_subtree_mount("cached")
+            self._add_subtree_mount("write-back", "--write-back")
+        gateways = (*self.s3_gateways, *self.kafka_gateways, *self.mounts, *self.subtree_mounts)
+        for gateway in gateways:
             gateway.start()
-        for gateway in (*self.s3_gateways, *self.kafka_gateways, *self.mounts):
+        for gateway in gateways:
             gateway.wait_until_up()
+
+    def _add_subtree_mount(self, name: str, *flags: str) -> None:
+        cluster = self.cluster
+        with cluster.connect("tcp") as connection:
+            volume = connection.volume(name, create=True, redundancy="ec:4+2")
+            volume.mkdir(SUBTREE)
+            volume.mkdir(f"{SUBTREE}/{ROOT}")
+        options = [*cluster.tenant_options(), *flags]
+        self.subtree_mounts.append(Mount(f"mount-{name}", cluster.folder, options, self.now, name))
 
     def connect(
         self, transport: Literal["tcp", "shm"], timeouts: holdfast.Timeouts | None = None
@@ -113,7 +128,12 @@ class World:
         return self._connections[-1]
 
     def close(self) -> None:
-        for gateway in (*self.mounts, *self.s3_gateways, *self.kafka_gateways):
+        for gateway in (
+            *self.mounts,
+            *self.subtree_mounts,
+            *self.s3_gateways,
+            *self.kafka_gateways,
+        ):
             gateway.close()
         for connection in self._connections:
             connection.close()

@@ -28,6 +28,8 @@ FAULTS: dict[str, Fault] = {
     "leader_partition": partition.partition_leader,
     "s3_gateway": gateways.kill_s3_gateway,
     "kafka_gateway": gateways.kill_kafka_gateway,
-    "mount": gateways.kill_mount,
+    "mount": gateways.kill_mounts,
+    "mount_pause": gateways.pause_mounts,
 }
+NEED_MOUNTS = ("mount", "mount_pause")
 NEED_NETWORK = ("partition", "leader_partition")

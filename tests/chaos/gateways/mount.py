@@ -1,10 +1,11 @@
-"""A mount of the shared volume, and calls through it."""
+"""A mount, and calls through it."""
 
 from __future__ import annotations
 
 import errno
 import os
 import subprocess
+import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
@@ -16,6 +17,8 @@ from tests.chaos.gateways.process import ROOT, VOLUME, CallFailed, Failure, Gate
 
 CALL_DEADLINE_S = 150.0
 """Longer than the time after which the mount itself gives up on the cluster."""
+SUBTREE = "subtree"
+"""The directory that is mounted of any volume but the shared one."""
 _WORKERS_MAX = 8
 
 
@@ -32,11 +35,20 @@ class Mount(Gateway):
     """Make it only in a private mount namespace, so that even a killed run leaves no mount."""
 
     def __init__(
-        self, name: str, folder: Path, options: Sequence[str], clock: Callable[[], float]
+        self,
+        name: str,
+        folder: Path,
+        options: Sequence[str],
+        clock: Callable[[], float],
+        volume: str = VOLUME,
     ) -> None:
+        self.volume, self.is_write_back = volume, "--write-back" in options
+        self.is_exposed = threading.Event()
+        """Set while it probably has a lease that another client is about to need."""
         self._directory = folder / name
         self._directory.mkdir()
-        command = ("mount", f"holdfast://{VOLUME}", str(self._directory), "--foreground")
+        source = volume if volume == VOLUME else f"{volume}/{SUBTREE}"
+        command = ("mount", f"holdfast://{source}", str(self._directory), "--foreground")
         super().__init__(name, folder, (*command, *options), clock)
         self._workers = ProcessPoolExecutor(
             _WORKERS_MAX, get_context("spawn"), mount_calls.start_worker

@@ -34,7 +34,7 @@ def run(root: str, function: Callable[..., Any], *arguments: object) -> Any:
 
     No call can therefore take the empty mount point for the volume.
     """
-    with _opened(None, root, os.O_PATH) as directory:
+    with opened(None, root, os.O_PATH) as directory:
         return function(directory, *arguments)
 
 
@@ -49,7 +49,7 @@ def read(directory: int, path: str) -> bytes | None:
 
 def publish(directory: int, path: str, draft: str, content: bytes, if_absent: bool) -> bool:
     """Writes a draft, and renames or links it. Returns False if `if_absent` was not met."""
-    with _opened(directory, draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as descriptor:
+    with opened(directory, draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as descriptor:
         _write(descriptor, Edit(0, content))
     if not if_absent:
         os.rename(draft, path, src_dir_fd=directory, dst_dir_fd=directory)
@@ -74,7 +74,7 @@ def unlink(directory: int, path: str) -> bool:
 def claim(directory: int, path: str) -> bool:
     """Returns whether this call created the file."""
     try:
-        with _opened(directory, path, os.O_WRONLY | os.O_CREAT | os.O_EXCL):
+        with opened(directory, path, os.O_WRONLY | os.O_CREAT | os.O_EXCL):
             return True
     except FileExistsError:
         return False
@@ -87,7 +87,7 @@ def edit(directory: int, path: str, edits: Sequence[Edit], hold_s: float) -> Non
     """
     acknowledged = 0
     try:
-        with _opened(directory, path, os.O_RDWR) as descriptor:
+        with opened(directory, path, os.O_RDWR) as descriptor:
             for each in edits[:-1]:
                 _write(descriptor, each)
                 os.fsync(descriptor)
@@ -101,7 +101,7 @@ def edit(directory: int, path: str, edits: Sequence[Edit], hold_s: float) -> Non
 
 def increment(directory: int, path: str, lock: str, hold_s: float) -> int:
     """Adds one to a counter under `flock` or `lockf`, and returns the new count."""
-    with _opened(directory, path, os.O_RDWR) as descriptor:
+    with opened(directory, path, os.O_RDWR) as descriptor:
         os.pread(descriptor, 8, 0)  # Taking the lock must discard what this has cached.
         getattr(fcntl, lock)(descriptor, fcntl.LOCK_EX)
         count = int.from_bytes(os.pread(descriptor, 8, 0), "big") + 1
@@ -120,7 +120,7 @@ def _write(descriptor: int, change: Edit) -> None:
 
 
 @contextmanager
-def _opened(directory: int | None, path: str, flags: int) -> Iterator[int]:
+def opened(directory: int | None, path: str, flags: int) -> Iterator[int]:
     descriptor = os.open(path, flags, 0o644, dir_fd=directory)
     try:
         yield descriptor

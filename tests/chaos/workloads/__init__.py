@@ -9,6 +9,7 @@ from tests.chaos.workloads.objects import Objects
 from tests.chaos.workloads.racing import Racing
 from tests.chaos.workloads.revival import Revival
 from tests.chaos.workloads.streams import Streams
+from tests.chaos.workloads.subtrees import Subtrees
 from tests.chaos.workloads.volumes import Volumes
 
 WORKLOADS: tuple[type[Workload], ...] = (
@@ -19,6 +20,7 @@ WORKLOADS: tuple[type[Workload], ...] = (
     Objects,
     MountedFiles,
     Locks,
+    Subtrees,
     Streams,
     Volumes,
 )

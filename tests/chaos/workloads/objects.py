@@ -172,7 +172,7 @@ class Objects(Workload):
     def check_last(self) -> list[Violation]:
         """Checks the errors that any workload got from a gateway, and reports each kind once."""
         found: dict[tuple[str, str, str], list[str]] = defaultdict(list)
-        for gateway in self._gateways:
+        for gateway in (*self._gateways, *self.world.subtree_mounts):
             for failure in gateway.failures:
                 if rule := rule_broken(gateway.name, failure, self.world.intervals):
                     line = f"{failure.start_s:8.3f} {failure.end_s:8.3f}  {failure.call}"

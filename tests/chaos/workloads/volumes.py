@@ -63,8 +63,9 @@ class Volumes(Workload):
             if user.changes < ACKNOWLEDGED_MIN:
                 message = f"only {user.changes} changes were acknowledged"
                 violations.append(Violation("no_progress", message, user.name))
+        mounted = [mount.volume for mount in self.world.subtree_mounts]
         for name in self._cluster.volumes():
-            if name in (*_VOLUMES, VOLUME):
+            if name in (*_VOLUMES, VOLUME, *mounted):
                 _empty(self._cluster.volume(name))
             else:
                 self._cluster.delete_volume(name, force=True)
