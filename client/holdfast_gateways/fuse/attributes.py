@@ -9,6 +9,7 @@ from typing import Any
 from holdfast import FileRef
 from holdfast_gateways.fuse.change_feed import LAG_S_MAX
 from holdfast_gateways.fuse.files import Files
+from holdfast_gateways.fuse.mount_points import FLUSH_XATTR
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.protocol import NAME_BYTES_MAX, EntryReply, failure, text_of
 from holdfast_gateways.fuse.tree import Node
@@ -21,6 +22,7 @@ the mount read the change log unless it has a lease."""
 LASTING_S = 3600.0
 """How long the kernel keeps what is expired explicitly, or cannot change."""
 _XATTR_PREFIXES = (b"user.", b"trusted.")
+_FLUSH_XATTR = FLUSH_XATTR.encode()
 _BLOCK_BYTES = 4096
 _UNLIMITED_BYTES, _UNLIMITED_FILES = 1 << 50, 1 << 32
 
@@ -182,6 +184,9 @@ class Attributes:
 
     def getxattr(self, request: FuseRequest, node: Node, name: bytes, size: int) -> bytes | int:
         """Returns a value, or its length if `size` is 0."""
+        if name == _FLUSH_XATTR:
+            self._mount.posix.flush()
+            self._mount.losses.report()
         text = _xattr_name(name)
         self._refresh(request, node)
         if (value := node.entry.xattrs.get(text)) is None:

@@ -28,6 +28,9 @@ SUBTYPE = "holdfast"
 DEVICE = Path("/dev/fuse")
 _CAP_SYS_ADMIN = 21
 _MNT_FORCE, _MNT_DETACH = 1, 2
+FLUSH_XATTR = "security.holdfast.flush"
+"""Asking for it commits the deferred changes. It is not supported, unless some are lost."""
+_DEAD = (errno.ENOTCONN, errno.ECONNABORTED)
 _RESPONSE_S = 30.0
 _POLL_S = 0.02
 
@@ -119,23 +122,39 @@ def prepare(directory: Path) -> Path:
 
 
 def _is_served(mounted: Mounted) -> bool:
-    outcomes: queue.SimpleQueue[int | None] = queue.SimpleQueue()
+    problem = "does not respond: run `holdfast umount --force`"
+    return _ask(mounted, "security.none", _RESPONSE_S, problem) not in _DEAD
+
+
+def _flush(mounted: Mounted, wait_s: float) -> None:
+    problem = (
+        "has changes that it cannot commit yet: see `holdfast status`, and try again. With --lazy "
+        "it goes on trying in the background"
+    )
+    if (number := _ask(mounted, FLUSH_XATTR, wait_s, problem)) not in (errno.EOPNOTSUPP, *_DEAD):
+        raise FailedPrecondition(
+            f"the mount at {mounted.path} could not commit all changes ({os.strerror(number)}): "
+            "see its log, and then unmount again"
+        )
+
+
+def _ask(mounted: Mounted, name: str, wait_s: float, problem: str) -> int:
+    """Returns the error number for an extended attribute, which the kernel never caches."""
+    outcomes: queue.SimpleQueue[int] = queue.SimpleQueue()
 
     def probe() -> None:
         try:
-            os.getxattr(mounted.path, "security.none")  # not cached, and needs no cluster
-            outcomes.put(None)
+            os.getxattr(mounted.path, name)
+            outcomes.put(0)
         except OSError as error:
-            outcomes.put(error.errno)
+            outcomes.put(error.errno or 0)
 
     thread = threading.Thread(target=probe, daemon=True)
     thread.start()
-    thread.join(_RESPONSE_S)
+    thread.join(wait_s)
     if outcomes.empty():
-        raise DeadlineExceeded(
-            f"the mount at {mounted.path} does not respond: run `holdfast umount --force`"
-        )
-    return outcomes.get() not in (errno.ENOTCONN, errno.ECONNABORTED)
+        raise DeadlineExceeded(f"the mount at {mounted.path} {problem}")
+    return outcomes.get()
 
 
 def hold(directory: Path) -> None:
@@ -159,6 +178,8 @@ def unmount(directory: Path, *, lazy: bool = False, force: bool = False, wait_s:
     if mounted is None:
         raise NotFound(f"no volume is mounted at {directory}")
     is_served = not (force or lazy) and _is_served(mounted)
+    if is_served:
+        _flush(mounted, wait_s)
     _unmount(mounted, 0 if is_served else _MNT_DETACH | (_MNT_FORCE if force else 0))
     return not is_served or _wait_for_server(mounted.path, wait_s)
 

@@ -179,11 +179,11 @@ class Names:
     def link(self, request: FuseRequest, node: Node, parent: int, raw: bytes) -> EntryReply:
         """Gives a file another name."""
         mount, directory, text = self._mount, self._tree.nodes[parent], name_of(raw)
-        self._commit_whole(node)
-        since = self._tree.tick()
-        entry = mount.resolver.call_with(
-            [node, directory], lambda file, to: mount.posix.link(file, _name(to, text)), request
-        )
+        with self._whole(node):
+            since = self._tree.tick()
+            entry = mount.resolver.call_with(
+                [node, directory], lambda file, to: mount.posix.link(file, _name(to, text)), request
+            )
         return self._attributes.reply(self._added(directory, text, entry, since))
 
     def _add(
@@ -241,7 +241,6 @@ class Names:
         mount, tree = self._mount, self._tree
         new, text, new_text = tree.nodes[parent], name_of(raw), name_of(new_raw)
         moved = tree.child(old, text)
-        self._commit_whole(moved)
 
         def rename(source: FileRef, target: FileRef) -> None:
             with mount.resolver.removing():
@@ -256,7 +255,8 @@ class Names:
                         moved.is_fresh = False
                         mount.kernel.expire_in(new, new_text)
 
-        mount.resolver.call_with([old, new], rename, request)
+        with self._whole(moved):
+            mount.resolver.call_with([old, new], rename, request)
 
     def _renamed(
         self, old: Node, text: str, new: Node, new_text: str, entry: FileStat, since: int
@@ -277,11 +277,11 @@ class Names:
         if node is not None and (file := self._files.find(node)) is not None:
             file.commit()
 
-    def _commit_whole(self, node: Node | None) -> None:
-        """Raises if the file has lost changes, so that it cannot take the place of a good one."""
+    def _whole(self, node: Node | None) -> contextlib.AbstractContextManager[None]:
+        """Commits a file, and keeps it from taking a good one's place if it has lost changes."""
         self._commit(node)
-        if node is not None:
-            self._mount.losses.check_complete(node.entry.inode)
+        mount, inode = self._mount, node.entry.inode if node else 0
+        return mount.posix.provided(lambda: mount.losses.check_complete(inode))
 
 
 def _name(directory: FileRef, text: str) -> NameRef:

@@ -6,6 +6,7 @@ import secrets
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from time import time_ns
 from typing import TypeVar
 
@@ -20,6 +21,7 @@ from holdfast._volumes.posix.posix import Posix, add_writes
 from holdfast._volumes.posix.subtree_lease import SubtreeLease
 from holdfast._volumes.posix.values import FileRef, FileStat, FileWrite, NameRef, stat_of
 from holdfast.errors import HoldfastError, NotFound, OutcomeUnknown, Unavailable
+from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.objects.names import encode_literal
 from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
@@ -35,6 +37,7 @@ _ENTRIES_PER_MISS = 32
 """A directory is fetched whole once its misses have cost about as much."""
 _ATTEMPTS_MAX = 1_000
 """More than a path has components, in practice."""
+_PRECONDITION: ContextVar[Callable[[], None] | None] = ContextVar("precondition", default=None)
 
 
 class CachedPosix(Posix):
@@ -86,7 +89,19 @@ class CachedPosix(Posix):
         """Returns once all changes are durable, or raises why they are not."""
         loss = self._holder.loss
         with self._holder.direct():
-            self._holder.check_no_loss(loss)
+            if (error := self._holder.loss) is not None and error is not loss:
+                raise from_wire(*to_wire(error))
+
+    @contextmanager
+    def provided(self, check: Callable[[], None]) -> Iterator[None]:
+        """Calls `check` now, and again when a change in this context has waited for the journal,
+        which may have lost changes meanwhile. It raises to prevent the change."""
+        check()
+        token = _PRECONDITION.set(check)
+        try:
+            yield
+        finally:
+            _PRECONDITION.reset(token)
 
     def close(self) -> None:
         """Flushes, and releases the lease."""
@@ -234,12 +249,11 @@ class CachedPosix(Posix):
     # ------------------------------------------------------------------------ changing
 
     def _apply(self, operation: _Kind) -> FileStat:
-        loss = self._holder.loss
         if self._may_defer() and (entry := self._defer(operation)) is not None:
             return entry
         with self._sent(operation) as note:
-            if operation.kind in (_Kind.RENAME, _Kind.LINK):  # The file may lack its content.
-                self._holder.check_no_loss(loss)
+            if (check := _PRECONDITION.get()) is not None:
+                check()
             named = self._namespace.write(operation).entry
             note(entry := stat_of(named), named.inode.size)
         return entry

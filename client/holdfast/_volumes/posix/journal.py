@@ -203,13 +203,15 @@ class Journal:
     def _resume(self, error: HoldfastError, pauses: Iterator[float]) -> None:
         """Goes on after a lapse, up to the first change that meets one by others."""
         self._advance(int(error.details["steps"]))
-        try:
-            others = self._events.lapsed()
-        except HoldfastError as failure:
-            if _is_transient(failure):
-                self._pause(pauses, None)
-                return
-            others = None
+        while True:  # The delegation may hold again, so nothing is sent before this has an answer.
+            try:
+                others = self._events.lapsed()
+                break
+            except HoldfastError as failure:
+                if not _is_transient(failure):
+                    others = None
+                    break
+            self._pause(pauses, None)
         with self._changed:
             kept = 0 if others is None else _count_independent(self._pending, others)
         self._drop(kept, error)

@@ -17,7 +17,6 @@ from holdfast._volumes.posix.cache import Cache
 from holdfast._volumes.posix.journal import Deferred, JournalEvents
 from holdfast._volumes.posix.subtree_lease import SubtreeLease
 from holdfast.errors import Expired, HoldfastError, InvalidArgument, OutcomeUnknown, Unavailable
-from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_proto import namespace_pb2 as ns
 
@@ -83,11 +82,6 @@ class LeaseHolder:
         """See `CachedPosix.quiet_position`."""
         lease = self.lease or self._previous
         return lease.position if lease else 0
-
-    def check_no_loss(self, known: HoldfastError | None) -> None:
-        """Raises if deferred changes were lost since `loss` was `known`."""
-        if self.loss is not None and self.loss is not known:
-            raise from_wire(*to_wire(self.loss))
 
     def spoil(self) -> None:
         """Stops the use of the cache, and of the lease, because the cache may be wrong."""

@@ -9,6 +9,7 @@ import threading
 
 import pytest
 
+from holdfast.errors import FailedPrecondition
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.fuse import mount_points
 from tests.client.volumes.mount.mounts import WAIT_S, Mount, errno_of, python
@@ -128,5 +129,6 @@ def test_a_late_change_spares_what_another_mount_has_deferred(
             (other / "shared").write_bytes(b"new")
         finally:
             mount.process.send_signal(signal.SIGCONT)
-        assert sync(mount.path) == errno.EIO
+        with pytest.raises(FailedPrecondition, match="could not commit all changes"):
+            mount_points.unmount(mount.path, wait_s=WAIT_S)
         assert volume.get("shared") == b"new"
