@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TypedDict, TypeVar
+from typing import Any, TypedDict, TypeVar
 
 from holdfast.errors import HoldfastError, InvalidArgument
 from holdfast_kvstore.checks import check_integer, check_text
@@ -78,22 +78,27 @@ def configured(
 
 
 def _set_attributes(update: ns.AttributeUpdate, attributes: Attributes) -> None:
-    if unknown := attributes.keys() - _ATTRIBUTE_NAMES:
-        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
-    if (metadata := attributes.get("metadata")) is not None:
-        check_metadata(metadata)
-        update.set_metadata = True
-        update.metadata.update(metadata)
-    if (tags := attributes.get("tags")) is not None:
-        check_metadata(tags, "the set of tags")
-        update.set_tags = True
-        update.tags.update(tags)
-    if xattrs := attributes.get("xattrs"):
-        _set_xattrs(update, xattrs)
-    for name, (least, most) in _RANGES.items():
-        if (value := attributes.get(name)) is not None:
-            check_integer(name, value, least, most)  # type: ignore[arg-type]
+    if not attributes.keys() <= _ATTRIBUTE_NAMES:
+        raise TypeError(
+            f"unexpected keyword argument {min(attributes.keys() - _ATTRIBUTE_NAMES)!r}"
+        )
+    value: Any
+    for name, value in attributes.items():
+        if value is None:
+            continue
+        if name in _RANGES:
+            check_integer(name, value, *_RANGES[name])
             setattr(update, name, value)
+        elif name == "metadata":
+            check_metadata(value)
+            update.set_metadata = True
+            update.metadata.update(value)
+        elif name == "tags":
+            check_metadata(value, "the set of tags")
+            update.set_tags = True
+            update.tags.update(value)
+        elif value:
+            _set_xattrs(update, value)
 
 
 def _set_xattrs(update: ns.AttributeUpdate, xattrs: Mapping[str, bytes | None]) -> None:

@@ -26,6 +26,8 @@ from holdfast_native import FuseRequest
 _LOG = structlog.get_logger("mount")
 _LOGGED = (errno.EIO, errno.EACCES, errno.EDQUOT, errno.ENOSPC)
 """The errors whose number does not tell the user enough."""
+_BEFORE_WRITES = b"security.capability"
+"""The kernel asks for this attribute before every write."""
 _WITH_ENTRY = ("lookup", "mknod", "mkdir", "symlink", "link")
 _READING = ("lookup", "getattr", "read", "readlink", "opendir", "readdirplus", "statfs", "flush")
 
@@ -44,7 +46,7 @@ class FileSystem:
         self._metrics = metrics
         self._mount = mount
         self._tree = mount.tree
-        self._requests = Requests(mount.tree)
+        self._requests = Requests(mount.tree, mount.posix.count_calls)
         self._retries = mount.retries
         self._files = files = Files(mount)
         self._locks = Locks(mount, files, lock_lease_s, self._answer)
@@ -62,6 +64,9 @@ class FileSystem:
         """Serves one request of the kernel."""
         if operation == "interrupt":
             self._locks.interrupt(*arguments)
+            return
+        if operation == "getxattr" and request is not None and arguments[1] == _BEFORE_WRITES:
+            request.fail(errno.EOPNOTSUPP)
             return
         node = self._tree.nodes[arguments[0]]
         if request is None:

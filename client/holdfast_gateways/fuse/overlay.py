@@ -47,6 +47,10 @@ class Overlay:
         """Adds data. It joins the range that it overlaps or continues."""
         end = offset + len(data)
         self.end = max(self.end, end)
+        if self.ranges and (last := self.ranges[-1]).end == offset and last.data is not None:
+            last.data += data
+            last.end, self.data_bytes = end, self.data_bytes + len(data)
+            return
         index = bisect_right(self.ranges, offset, key=_start) - 1
         before = self.ranges[index] if index >= 0 else None
         if before is None or before.data is None or before.end < offset:
@@ -108,6 +112,8 @@ class Overlay:
 
     def _clear(self, start: int, end: int) -> int:
         """Removes what lies within a range, and returns the index at which the range belongs."""
+        if not self.ranges:
+            return 0
         first = bisect_right(self.ranges, start, key=_end)
         last = bisect_left(self.ranges, end, key=_start)
         removed = self.ranges[first:last]

@@ -16,10 +16,10 @@ from holdfast_native import FuseRequest
 
 READERS = 4
 """The threads that read requests from the kernel."""
-_WATCH_S = 0.003
+_WATCH_S = 0.01
 """How often a reader on standby checks whether it is needed."""
-_SHARED_S = 0.01
-"""For how long all readers read once one was needed."""
+_SHARED_S = 0.03
+"""For how long all readers read after a request has waited for the cluster."""
 _IDLE_S = 0.05
 _WAITING_MAX = 256
 """The threads that take requests over while all readers but one are busy."""
@@ -45,7 +45,8 @@ class Requests:
     """The kernel lets a killed process end only when its request has a reply. Such a request is
     therefore answered at once, and abandoned: its handler goes on."""
 
-    def __init__(self, tree: Tree) -> None:
+    def __init__(self, tree: Tree, count_calls: Callable[[], int]) -> None:
+        self._count_calls = count_calls
         self._tree = tree
         self._lock = Lock()
         self._busy_readers = 0
@@ -66,9 +67,12 @@ class Requests:
         if not is_inline:
             self._overflow.submit(serve)
             return
+        calls = self._count_calls()
         try:
             serve()
         finally:
+            if opened.operation == "read" or calls != self._count_calls():
+                self._shared_until_s = monotonic() + _SHARED_S
             with self._lock:
                 self._busy_readers -= 1
                 is_spare = self._busy_readers + self._standby_readers < READERS - 1

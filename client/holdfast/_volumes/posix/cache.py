@@ -176,9 +176,9 @@ class Cache:
         self._added += 1
         return inode
 
-    def set_content(self, content: ns.NamedInode) -> None:
+    def set_content(self, content: ns.NamedInode, nbytes: int) -> None:
         """Keeps the content of a file."""
-        self.contents.put(content.number, content, 512 + content.ByteSize())
+        self.contents.put(content.number, content, 512 + nbytes)
 
     # ------------------------------------------------------------------------ changing
 

@@ -76,6 +76,10 @@ class CachedPosix(Posix):
         last `lease_begins` and it."""
         return self._holder.position()
 
+    def count_calls(self) -> int:
+        """Returns how many calls have not been answered from memory."""
+        return self._holder.direct_calls
+
     def deferred_usage(self) -> tuple[int, int]:
         """Returns the bytes and the number of the changes that are not committed yet."""
         lease = self._holder.lease
@@ -140,7 +144,7 @@ class CachedPosix(Posix):
                 return PinnedFile(self._reader, layout, at(known, path))
         entry = self._ask(_Read.OPEN, file, inode)
         if self._trust(inode, entry, since):
-            cache.set_content(entry)
+            cache.set_content(entry, entry.ByteSize())
         return self._pinned(self._reader.layout_of(entry, began_s))
 
     def list_page(
@@ -404,5 +408,5 @@ class CachedPosix(Posix):
             return None
         named = ns.NamedInode(number=entry.inode)
         named.inode.size, named.inode.etag, named.inode.inline = entry.size, entry.etag, content
-        self._holder.cache.set_content(named)
+        self._holder.cache.set_content(named, entry.size)
         return PinnedFile(self._reader, Layout(named, [], None), entry)

@@ -64,7 +64,7 @@ class LeaseHolder:
         """The cache is as that lease has left it."""
         self.sending = 0
         """The changes that are being sent without the journal."""
-        self.ticks = 0
+        self.ticks = self.direct_calls = 0
         self.loss: HoldfastError | None = None
         """Why deferred changes were last lost."""
         self._is_acquiring = self.is_closed = False
@@ -97,6 +97,7 @@ class LeaseHolder:
         A change that the cache will not learn of is not `is_leased`, and recalls the lease.
         """
         with self.changed:
+            self.direct_calls += 1
             if (lease := self.lease) is not None and lease.journal:
                 journal = lease.journal
                 journal.wait(journal.last if step is None else min(step, journal.last))

@@ -64,8 +64,8 @@ class SubtreeLease:
 
     def left_s(self) -> float:
         """Returns for how long the cache can be trusted, or 0. This counts as a use."""
-        self.used_at_s = now_s()
-        return 0.0 if self.is_ending else max(0.0, self._valid_until_s - self.used_at_s)
+        self.used_at_s = now = now_s()
+        return 0.0 if self.is_ending or now > self._valid_until_s else self._valid_until_s - now
 
     def acquire(self, *, is_delegation: bool) -> bool:
         """Returns whether it was granted. A delegation upgrades it, and brings inode numbers."""
