@@ -14,7 +14,7 @@ from time import monotonic, sleep
 from holdfast_gateways.fuse.tree import Node, Tree
 from holdfast_native import FuseRequest
 
-READERS = 4
+READERS = 16
 """The threads that read requests from the kernel."""
 _WATCH_S = 0.01
 """How often a reader on standby checks whether it is needed."""

@@ -1,10 +1,7 @@
 """The metadata nodes' own services, which the Python client, fsspec and the mount use."""
 
 from dataclasses import replace
-from functools import cache, partial
-
-from google.protobuf import descriptor_pool
-from google.protobuf.message_factory import GetMessageClass
+from functools import cache
 
 from holdfast import Record, encode_batch
 from holdfast.local_cluster.waiting import wait_for
@@ -12,78 +9,29 @@ from holdfast_kvstore.objects.extents import layout_digest
 from holdfast_kvstore.objects.slices import slice_id_of
 from holdfast_kvstore.streams.batches import SUMMARY, summarize
 from holdfast_metanode.commands.files.batch import FILE_OPERATIONS
-from holdfast_metanode.services.registry import SERVICES
 from holdfast_proto.namespace_pb2 import ReadOperation, WriteOperation
 from tests.security.matrix import given
 from tests.security.matrix.caller import CALL_S, Failed
 from tests.security.matrix.framework import Protocol, Row
-from tests.security.matrix.tenant import BLOCK, SETUP, membership
+from tests.security.matrix.native_calls import (
+    AS_SETUP,
+    METHODS,
+    operate,
+    read,
+    rpc,
+    send,
+    volume_id,
+    write,
+)
+from tests.security.matrix.tenant import BLOCK, membership
 
 _FOR_TENANTS = ("Tenancy", "Namespace", "Streams", "Triggers", "Sites", "TenantAudit")
-_METHODS = {
-    f"{service.name}.{method.name}": method
-    for service in map(descriptor_pool.Default().FindServiceByName, SERVICES)
-    for method in service.methods
-}
 _BATCH = encode_batch([Record(b"new")])
 _SHAPES = [{"chunks": 1}]
-_AS_SETUP = [("holdfast-protocol", SETUP)]
-_VOLUME_IDS = {}
-
-
-def send(cell, name, fields, metadata=()):
-    """Returns the first reply to a call."""
-    method, key = _METHODS[name], cell.key
-    metadata = [
-        ("authorization", f"Bearer {key.token}"),
-        ("holdfast-tenant", key.tenant),
-        *metadata,
-    ]
-    path = f"/{method.containing_service.full_name}/{method.name}"
-    request = GetMessageClass(method.input_type)(**fields)
-    (reply,) = cell.caller.rpc("native", path, [request], metadata, replies_max=1)
-    return GetMessageClass(method.output_type).FromString(reply)
-
-
-def _fields(cell, fields):
-    """A preparation returns further fields as a dictionary, or the id of an upload."""
-    if isinstance(cell.given, str):
-        return fields | {"upload": cell.given}
-    return fields | (cell.given if isinstance(cell.given, dict) else {})
-
-
-def rpc(name, /, **fields):
-    return lambda cell: send(cell, name, _fields(cell, fields))
-
-
-def _as_owner(cell, name, /, **fields):
-    return send(cell.as_owner(), name, fields, _AS_SETUP)
-
-
-def volume_id(cell, name="lake"):
-    volumes = _as_owner(cell, "Namespace.ListVolumes").volumes
-    return next(it.id for it in volumes if it.name == name)
-
-
-def operate(cell, method, kind, fields, metadata=()):
-    if (lake := cell.tenant.lake) not in _VOLUME_IDS:
-        _VOLUME_IDS[lake] = volume_id(cell)
-    operation = {"kind": kind, "volume": _VOLUME_IDS[lake], **fields}
-    (result,) = send(cell, f"Namespace.{method}", {"operations": [operation]}, metadata).results
-    if result.error.code:
-        raise Failed(result.error.code, result)
-    return result
-
-
-def _operation(method, kind, path="", **fields):
-    return lambda cell: operate(cell, method, kind, _fields(cell, {"path": path, **fields}))
-
-
-write, read = partial(_operation, "Write"), partial(_operation, "Read")
 
 
 def _prepare(cell, kind, **fields):
-    return operate(cell, "Write", kind, fields, _AS_SETUP)
+    return operate(cell, "Write", kind, fields, AS_SETUP)
 
 
 def _piece(cell):
@@ -100,7 +48,7 @@ def _layout(cell):
 
 
 def _is_compacted(cell):
-    opened = operate(cell.as_owner(), "Read", "OPEN", {"path": "in/plain"}, _AS_SETUP)
+    opened = operate(cell.as_owner(), "Read", "OPEN", {"path": "in/plain"}, AS_SETUP)
     cell.tenant.restore({"files"})
     return cell.given["pieces"][0]["slice"] in opened.entry.inode.extents
 
@@ -488,7 +436,7 @@ _BATCHES = ("Namespace.Write", "Namespace.Read")
 NATIVE = Protocol(
     "native",
     [
-        *(it for it in _METHODS if it.partition(".")[0] in _FOR_TENANTS and it not in _BATCHES),
+        *(it for it in METHODS if it.partition(".")[0] in _FOR_TENANTS and it not in _BATCHES),
         *(f"Write.{WriteOperation.Kind.Name(kind)}" for kind in FILE_OPERATIONS),
         *(f"Read.{name}" for name, kind in ReadOperation.Kind.items() if kind),
     ],
@@ -500,7 +448,7 @@ NATIVE = Protocol(
     },
     audited_as="native",
 )
-_FOR_OPERATORS = [name for name in _METHODS if name.partition(".")[0] not in _FOR_TENANTS]
+_FOR_OPERATORS = [name for name in METHODS if name.partition(".")[0] not in _FOR_TENANTS]
 OPERATOR = Protocol(
     "operator",
     _FOR_OPERATORS,
