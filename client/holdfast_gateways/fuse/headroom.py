@@ -8,6 +8,7 @@ from threading import Lock
 from time import monotonic
 
 from holdfast import Volume, VolumeInfo
+from holdfast.errors import HoldfastError
 
 _AGE_S_MAX = 0.5
 _RECHECK_S = 0.02
@@ -41,7 +42,7 @@ class Headroom:
                 return False
             for age_s_max in (_AGE_S_MAX, _RECHECK_S):
                 if now_s - self._read_at_s > age_s_max:
-                    self._read()
+                    self._try_to_read()
                 has_bytes = self._bytes + nbytes <= share * self._free_bytes
                 if has_bytes and (not files or self._files + files <= share * self._free_files):
                     self._bytes, self._files = self._bytes + nbytes, self._files + files
@@ -52,6 +53,15 @@ class Headroom:
         """Returns the present usage."""
         with self._lock:
             return self._read()
+
+    def _try_to_read(self) -> None:
+        """Keeps the old figures in an outage, so that the waiting writes do not each time out."""
+        try:
+            self._read()
+        except HoldfastError as error:
+            if not error.retryable:
+                raise
+            self._read_at_s = monotonic()
 
     def _read(self) -> VolumeInfo:
         began_s, uncommitted = monotonic(), self._uncommitted()

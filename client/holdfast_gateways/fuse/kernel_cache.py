@@ -78,7 +78,8 @@ class KernelCache:
         """Returns once the kernel takes no name to be absent. The lease must have ended."""
         with self._changed:
             now_s, absent, self._absent = monotonic(), self._absent, deque()
-            self._names |= {(parent, text): None for end_s, parent, text in absent if end_s > now_s}
+            # Also those that are overdue: a pause of this process may have held their reply up.
+            self._names |= {(parent, text): None for _, parent, text in absent}
             self._changed.notify_all()
             left_s = absent[-1][0] - now_s if absent else 0.0
             self._changed.wait_for(lambda: not (self._names or self._is_expiring), left_s)
