@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 from typing import Any
 
 from holdfast import FileRef
+from holdfast.errors import QuotaExceeded, StorageFull
 from holdfast_gateways.fuse.change_feed import LAG_S_MAX
 from holdfast_gateways.fuse.files import Files
 from holdfast_gateways.fuse.mount_points import FLUSH_XATTR
@@ -172,7 +174,8 @@ class Attributes:
 
     def statfs(self, _: FuseRequest, __: Node) -> tuple[int, int, int, int, int, int]:
         """The size of the file system is the volume's quota."""
-        self._mount.posix.flush()
+        with contextlib.suppress(QuotaExceeded, StorageFull):
+            self._mount.posix.flush()
         info = self._mount.headroom.read()
         nbytes, files = info.quota_bytes or _UNLIMITED_BYTES, info.quota_files or _UNLIMITED_FILES
         free_bytes = nbytes - info.used_bytes if info.free_bytes is None else info.free_bytes

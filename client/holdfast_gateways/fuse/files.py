@@ -166,7 +166,7 @@ class Files:
     def _grow(self, file: OpenFile, nbytes: int, change: Callable[[], None]) -> None:
         """Makes a change. If it may not fit, it is committed at once, so that its caller hears."""
         headroom = self._mount.headroom
-        if nbytes > 0 and headroom.is_versioned and not file.dirty_since_s:
+        if not file.dirty_since_s and nbytes + file.size > 0 and headroom.is_versioned():
             nbytes += file.size  # The present content may stay as a version.
         if nbytes <= 0 or file.node.is_deleted or headroom.claim(nbytes):
             change()
@@ -177,8 +177,8 @@ class Files:
                 each.commit()
         if file.failures == failures:
             change()
-            file.commit()
-            self._mount.posix.flush()
+            with self._mount.posix.undeferred():
+                file.commit()
         if file.failures != failures:
             raise failure(file.errno)
 

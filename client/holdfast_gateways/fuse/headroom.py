@@ -32,7 +32,14 @@ class Headroom:
         self._read_at_s = self._full_until_s = -inf
         self._free_bytes = self._free_files = inf
         self._bytes = self._files = 0
-        self.is_versioned = False
+        self._is_versioned = False
+
+    def is_versioned(self) -> bool:
+        """Returns whether a change may keep what it replaces."""
+        with self._lock:
+            if monotonic() - self._read_at_s > _AGE_S_MAX:
+                self._try_to_read()
+            return self._is_versioned
 
     def claim(self, nbytes: int, files: int = 0, share: float = 1.0) -> bool:
         """Returns whether all claims together take at most a share of the free space."""
@@ -69,7 +76,7 @@ class Headroom:
         self._free_bytes = inf if info.free_bytes is None else info.free_bytes
         self._free_files = inf if info.free_files is None else info.free_files
         self._bytes, self._files = uncommitted
-        self._read_at_s, self.is_versioned = began_s, info.is_versioned
+        self._read_at_s, self._is_versioned = began_s, info.is_versioned
         return info
 
     def note_full(self) -> None:

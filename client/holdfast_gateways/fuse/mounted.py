@@ -87,9 +87,9 @@ class MountedVolume:
         self.kernel.expire_absent_names()
         self.headroom.forget()
 
-    def may_defer(self) -> bool:
+    def may_defer(self, nbytes: int) -> bool:
         """See `CacheUser`."""
-        return self.headroom.claim(0, 1, _DEFERRED_SHARE)
+        return self.headroom.claim(nbytes, 1, _DEFERRED_SHARE)
 
     def changes_lost(self, paths: list[str], incomplete: set[int], error: HoldfastError) -> None:
         """See `CacheUser`."""

@@ -9,7 +9,13 @@ import holdfast
 from holdfast import CachedPosix, FileRef, FileWrite, NameRef
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.posix import journal
-from holdfast.errors import HoldfastError, InvalidArgument, NotFound, PermissionDenied
+from holdfast.errors import (
+    HoldfastError,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    QuotaExceeded,
+)
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import namespace_pb2 as ns
 from tests.patience import PATIENT
@@ -30,7 +36,7 @@ class User:
     def lease_ends(self):
         self.ended += 1
 
-    def may_defer(self):
+    def may_defer(self, nbytes):
         return True
 
     def changes_lost(self, paths, incomplete, error):
@@ -333,3 +339,42 @@ def test_a_modified_client_can_use_only_its_inodes_and_its_subtree_and_each_step
         create("w/b", 2, 0, kind=kind.RENAME, source="outside")
     namespace.write(kind(kind=kind.RELEASE_LEASE, volume=number, **lease))
     assert [it.path for it in volume.list("w/")] == ["w/a"]
+
+
+@pytest.mark.usefixtures("patient_journal")
+def test_changes_that_wait_for_room_let_other_files_be_read_and_deleted(volume):
+    volume.batch.put({"w/old": bytes(9000), "w/kept": b"kept", "w/changed": b"old"})
+    volume.update(quota_bytes=10_000)
+    with cached(volume, "w/") as files:
+        files.write("changed", 0, b"new" * 1000)
+        with pytest.raises(QuotaExceeded):
+            files.posix.flush()
+        assert volume.get("w/changed") == b"old"  # The mount gives its delegation up.
+        assert files.read("kept")[1] == b"kept"
+        for call in (files.read, files.remove):
+            with pytest.raises(QuotaExceeded):
+                call("changed")
+        files.remove("old")
+        wait_for("the commit", lambda: volume.get("w/changed") == b"new" * 1000, WAIT_S)
+
+
+@pytest.mark.usefixtures("patient_journal")
+def test_each_rewrite_of_a_new_file_is_a_version(volume):
+    volume.objects.configure(versioning="enabled")
+    with cached(volume, "w/") as files:
+        files.put("f", b"one")
+        files.write("f", 0, b"two", 0)
+    assert (volume.get("w/f"), volume.info().used_bytes) == (b"two", 6)
+
+
+def test_a_narrow_key_follows_its_own_link_after_a_rename(flash_cluster, client, volume):
+    actions = ["read", "list", "write", "delete"]
+    key = client.keys.create(volumes=[volume.name], prefixes=["w/"], actions=actions)
+    with (
+        holdfast.connect(flash_cluster.address, key=key.token, timeouts=PATIENT) as narrow,
+        cached(narrow.volume(volume.name), "w/", write_back=False) as files,
+    ):
+        files.symlink("a", "/usr/bin/python3")
+        files.stat("a")
+        files.rename("a", "b")
+        assert files.stat("b").checked_target("w/") == "/usr/bin/python3"

@@ -192,6 +192,7 @@ class Cache:
             inode = self._new(entry, count)
             inode.is_trusted &= kind == _Kind.SYMLINK or not entry.target
         inode.stat = entry
+        inode.is_trusted &= not entry.link_limits  # Only a read says whether they bind this key.
         if kind in (_Kind.UPDATE, _Kind.SET_ATTRIBUTES):
             return inode
         name = split(entry.path)[1]

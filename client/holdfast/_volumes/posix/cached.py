@@ -15,7 +15,7 @@ from holdfast._volumes.data.reading import Layout
 from holdfast._volumes.leases import now_s
 from holdfast._volumes.posix import predictions
 from holdfast._volumes.posix.cache import Cache, Inode, MissError, at
-from holdfast._volumes.posix.journal import Deferred
+from holdfast._volumes.posix.journal import Deferred, Journal
 from holdfast._volumes.posix.lease_holder import CacheUser, LeaseHolder
 from holdfast._volumes.posix.posix import Posix, add_writes
 from holdfast._volumes.posix.subtree_lease import SubtreeLease
@@ -37,6 +37,7 @@ _ENTRIES_PER_MISS = 32
 """A directory is fetched whole once its misses have cost about as much."""
 _ATTEMPTS_MAX = 1_000
 """More than a path has components, in practice."""
+_IS_UNDEFERRED: ContextVar[bool] = ContextVar("is_undeferred", default=False)
 _PRECONDITION: ContextVar[Callable[[], None] | None] = ContextVar("precondition", default=None)
 
 
@@ -81,13 +82,10 @@ class CachedPosix(Posix):
         return self._holder.direct_calls
 
     def deferred_usage(self) -> tuple[int, int]:
-        """Returns the bytes and the number of the changes that are not committed yet."""
-        lease = self._holder.lease
-        return (
-            (lease.journal.nbytes + 1024 * len(lease.journal), len(lease.journal))
-            if lease
-            else (0, 0)
-        )
+        """Returns the most that the uncommitted changes add to the usage, and their number."""
+        with self._changed:
+            lease = self._holder.lease
+            return (lease.journal.growth_bytes(), len(lease.journal)) if lease else (0, 0)
 
     def flush(self) -> None:
         """Returns once all changes are durable, or raises why they are not."""
@@ -106,6 +104,15 @@ class CachedPosix(Posix):
             yield
         finally:
             _PRECONDITION.reset(token)
+
+    @contextmanager
+    def undeferred(self) -> Iterator[None]:
+        """Has the changes in this context committed at once, so that they get their own errors."""
+        token = _IS_UNDEFERRED.set(True)
+        try:
+            yield
+        finally:
+            _IS_UNDEFERRED.reset(token)
 
     def close(self) -> None:
         """Flushes, and releases the lease."""
@@ -160,7 +167,7 @@ class CachedPosix(Posix):
 
         if (entries := self._cached(listing)) is not None:
             return [it for it in entries if not cursor or it.path.encode() > cursor], None
-        with self._holder.direct():
+        with self._holder.direct(is_apart=_reading(directory)):
             return super().list_page(directory, cursor)
 
     def _find(self, file: FileRef | NameRef) -> tuple[Inode | None, str, int]:
@@ -237,7 +244,7 @@ class CachedPosix(Posix):
             except NotFound as error:
                 if error.reason is not Reason.STALE:
                     raise
-        with self._holder.direct():
+        with self._holder.direct(is_apart=_reading(file)):
             return self._namespace.read(self._query(kind, file)).entry
 
     def _trust(self, inode: Inode | None, entry: ns.NamedInode, since: int) -> bool:
@@ -253,7 +260,8 @@ class CachedPosix(Posix):
     # ------------------------------------------------------------------------ changing
 
     def _apply(self, operation: _Kind) -> FileStat:
-        if self._may_defer() and (entry := self._defer(operation)) is not None:
+        nbytes = len(operation.source.encode()) if operation.kind == _Kind.SYMLINK else 0
+        if self._may_defer(nbytes) and (entry := self._defer(operation)) is not None:
             return entry
         with self._sent(operation) as note:
             if (check := _PRECONDITION.get()) is not None:
@@ -264,11 +272,7 @@ class CachedPosix(Posix):
 
     def _update(self, operation: _Kind, writes: Sequence[FileWrite]) -> PinnedFile[FileStat]:
         is_deferrable = self._write_back and predictions.is_deferrable(operation, writes)
-        if (
-            is_deferrable
-            and self._may_defer()
-            and (pinned := self._defer_update(operation, writes))
-        ):
+        if is_deferrable and (pinned := self._defer_update(operation, writes)) is not None:
             return pinned
         with self._sent(operation) as note:
             pinned = super()._update(operation, writes)
@@ -307,7 +311,7 @@ class CachedPosix(Posix):
                     holder.cache.contents.pop(entry.inode)
 
         try:
-            with holder.direct(is_leased=lease is not None):
+            with holder.direct(is_leased=lease is not None, is_apart=_deleting(operation)):
                 yield note
         except HoldfastError as error:
             if error.retryable or isinstance(error, OutcomeUnknown) or "applied" in error.details:
@@ -325,10 +329,10 @@ class CachedPosix(Posix):
 
     # ------------------------------------------------------------------------ deferring
 
-    def _may_defer(self) -> bool:
-        if not self._write_back or self._holder.valid(is_delegation=True) is None:
+    def _may_defer(self, nbytes: int) -> bool:
+        if not self._write_back or _IS_UNDEFERRED.get():
             return False
-        return self._user.may_defer()
+        return self._holder.valid(is_delegation=True) is not None and self._user.may_defer(nbytes)
 
     def _defer(
         self, operation: _Kind, data: bytes = b"", content: bytes | None = None, old_etag: str = ""
@@ -357,7 +361,8 @@ class CachedPosix(Posix):
             assert inode is not None, "a prediction has looked up all that a change concerns"
             lease.inode_next += bool(deferred.inode)
             inode.changed_at = tick
-            inode.step = lease.journal.add(Deferred(operation, entry.inode, data), content)
+            growth = entry.size if operation.kind in (_Kind.UPDATE, _Kind.SYMLINK) else 0
+            inode.step = lease.journal.add(Deferred(operation, entry.inode, data, growth), content)
             return entry
 
         if (entry := self._cached(defer)) is None:
@@ -386,6 +391,8 @@ class CachedPosix(Posix):
     def _defer_update(
         self, original: _Kind, writes: Sequence[FileWrite]
     ) -> PinnedFile[FileStat] | None:
+        if _IS_UNDEFERRED.get() or self._holder.valid(is_delegation=True) is None:
+            return None
         file = FileRef(original.path, original.inode)
         inode = self._find(file)[0]
         if inode is None or not inode.is_trusted:
@@ -402,6 +409,8 @@ class CachedPosix(Posix):
         if len(old) != kept or (updated := predictions.updated(original, writes, old)) is None:
             return None
         content, operation = updated[0], _Kind()
+        if not self._user.may_defer(len(content)):  # The old content may stay as a version.
+            return None
         operation.CopyFrom(original)
         data = bytes(add_writes(operation, updated[1]))
         if (entry := self._defer(operation, data, content, known.etag)) is None:
@@ -410,3 +419,15 @@ class CachedPosix(Posix):
         named.inode.size, named.inode.etag, named.inode.inline = entry.size, entry.etag, content
         self._holder.cache.set_content(named, entry.size)
         return PinnedFile(self._reader, Layout(named, [], None), entry)
+
+
+def _reading(file: FileRef | NameRef) -> Callable[[Journal], bool]:
+    """A listing then lacks the new names that wait, but no file shows outdated content."""
+    read = file if isinstance(file, FileRef) else FileRef(file.path)
+    return lambda journal: not journal.concerns(read, is_tree=False)
+
+
+def _deleting(operation: _Kind) -> Callable[[Journal], bool]:
+    """A delete may make the room that the journal waits for."""
+    is_delete, deleted = operation.kind == _Kind.DELETE, FileRef(operation.path)
+    return lambda journal: is_delete and not journal.concerns(deleted, is_tree=True)

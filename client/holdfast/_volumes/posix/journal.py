@@ -13,6 +13,7 @@ from threading import Condition, Thread
 from holdfast._volumes.data.writing import Writer
 from holdfast._volumes.leases import now_s
 from holdfast._volumes.namespace import OWN_LEASE
+from holdfast._volumes.posix.values import FileRef
 from holdfast.errors import (
     Expired,
     HoldfastError,
@@ -50,6 +51,8 @@ class Deferred:
     inode: int
     data: bytes = b""
     """What must be stored in slices first."""
+    growth_bytes: int = 0
+    """The most that it can add to the volume's usage."""
     made_at_s: float = field(default_factory=now_s)
 
 
@@ -85,12 +88,25 @@ class Journal:
         self._wanted = 0
         """The last step that somebody waits for."""
         self._is_running = False
-        self.last = self.committed = self.nbytes = 0
+        self.last = self.committed = self._data_bytes = 0
         self.refusal: HoldfastError | None = None
         """While there is no room for the next change: why."""
 
     def __len__(self) -> int:
         return len(self._pending)
+
+    def growth_bytes(self) -> int:
+        """Returns the most that the changes can add to the volume's usage."""
+        return sum(each.growth_bytes for each in self._pending)
+
+    def concerns(self, file: FileRef, *, is_tree: bool) -> bool:
+        """Returns whether a change is of this file or above it, or with `is_tree` also below."""
+        path = file.path.removesuffix("/")
+        touched = {it for each in self._pending for it in _paths(each)}
+        if is_tree and any(path in _lineage(it) for it in touched):
+            return True
+        is_known = any(each.inode == file.inode for each in self._pending)
+        return is_known or not touched.isdisjoint(_lineage(path))
 
     # ------------------------------------------------------------------------ adding
 
@@ -98,7 +114,7 @@ class Journal:
         """Returns whether new changes must wait."""
         if not self._pending:
             return False
-        return self.nbytes > _BYTES_MAX or now_s() - self._pending[0].made_at_s > _LAG_S_MAX
+        return self._data_bytes > _BYTES_MAX or now_s() - self._pending[0].made_at_s > _LAG_S_MAX
 
     def add(self, change: Deferred, content: bytes | None) -> int:
         """Returns the change's step. `content` is all that an update leaves in its file."""
@@ -106,12 +122,13 @@ class Journal:
         if newest is not None and newest.inode == change.inode:
             before = len(newest.data)
             if _merge(newest, change.operation, content):
-                self.nbytes += len(newest.data) - before
+                self._data_bytes += len(newest.data) - before
+                newest.growth_bytes = max(newest.growth_bytes, change.growth_bytes)
                 return self.last
         self.last += 1
         change.operation.deferred.step = self.last
         self._pending.append(change)
-        self.nbytes += len(change.data)
+        self._data_bytes += len(change.data)
         if not self._is_running:
             Thread(target=self._run, name="holdfast-journal", daemon=True).start()
             self._is_running = True
@@ -191,7 +208,7 @@ class Journal:
         with self._changed:
             while self._pending and self.committed < step:
                 self.committed, self.refusal = self.committed + 1, None
-                self.nbytes -= len(self._pending.popleft().data)
+                self._data_bytes -= len(self._pending.popleft().data)
             self._changed.notify_all()
 
     def _pause(self, pauses: Iterator[float], refusal: HoldfastError | None) -> None:
@@ -224,7 +241,7 @@ class Journal:
             self._events.lost(dropped, error)
         with self._changed:
             for _ in dropped:
-                self.nbytes -= len(self._pending.pop().data)
+                self._data_bytes -= len(self._pending.pop().data)
             self.refusal = None
             self._changed.notify_all()
 
@@ -238,7 +255,9 @@ def _is_transient(error: HoldfastError) -> bool:
 def _merge(earlier: Deferred, later: _Kind, content: bytes | None) -> bool:
     """Makes `earlier` stand for both changes of one inode, if it can."""
     operation = earlier.operation
-    if content is not None and operation.kind in (_Kind.CREATE, _Kind.PUT):
+    # With versioning, content that is cut off stays as a version.
+    is_extended = operation.kind == _Kind.PUT and not later.HasField("kept_bytes")
+    if content is not None and (operation.kind == _Kind.CREATE or is_extended):
         operation.kind, operation.if_absent = _Kind.PUT, True
         is_inline = len(content) <= INLINE_BYTES_MAX
         operation.inline, earlier.data = (content, b"") if is_inline else (b"", content)
@@ -258,12 +277,16 @@ def _count_independent(pending: Sequence[Deferred], others: Sequence[ns.ChangeRe
     paths = {path.removesuffix("/") for each in others for path in (each.path, each.source) if path}
     above = {part for path in paths for part in _lineage(path)}
     for count, change in enumerate(pending):
-        operation = change.operation
-        own = [operation.path, *[operation.source] * (operation.kind != _Kind.SYMLINK)]
-        for path in (it.removesuffix("/") for it in own if it):
+        for path in _paths(change):
             if change.inode in inodes or path in above or not paths.isdisjoint(_lineage(path)):
                 return count
     return len(pending)
+
+
+def _paths(change: Deferred) -> list[str]:
+    operation = change.operation
+    source = "" if operation.kind == _Kind.SYMLINK else operation.source
+    return [path.removesuffix("/") for path in (operation.path, source) if path]
 
 
 def _lineage(path: str) -> Iterator[str]:

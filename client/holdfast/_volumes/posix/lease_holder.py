@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from threading import Condition, Thread
@@ -14,9 +14,17 @@ from holdfast._volumes.data.writing import Writer
 from holdfast._volumes.leases import now_s
 from holdfast._volumes.namespace import OWN_LEASE
 from holdfast._volumes.posix.cache import Cache
-from holdfast._volumes.posix.journal import Deferred, JournalEvents
+from holdfast._volumes.posix.journal import Deferred, Journal, JournalEvents
 from holdfast._volumes.posix.subtree_lease import SubtreeLease
-from holdfast.errors import Expired, HoldfastError, InvalidArgument, OutcomeUnknown, Unavailable
+from holdfast.errors import (
+    Expired,
+    HoldfastError,
+    InvalidArgument,
+    OutcomeUnknown,
+    QuotaExceeded,
+    StorageFull,
+    Unavailable,
+)
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_proto import namespace_pb2 as ns
 
@@ -42,8 +50,8 @@ class CacheUser(Protocol):
     def lease_ends(self) -> None:
         """Must return only when nothing is cached that needs the lease."""
 
-    def may_defer(self) -> bool:
-        """Returns whether the quotas surely have room for another change."""
+    def may_defer(self, nbytes: int) -> bool:
+        """Returns whether the quotas surely have room for a change that adds up to `nbytes`."""
 
     def changes_lost(self, paths: list[str], incomplete: set[int], error: HoldfastError) -> None:
         """Gets the paths of deferred changes that will never be committed, and the inodes that
@@ -91,16 +99,28 @@ class LeaseHolder:
                 self.lease.end()
 
     @contextmanager
-    def direct(self, step: int | None = None, *, is_leased: bool = True) -> Iterator[None]:
-        """Covers a call to the cluster. It first waits for the journal, up to `step` if given.
+    def direct(
+        self,
+        step: int | None = None,
+        *,
+        is_leased: bool = True,
+        is_apart: Callable[[Journal], bool] = lambda _: False,
+    ) -> Iterator[None]:
+        """Covers a call to the cluster, which first waits for the journal.
 
-        A change that the cache will not learn of is not `is_leased`, and recalls the lease.
+        Args:
+            step: The last one to wait for, if not all.
+            is_leased: False for a change that the cache will not learn of. It recalls the lease.
+            is_apart: Says whether the call may overtake a journal that waits for free space.
         """
         with self.changed:
             self.direct_calls += 1
-            if (lease := self.lease) is not None and lease.journal:
-                journal = lease.journal
-                journal.wait(journal.last if step is None else min(step, journal.last))
+            if (lease := self.lease) is not None and (journal := lease.journal):
+                try:
+                    journal.wait(journal.last if step is None else min(step, journal.last))
+                except (QuotaExceeded, StorageFull):
+                    if not is_apart(journal):
+                        raise
         token = OWN_LEASE.set(lease.id if lease and is_leased else 0)
         try:
             yield

@@ -132,3 +132,21 @@ def test_a_late_change_spares_what_another_mount_has_deferred(
         with pytest.raises(FailedPrecondition, match="could not commit all changes"):
             mount_points.unmount(mount.path, wait_s=WAIT_S)
         assert volume.get("shared") == b"new"
+
+
+def test_nothing_beyond_a_quota_is_accepted(mount, volume):
+    def cut(number):
+        with (mount.path / f"{number}").open("r+b", buffering=0) as file:
+            file.truncate(19_999)
+
+    volume.objects.configure(versioning="enabled")
+    volume.batch.put({f"{number}": bytes(20_000) for number in range(3)})
+    volume.update(quota_bytes=90_000)
+    assert errno_of((mount.path / "large").write_bytes, bytes(50_000)) == errno.EDQUOT
+    (mount.path / "large").unlink()
+    volume.update(quota_bytes=90_001)
+    assert [errno_of(cut, number) for number in range(3)] == [0, errno.EDQUOT, errno.EDQUOT]
+    outcomes = [errno_of((mount.path / f"link{n}").symlink_to, "x" * 4000) for n in range(4)]
+    assert outcomes == [0, 0, errno.EDQUOT, errno.EDQUOT]
+    assert sync(mount.path) == 0
+    assert names(volume) == {"0", "1", "2", "link0", "link1", "shared"}
