@@ -17,6 +17,7 @@ from holdfast_gateways.fuse.listings import Listings
 from holdfast_gateways.fuse.locks import Locks
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.names import Names
+from holdfast_gateways.fuse.processes import CALLER, is_another_process
 from holdfast_gateways.fuse.protocol import DEFERRED, number_of
 from holdfast_gateways.fuse.requests import Open, Requests
 from holdfast_gateways.fuse.tree import Node
@@ -96,8 +97,15 @@ class FileSystem:
         """Does what is due. Call it a few times a second."""
         self._files.expire()
         self._retries.expire()
-        for request_id in self._requests.abandon_killed():
+        for request_id in self._requests.abandon_slow(self._is_needless):
             self._locks.interrupt(request_id)
+
+    def _is_needless(self, opened: Open) -> bool:
+        """A child closes what it has inherited when it starts a program. It need not wait through
+        an outage for its parent's writes, least of all if it is to end that outage."""
+        file = self._files.find(opened.node) if opened.operation == "flush" else None
+        writers = file.writers() if file else set()
+        return bool(writers) and is_another_process(opened.request.pid, writers)
 
     def close(self) -> None:
         """Commits what is left, and then releases the locks. Raises if changes are not durable."""
@@ -114,6 +122,7 @@ class FileSystem:
 
     def _answer(self, request: FuseRequest, operation: str, serve: Callable[[], object]) -> None:
         began_s, number, value = monotonic(), 0, None
+        CALLER.set(request.pid)
         try:
             if (value := serve()) is DEFERRED:
                 return

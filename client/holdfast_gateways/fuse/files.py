@@ -135,8 +135,8 @@ class Files:
 
     def write(
         self,
-        _: FuseRequest,
-        __: Node,
+        request: FuseRequest,
+        node: Node,
         number: int,
         offset: int,
         data: bytes,
@@ -146,7 +146,7 @@ class Files:
         """Buffers the data. It fails while the handle has an unreported failure."""
         handle = self._handle(number)
         _check(handle)
-        file, node = handle.file, handle.file.node
+        file = handle.file
         is_append = bool(flags & os.O_APPEND) and not is_from_page_cache
         growth = len(data) if is_append else max(len(data), offset + len(data) - file.size)
         self._grow(file, growth, lambda: file.write(offset, data, is_append=is_append))
@@ -154,6 +154,8 @@ class Files:
             node.generation += 1
             if node.handles > file.direct_handles:  # The last page is cached with its old end.
                 self._mount.kernel.drop_pages(node)
+            if flags & os.O_DSYNC:  # The kernel sends no fsync after a direct write.
+                self.fsync(request, node, number)
         self._limit_memory(file, len(data))
         return len(data)
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterator
 from concurrent.futures import Executor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from threading import Lock
 from time import monotonic, time_ns
@@ -17,6 +18,7 @@ from holdfast.errors import Expired, HoldfastError, NotFound
 from holdfast_gateways.fuse.content import LocalContent, StoredContent
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.overlay import Overlay
+from holdfast_gateways.fuse.processes import CALLER
 from holdfast_gateways.fuse.protocol import failure, number_of
 from holdfast_gateways.fuse.resolver import is_stale
 from holdfast_gateways.fuse.tree import Node
@@ -41,6 +43,8 @@ class _Changes:
     ctime_ns: int = 0
     """0 while there are no changes."""
     began_at_s: float = 0.0
+    writers: set[int] = field(default_factory=set)
+    """The threads that have made them."""
 
 
 class OpenFile:
@@ -168,27 +172,31 @@ class OpenFile:
         """The time of the oldest change that no commit has taken yet."""
         return self._pending.began_at_s or None
 
+    def writers(self) -> set[int]:
+        """Returns the threads that have made the uncommitted changes."""
+        with self._lock:
+            return {thread for changes in self._layers() for thread in changes.writers}
+
     def write(self, offset: int, data: bytes, *, is_append: bool) -> None:
         """Buffers a write."""
-        with self._lock:
+        with self._changing(is_append=is_append):
             start = self._size() if is_append else offset
             _check_size(start + len(data))
-            changes = self._change(is_append=is_append)
-            changes.overlay.write(start, data)
+            self._change(is_append=is_append).overlay.write(start, data)
         if start != offset:  # the kernel has cached the data at an outdated end
             self._note_foreign_change()
 
     def truncate(self, size: int) -> None:
         """Buffers a change of the size."""
         _check_size(size)
-        with self._lock:
+        with self._changing():
             self._change().overlay.truncate(size)
 
     def allocate(self, start: int, end: int, *, is_zeroed: bool, may_grow: bool) -> None:
         """Buffers an `fallocate`. No space is reserved, because every write takes new space."""
         if may_grow:
             _check_size(end)
-        with self._lock:
+        with self._changing():
             overlay = self._change().overlay
             if is_zeroed:
                 overlay.punch(start, min(end, self._size()))
@@ -200,9 +208,21 @@ class OpenFile:
         with self._lock:
             self._touch().attributes.update(attributes)
 
+    @contextmanager
+    def _changing(self, *, is_append: bool = False) -> Iterator[None]:
+        """Holds the lock. Appends share no commit with other changes, which have fixed offsets."""
+        while True:
+            with self._lock:
+                pending = self._pending
+                if pending.is_append == is_append or not pending.overlay or self.node.is_deleted:
+                    yield
+                    return
+            self.commit()
+
     def _touch(self) -> _Changes:
         changes = self._pending
         changes.ctime_ns, changes.began_at_s = time_ns(), changes.began_at_s or monotonic()
+        changes.writers.add(CALLER.get())
         return changes
 
     def _change(self, *, is_append: bool = False) -> _Changes:

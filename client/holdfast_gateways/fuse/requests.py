@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import errno
-import signal
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from pathlib import Path
 from threading import Event, Lock
 from time import monotonic, sleep
 
+from holdfast_gateways.fuse.processes import is_killed
 from holdfast_gateways.fuse.tree import Node, Tree
 from holdfast_native import FuseRequest
 
@@ -26,7 +25,6 @@ _WAITING_MAX = 256
 _SLOW_S = 0.5
 _ORDER_S = 1_800.0
 """Longer than any request takes."""
-_PF_SIGNALED = 0x400
 
 
 @dataclass(slots=True)
@@ -115,29 +113,25 @@ class Requests:
             if each.node is node and each.request.id < request.id and each.ended is not None:
                 each.ended.wait(_ORDER_S)
 
-    def abandon_killed(self) -> list[int]:
-        """Replies to the slow requests of killed processes, and returns their ids."""
+    def abandon_slow(self, is_needless: Callable[[Open], bool]) -> list[int]:
+        """Fails the slow requests of killed processes, and lets needless ones succeed.
+
+        Returns their ids.
+        """
         oldest_s, found = monotonic() - _SLOW_S, []
         for number, each in list(self._open.items()):
-            if each.began_at_s > oldest_s or not _is_killed(each.request.pid):
+            if each.began_at_s > oldest_s:
+                continue
+            if not (has_failed := is_killed(each.request.pid)) and not is_needless(each):
                 continue
             with self._tree.lock, self._lock:
                 if self._open.pop(number, None) is None:
                     continue
                 each.ended, self._abandoned[number] = Event(), each
                 each.node.references += 1
-            each.request.fail(errno.EINTR)
+            if has_failed:
+                each.request.fail(errno.EINTR)
+            else:
+                each.request.reply(None)
             found.append(number)
         return found
-
-
-def _is_killed(thread: int) -> bool:
-    """The kernel turns a fatal signal into a pending SIGKILL, and flags the thread that takes it.
-
-    A thread in a PID namespace that the mount cannot see has the number 0.
-    """
-    try:
-        fields = Path(f"/proc/{thread}/stat").read_bytes().rpartition(b")")[2].split()
-    except OSError:
-        return False
-    return bool(int(fields[6]) & _PF_SIGNALED or int(fields[28]) >> (signal.SIGKILL - 1) & 1)

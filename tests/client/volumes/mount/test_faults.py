@@ -5,6 +5,7 @@ import errno
 import fcntl
 import os
 import random
+import select
 import signal
 import subprocess
 import threading
@@ -69,8 +70,13 @@ file = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT)
 os.write(file, b"x" * 20_000)
 print("ready"); input()
 os.write(file, b"y" * 20_000)
-os.fsync(file)
-print("synced")
+if os.fork() == 0:
+    os.close(file)
+    os._exit(0)
+os.wait()
+print("forked")
+os.close(file)
+print("closed")
 """
 
 
@@ -90,13 +96,15 @@ def test_an_outage_loses_no_write_and_lets_programs_be_killed(tmp_path):
                 threading.Event().wait(1)
                 local.members[0].pause()
                 threading.Event().wait(5)
+                assert kept.stdout.readline() == "forked\n"
+                assert not select.select([kept.stdout], [], [], 1)[0], "its own close must wait"
                 for writer in killed:
                     writer.terminate()
                 assert {writer.wait(WAIT_S / 4) for writer in killed} == {-signal.SIGTERM}
             finally:
                 for daemon in daemons:
                     daemon.resume()
-            assert kept.stdout.readline() == "synced\n"
+            assert kept.stdout.readline() == "closed\n"
             assert {(point / f"{n}").read_bytes()[:20_000] for n in range(7)} == {b"x" * 20_000}
         assert volume.get("0") == b"x" * 20_000 + b"y" * 20_000
 

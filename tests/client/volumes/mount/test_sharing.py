@@ -120,6 +120,16 @@ def test_appends_from_two_mounts_are_all_kept(shared):
         assert sorted((side / "log").read_text().split()) == sorted(expected)
 
 
+def test_an_append_beside_other_changes_overwrites_no_line_of_another_mount(shared):
+    (shared.a / "log").write_bytes(b"0\n")
+    with (shared.a / "log").open("r+b", 0) as header, (shared.a / "log").open("ab", 0) as log:
+        header.write(b"1")
+        log.write(b"from a\n")
+        with (shared.b / "log").open("ab") as other:
+            other.write(b"from b\n")
+    assert sorted((shared.b / "log").read_text().splitlines()) == ["1", "from a", "from b"]
+
+
 APPENDER = """
 import os, sys
 for number in range(int(sys.argv[3])):

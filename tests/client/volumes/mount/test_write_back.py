@@ -150,3 +150,11 @@ def test_nothing_beyond_a_quota_is_accepted(mount, volume):
     assert outcomes == [0, 0, errno.EDQUOT, errno.EDQUOT]
     assert sync(mount.path) == 0
     assert names(volume) == {"0", "1", "2", "link0", "link1", "shared"}
+
+
+def test_a_synchronous_append_is_durable_when_it_returns(mount, volume):
+    log = os.open(mount.path / "log", os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_DSYNC)
+    os.write(log, b"record")
+    mount.process.kill()
+    errno_of(os.close, log)
+    assert volume.get("log") == b"record"
