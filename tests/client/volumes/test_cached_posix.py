@@ -378,3 +378,13 @@ def test_a_narrow_key_follows_its_own_link_after_a_rename(flash_cluster, client,
         files.stat("a")
         files.rename("a", "b")
         assert files.stat("b").checked_target("w/") == "/usr/bin/python3"
+
+
+def test_one_attempt_recalls_every_lease_that_is_in_its_way(volume):
+    kind, namespace, number = ns.WriteOperation, volume._namespace, volume._record.id
+    leases = [{"volume": number, "path": f"{name}/", "lease": 5} for name in "abc"]
+    namespace.write_all([kind(kind=kind.ACQUIRE_LEASE, **each) for each in leases])
+    rename = kind(kind=kind.RENAME, volume=number, source="a/f", path="b/f")
+    namespace.writes.run([rename, kind(kind=kind.MKDIR, volume=number, path="c/d")])
+    renewals = namespace.read_all([ns.ReadOperation(kind="LEASE", **each) for each in leases])
+    assert ns.SubtreeLease.HELD not in [each.lease.state for each in renewals]

@@ -6,12 +6,11 @@ from collections.abc import Callable, Sequence
 
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, InvalidArgument
 from holdfast_kvstore.objects.names import encode_literal
-from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files import rules
 from holdfast_metanode.commands.files.context import Batch
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION
-from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, lost
+from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, in_use, lost
 from holdfast_proto import namespace_pb2 as ns
 
 _UNSEEN = frozenset(
@@ -40,25 +39,24 @@ class LeaseGate:
         """By volume and id: the delegations under which deferred changes were applied."""
 
     def check(self, operation: ops.Operation) -> None:
-        """Raises `in_use` unless the operation may be applied. This recalls leases."""
+        """Raises `in_use` unless the operation may be applied.
+
+        It also recalls leases behind a held-back operation, so that all of them end together.
+        """
         batch, target, kind = self._batch, operation.target, type(operation)
-        if self.held_back and target.volume in self.held_back:
-            raise self.held_back[target.volume]
         if self._own:  # The operation may concern those delegations.
             self.save()
-        try:
-            if batch.editor(target.volume).volume.leases:
-                self._check_target(operation)
-            if kind in _HIDDEN:
-                batch.editor(target.volume).volume.hidden_changes += 1
-            if kind in _COPYING and isinstance(operation, ops.FromSource):
-                source = operation.source
-                if batch.tree(source.volume).volume.delegations:
-                    self._require(operation, source.volume, [DELEGATION], source.path, False)
-        except HoldfastError as error:
-            if error.reason is Reason.WAIT:
-                self.held_back[target.volume] = error
-            raise
+        volume = batch.editor(target.volume).volume
+        if volume.leases:
+            self._check_target(operation)
+        if kind in _COPYING and isinstance(operation, ops.FromSource):
+            source = operation.source
+            if batch.tree(source.volume).volume.delegations:
+                self._require(operation, source.volume, [DELEGATION], source.path, False)
+        if self.held_back and target.volume in self.held_back:
+            raise self.held_back[target.volume]
+        if kind in _HIDDEN:
+            volume.hidden_changes += 1
 
     def _check_target(self, operation: ops.Operation) -> None:
         target, kind = operation.target, type(operation)
@@ -85,7 +83,8 @@ class LeaseGate:
     ) -> None:
         directory = encode_literal(path).removesuffix(b"/") + b"/" if path else b""
         leases, own_id = self._batch.leases(volume), operation.context.lease
-        leases.require_free(kinds, directory, is_tree=is_tree, own_id=own_id)
+        if leases.recall_others(kinds, directory, is_tree=is_tree, own_id=own_id):
+            self.held_back[operation.target.volume] = in_use(self._batch.editor(volume).volume)
 
     def apply_deferred(
         self,

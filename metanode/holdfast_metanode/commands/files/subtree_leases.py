@@ -11,7 +11,7 @@ from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.permissions import rights_of
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.namespace.rows import DELEGATION, LAPSED_DELEGATION, READ_LEASE
-from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, lost
+from holdfast_metanode.state.namespace.subtree_leases import HELD, LeaseName, in_use, lost
 from holdfast_metanode.state.namespace.tree import is_directory_path
 from holdfast_proto import namespace_pb2 as ns
 
@@ -91,7 +91,8 @@ def resume(batch: Batch, operation: ops.ResumeLease, _: ns.OperationResult) -> N
     found = leases.find(name, [DELEGATION, LAPSED_DELEGATION])
     if found is None or found[1].restores != len(volume.gaps):
         raise lost(0)
-    leases.require_free(HELD, name.prefix, is_tree=True, own_id=name.id)
+    if leases.recall_others(HELD, name.prefix, is_tree=True, own_id=name.id):
+        raise in_use(volume)
     if found[0] == LAPSED_DELEGATION:
         leases.remove(LAPSED_DELEGATION, name)
         leases.put(DELEGATION, name, found[1])

@@ -8,7 +8,12 @@ from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.subtree_leases import HELD, WritableLeases, recalled_by
+from holdfast_metanode.state.namespace.subtree_leases import (
+    HELD,
+    WritableLeases,
+    in_use,
+    recalled_by,
+)
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 
@@ -39,6 +44,6 @@ def require_unleased(
     change: Change, volume: ns.VolumeRecord, kinds: Sequence[bytes] = HELD
 ) -> None:
     """Recalls all of a volume's leases of these kinds, and raises `in_use` if there are any."""
-    if volume.leases:
-        leases = WritableLeases(change.writer, volume, change.appended_to)
-        leases.require_free(kinds, b"", is_tree=True)
+    leases = WritableLeases(change.writer, volume, change.appended_to)
+    if volume.leases and leases.recall_others(kinds, b"", is_tree=True):
+        raise in_use(volume)

@@ -180,15 +180,14 @@ class WritableLeases(SubtreeLeases):
         if count := self._writer.get(key):
             self._writer.put(key, (int.from_bytes(count) + 1).to_bytes(8))
 
-    def require_free(
+    def recall_others(
         self, kinds: Sequence[bytes], path: bytes, *, is_tree: bool, own_id: int = 0
-    ) -> None:
-        """Recalls others' leases that overlap a path, and raises `in_use` if there are any."""
+    ) -> bool:
+        """Recalls others' leases that overlap a path, and returns whether there are any."""
         others = [it for it in self.overlapping(kinds, path, is_tree=is_tree) if it.id != own_id]
         for name in others:
             self.recall(name)
-        if others:
-            raise in_use(self._volume)
+        return bool(others)
 
     def expire(self, name: LeaseName, now_ms: int) -> None:
         """Takes a lease away. A delegation is kept as lapsed, so that its holder can resume it."""
