@@ -62,7 +62,7 @@ class Headroom:
             return self._read()
 
     def _try_to_read(self) -> None:
-        """Keeps the old figures in an outage, so that the waiting writes do not each time out."""
+        """Keeps the known usage in an outage, so that the waiting writes do not each time out."""
         try:
             self._read()
         except HoldfastError as error:
