@@ -84,7 +84,7 @@ def test_members_repair_themselves():
         lead(local, 1)
         flip(files(first, "live")[0], RIGHT)
         with connect(local) as client:
-            client.volume("data").rename("pay.json", "paid.json")
+            client.volume("data").copy("pay.json", "paid.json")
         wait_for_repair(local, "member 1 has repaired itself: its live state")
 
         second.stop()

@@ -58,6 +58,7 @@ FORMS: dict[str, type[Message]] = {
     "Inode": namespace_pb2.Inode,
     "ChangeRecord": namespace_pb2.ChangeRecord,
     "UploadRecord": namespace_pb2.UploadRecord,
+    "SubtreeLease": namespace_pb2.SubtreeLease,
     "TopicRecord": streams_pb2.TopicRecord,
     "PartitionRecord": streams_pb2.PartitionRecord,
     "Segment": streams_pb2.Segment,

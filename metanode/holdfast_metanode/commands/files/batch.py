@@ -98,14 +98,13 @@ def apply_all(batch: Batch, command: records.WriteFiles) -> records.Result:
             operation = translate(message, declared.read)
             if not _admit(batch, gate, declared, operation, result):
                 continue
-            if leases is not None and message.HasField("deferred"):
-                run = partial(_run, batch, declared, operation, result)
-                if not leases.apply_deferred(operation, message.deferred, result, run):
-                    continue
-            else:
-                if leases is not None and operation.target.volume:
-                    leases.check(operation)
-                _run(batch, declared, operation, result)
+            run = partial(_run, batch, declared, operation, result)
+            if leases is None:
+                run()
+            elif not message.HasField("deferred"):
+                leases.apply(operation, bool(declared.needs), run)
+            elif not leases.apply_deferred(operation, message.deferred, result, run):
+                continue
         except HoldfastError as error:
             if gate is not None:
                 gate.note_failure(message.volume, error)

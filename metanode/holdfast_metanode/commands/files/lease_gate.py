@@ -38,16 +38,23 @@ class LeaseGate:
         self._own: dict[tuple[int, int], tuple[LeaseName, ns.SubtreeLease]] = {}
         """By volume and id: the delegations under which deferred changes were applied."""
 
-    def check(self, operation: ops.Operation) -> None:
+    def apply(self, operation: ops.Operation, is_on_path: bool, apply: Callable[[], None]) -> None:
+        """Calls `apply` for an operation that is not deferred, unless it must wait."""
+        if self._own:  # The operation may concern those delegations.
+            self.save()
+        if is_on_path:
+            self._check(operation)
+        apply()
+        if type(operation) in _HIDDEN:
+            self._batch.editor(operation.target.volume).volume.hidden_changes += 1
+
+    def _check(self, operation: ops.Operation) -> None:
         """Raises `in_use` unless the operation may be applied.
 
         It also recalls leases behind a held-back operation, so that all of them end together.
         """
         batch, target, kind = self._batch, operation.target, type(operation)
-        if self._own:  # The operation may concern those delegations.
-            self.save()
-        volume = batch.editor(target.volume).volume
-        if volume.leases:
+        if batch.editor(target.volume).volume.leases:
             self._check_target(operation)
         if kind in _COPYING and isinstance(operation, ops.FromSource):
             source = operation.source
@@ -55,8 +62,6 @@ class LeaseGate:
                 self._require(operation, source.volume, [DELEGATION], source.path, False)
         if self.held_back and target.volume in self.held_back:
             raise self.held_back[target.volume]
-        if kind in _HIDDEN:
-            volume.hidden_changes += 1
 
     def _check_target(self, operation: ops.Operation) -> None:
         target, kind = operation.target, type(operation)
@@ -109,13 +114,13 @@ class LeaseGate:
         is_within = all(encode_literal(it).startswith(name.prefix) for it in paths)
         if not is_within or target.by_number or type(operation) in (*_UNSEEN, *_COPYING):
             raise InvalidArgument("a deferred change must be one of a file in its delegation")
-        editor.volume.hidden_changes += type(operation) in _HIDDEN
         editor.log.chosen_etag = rules.checked_etag(deferred.etag)
         editor.changed_at_ns, editor.granted_inode = deferred.ctime_ns, deferred.inode
         try:
             apply()
         finally:
             editor.log.chosen_etag, editor.changed_at_ns, editor.granted_inode = "", 0, 0
+        editor.volume.hidden_changes += type(operation) in _HIDDEN
         lease.steps, lease.inode_next = deferred.step, max(lease.inode_next, deferred.inode + 1)
         self._own[target.volume, name.id] = own
         result.entry.inode.inline = result.entry.inode.extents = b""  # The holder has the content.

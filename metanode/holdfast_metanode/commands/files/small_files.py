@@ -89,16 +89,14 @@ class SmallFiles:
         cut = path.rfind(b"/") + 1
         if len(content) > INLINE_BYTES_MAX or not cut < len(path) <= PATH_BYTES_MAX or 0 in path:
             return False
-        directory_path, parent = self._directory
+        (directory_path, parent), lookups = self._directory, tree.lookups
         if path[:cut] != directory_path:
-            lookups = tree.lookups
-            if (parent := tree.directory(path[:cut])) is None:
-                tree.lookups = lookups  # `put` will repeat the search, and count it.
-            self._directory = (path[:cut], parent)
-        if parent is None:
-            return False
-        key = short_entry_key(parent, path[cut:])
-        if key is None or key in self._entries or tree.rows.get(key) is not None:
+            self._directory = (path[:cut], parent := tree.directory(path[:cut]))
+        key = None if parent is None else short_entry_key(parent, path[cut:])
+        if parent is None or key is None or key in self._entries or tree.rows.get(key) is not None:
+            if tree.lookups != lookups:  # `put` repeats the search and counts it, if it runs.
+                tree.lookups = lookups
+                tree.known_directories.pop(path[:cut], None)
             return False
         if (growth := self._directories.get(parent)) is None:
             self.editor.changed_directory(parent)
