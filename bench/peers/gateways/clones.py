@@ -16,7 +16,9 @@ from bench.peers.gateways.stores import Holdfast
 from bench.peers.gateways.work_tree import clone, make_repository, seconds_of
 
 MOUNTS, COMMITS, FILES_PER_COMMIT = 32, 5, 10
-_SETTLE_S, _IDLE_S = 10.0, 20.0
+_SETTLE_S = 75.0
+"""Until the garbage of the work is collected."""
+_IDLE_S = 20.0
 
 
 def _work(repository: Path, agent: int) -> None:
@@ -43,13 +45,11 @@ def measure(_rounds: int) -> list[Figure]:
         leader, cluster = store.pids()["meta-1"], stack.enter_context(store.connect())
         with store.mounted("--write-back") as mount:
             clone(source, mount / "repository")
-        time.sleep(_SETTLE_S)
-        alone, _ = _cores(leader, lambda: time.sleep(_IDLE_S))
         volumes = [cluster.volume(BUCKET).clone(f"agent-{agent}") for agent in range(MOUNTS)]
-        repositories = []
+        repositories, mounts = [], stack.enter_context(ExitStack())
         for volume in volumes:
             store.mounted_volume = volume.name
-            repositories.append(stack.enter_context(store.mounted("--write-back")) / "repository")
+            repositories.append(mounts.enter_context(store.mounted("--write-back")) / "repository")
         with ThreadPoolExecutor(MOUNTS) as agents:
             busy, busy_s = _cores(
                 leader, lambda: list(agents.map(_work, repositories, range(MOUNTS)))
@@ -60,6 +60,8 @@ def measure(_rounds: int) -> list[Figure]:
             seconds_of("git", "fsck", "--connectivity-only", directory=repositories[agent])
             if volume.get("repository/new-0-0") != f"{agent} 0 0 ".encode() * 300:
                 raise RuntimeError(f"the clone of agent {agent} has wrong bytes")
+        mounts.close()
+        alone, _ = _cores(leader, lambda: time.sleep(_IDLE_S))
     per_commit = f"{1000 * busy * busy_s / MOUNTS / COMMITS:.0f} ms"
     return [
         Figure(
