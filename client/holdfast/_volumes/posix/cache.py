@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import stat
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
@@ -238,7 +237,7 @@ class Cache:
         )
 
     def _unlink(self, inode: Inode, links: int) -> None:
-        if links > 0 and not stat.S_ISDIR(inode.stat.mode):
+        if links > 0 and not inode.stat.is_dir:
             inode.stat = inode.stat._replace(links=links)
         elif inode.is_trusted:  # Or else it may have a further name in the cache.
             del self.inodes[inode.stat.inode]

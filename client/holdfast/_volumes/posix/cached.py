@@ -401,7 +401,7 @@ class CachedPosix(Posix):
         kept = (
             min(known.size, original.kept_bytes) if original.HasField("kept_bytes") else known.size
         )
-        if kept > predictions.FILE_BYTES_MAX or (kept and known.hole_bytes):
+        if kept > predictions.DEFERRED_BYTES_MAX or (kept and known.hole_bytes):
             return None
         if kept:
             with self.open(file) as pinned:

@@ -18,7 +18,7 @@ from holdfast_kvstore.objects.names import shortened
 from holdfast_proto import namespace_pb2 as ns
 
 _Kind = ns.WriteOperation
-FILE_BYTES_MAX = 4 << 20
+DEFERRED_BYTES_MAX = 4 << 20
 """Changes of a larger file are not deferred, because the cache would have to hold all of it."""
 CREATING = (_Kind.CREATE, _Kind.MKDIR, _Kind.SYMLINK)
 _FIELDS = ("mode", "uid", "gid", "mtime_ns", "atime_ns")
@@ -168,7 +168,7 @@ def updated(
                 size if length is None else skipped + length,
             )
             is_valid = 0 <= start <= len(content) and 0 <= skipped <= end <= size
-            if not is_valid or start + end - skipped > FILE_BYTES_MAX:
+            if not is_valid or start + end - skipped > DEFERRED_BYTES_MAX:
                 return None
             part = bytes(memory.view[skipped:end])
         content[start : start + len(part)] = part

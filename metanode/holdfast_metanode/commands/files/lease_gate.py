@@ -20,7 +20,7 @@ _UNSEEN = frozenset(
         *(ops.CreateUpload, ops.PutPart, ops.CopyPart, ops.AbortUpload),
     )
 )
-"""They neither read nor change what is at their path. Every other kind recalls leases."""
+"""They neither read nor change what is at their path, so they recall no lease on it."""
 _READING = (ops.Allocate, ops.Lock)
 _COPYING = (ops.Copy, ops.CopyPart)
 _ON_TREES = (ops.Rename, ops.Delete)

@@ -1,4 +1,4 @@
-"""Grants, extends and releases leases on subtrees. Knowing a lease's id is the permission."""
+"""Grants, extends, resumes and releases subtree leases. Knowing a lease's id is the permission."""
 
 from __future__ import annotations
 
