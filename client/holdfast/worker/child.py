@@ -38,11 +38,12 @@ def main(channel_descriptor: int, lifeline: int) -> None:
     _send_hops_with_boto3()
     try:
         handlers = _load(Path(os.fsdecode(start["path"])))
+        cluster = Connection(**start["connection"]).open()
     except BaseException as error:  # The file may raise anything, also SystemExit.
         channel.send({"error": _report(error)})
         return
     channel.send({"specs": [asdict(getattr(it, SPEC_ATTRIBUTE)) for it in handlers.values()]})
-    with Connection(**start["connection"]).open() as cluster, asyncio.Runner() as runner:
+    with cluster, asyncio.Runner() as runner:
         while True:
             call = channel.receive()
             event = parsed_event(Event(**call["record"]))

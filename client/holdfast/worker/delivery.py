@@ -69,8 +69,6 @@ class Delivery:
                 "auto.commit.interval.ms": 500,
                 "session.timeout.ms": 10_000,
                 "heartbeat.interval.ms": 1000,
-                # librdkafka reconnects in a loop while a gateway takes longer than this to respond.
-                "retry.backoff.ms": 1000,
                 "max.poll.interval.ms": int(1000 * (2 * (spec.timeout_s + LOAD_S_MAX))),
                 "queued.max.messages.kbytes": 8192,
                 "topic.metadata.refresh.interval.ms": 30_000,
@@ -84,7 +82,7 @@ class Delivery:
         self.consumer.subscribe(topics, on_revoke=self._forget, on_lost=self._forget)
 
     def step(self) -> None:
-        """Makes one call, if a retry is due or an event arrives soon."""
+        """Makes one call, if a retry is due or an event arrives soon. Raises NotLoadedError."""
         first = min(self._waiting.values(), key=lambda it: it.due_s, default=None)
         wait_s = _POLL_S if first is None else min(_POLL_S, first.due_s - monotonic())
         # Retries alternate with polls, which keep this member in its group.

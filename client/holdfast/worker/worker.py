@@ -31,7 +31,7 @@ from holdfast._functions.registry import (
     resource_name,
 )
 from holdfast.worker.delivery import Delivery
-from holdfast.worker.process import Connection, FunctionProcess
+from holdfast.worker.process import Connection, FunctionProcess, NotLoadedError
 
 _LOG = structlog.get_logger("worker")
 _CHECK_S = 5
@@ -65,12 +65,12 @@ class Worker:
         """Set it to make `run` return, once the calls in progress have ended."""
 
     def run(self, on_ready: Callable[[list[str]], None]) -> None:
-        """Raises if the file cannot be loaded, the key ends, or a function is deleted."""
+        """Raises if the file cannot be loaded at first, the key ends, or a function is deleted."""
         with contextlib.ExitStack() as stack:
             cluster = stack.enter_context(self._connection.open())
 
             def new_process() -> FunctionProcess:
-                process = FunctionProcess(self._path, self._connection)
+                process = FunctionProcess(self._path, self._connection, self.stopping)
                 stack.callback(process.kill)
                 process.start()
                 return process
@@ -98,6 +98,9 @@ class Worker:
     def _deliver(self, cluster: Cluster, spec: FunctionSpec, process: FunctionProcess) -> None:
         is_first = True
         while not self.stopping.is_set():
+            # Without its function, a member stays out of the group, and others take its events.
+            if not process.load(spec.name):
+                continue
             settings = self._settings
             with contextlib.closing(Delivery(spec, process, cluster, settings)) as delivery:
                 try:
@@ -109,8 +112,9 @@ class Worker:
                         "see --kafka, --kafka-tls and --kafka-ca-cert"
                     ) from None
                 is_first = False
-                while settings is self._settings and not self.stopping.is_set():
-                    delivery.step()
+                with contextlib.suppress(NotLoadedError):
+                    while settings is self._settings and not self.stopping.is_set():
+                        delivery.step()
 
     def _find_gateways(self, cluster: Cluster) -> None:
         """Replaces the settings, unless one of the gateways that they name still runs."""
