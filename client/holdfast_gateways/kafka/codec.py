@@ -12,11 +12,13 @@ import dataclasses
 import struct
 import types
 import typing
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 from typing import Any, NamedTuple
 
 from kio.index import load_request_schema, load_response_schema
+
+from holdfast_kvstore.streams.limits import BATCH_BYTES_MAX
 
 Request = types.SimpleNamespace
 Response = Mapping[str, Any]
@@ -34,6 +36,8 @@ _NUMBERS = {
     for kind in kinds
 }
 _INT16, _INT32 = _NUMBERS["int16"], _NUMBERS["int32"]
+_WINDOW_BYTES = 64 << 10
+"""More than any field takes, apart from record batches."""
 
 
 class MalformedError(Exception):
@@ -82,15 +86,14 @@ class Reader:
 
     def read(self, key: int, version: int) -> tuple[str, Request]:
         """Returns the client id and the request, from a frame that starts at the client id."""
-        try:
-            client_id = self._value("string", True) or ""
-            fields, self._is_flexible = _schema(load_request_schema, key, version)
-            self._skip_tags()
-            return client_id, self._value(fields, False)
-        except (struct.error, UnicodeDecodeError):
-            raise MalformedError(
-                "the request is cut short, or has text that is not UTF-8"
-            ) from None
+        client_id, fields = self._header(key, version)
+        return client_id, self._value(fields, False)
+
+    def _header(self, key: int, version: int) -> tuple[str, tuple[_Field, ...]]:
+        client_id = self._value("string", True) or ""
+        fields, self._is_flexible = _schema(load_request_schema, key, version)
+        self._skip_tags()
+        return client_id, fields
 
     def _value(self, kind: Any, is_nullable: bool) -> Any:
         if isinstance(kind, tuple):
@@ -110,7 +113,10 @@ class Reader:
             return data if kind == "records" else bytes(data)
         if length >= 1 << 15:
             raise MalformedError("a string is too long")
-        return str(data, "utf-8")
+        try:
+            return str(data, "utf-8")
+        except UnicodeDecodeError:
+            raise MalformedError("the request has text that is not UTF-8") from None
 
     def _array(self, kind: Any, is_nullable: bool) -> list[Any] | None:
         count = self._length(_INT32, is_nullable)
@@ -130,6 +136,8 @@ class Reader:
 
     def _number(self, number: struct.Struct) -> int:
         self._at += number.size
+        if self._at > len(self._view):
+            raise MalformedError("the request is cut short")
         value: int = number.unpack_from(self._view, self._at - number.size)[0]
         return value
 
@@ -152,6 +160,67 @@ class Reader:
         for _ in self._spend(self._varint() if self._is_flexible else 0):
             self._varint()
             self._take(self._varint())
+
+
+class StreamingReader(Reader):
+    """Reads a Produce request of `size` bytes as it arrives, and keeps `room` bytes of its batches.
+
+    In the place of a batch that it does not keep, the request has that batch's length.
+    """
+
+    def __init__(
+        self, read: Callable[[int], Awaitable[bytearray]], size: int, room: int, items_max: int
+    ) -> None:
+        super().__init__(b"", items_max)
+        self._read = read
+        self._unread = size
+        self._room = room
+
+    async def receive(self, key: int, version: int) -> tuple[str, Request]:
+        """As `read`."""
+        await self._fill(_WINDOW_BYTES)
+        client_id, fields = self._header(key, version)
+        request = await self._structure(fields)
+        await self._discard(len(self._view) - self._at + self._unread)
+        return client_id, request
+
+    async def _structure(self, fields: tuple[_Field, ...]) -> Request:
+        values: dict[str, Any] = {}
+        for name, kind, is_array, is_nullable, _ in fields:
+            await self._fill(_WINDOW_BYTES)
+            if is_array:
+                count = self._length(_INT32, False) or 0
+                values[name] = [await self._structure(kind) for _ in self._spend(count)]
+            elif kind == "records":
+                values[name] = await self._batch(self._length(_INT32, True) or 0)
+            else:  # The memory that is reserved for an item holds any valid name.
+                value = self._value(kind, is_nullable)
+                values[name] = value[:256] if kind == "string" and value else value
+        await self._fill(_WINDOW_BYTES)
+        self._skip_tags()
+        return Request(**values)
+
+    async def _batch(self, length: int) -> memoryview | int:
+        if length > min(self._room, BATCH_BYTES_MAX):
+            await self._discard(length)
+            return length
+        self._room -= length
+        await self._fill(length)
+        return memoryview(bytes(self._take(length)))
+
+    async def _discard(self, length: int) -> None:
+        for start in range(0, length, _WINDOW_BYTES):
+            await self._fill(count := min(length - start, _WINDOW_BYTES))
+            self._take(count)
+
+    async def _fill(self, count: int) -> None:
+        """Makes `count` bytes available, or all that the frame still has."""
+        missing = count - (len(self._view) - self._at)
+        if missing > 0 and self._unread:
+            more = await self._read(min(missing + _WINDOW_BYTES, self._unread))
+            self._unread -= len(more)
+            more[:0] = self._view[self._at :]
+            self._view, self._at = memoryview(more), 0
 
 
 def encode(key: int, version: int, correlation_id: int, response: Response) -> list[Buffer]:

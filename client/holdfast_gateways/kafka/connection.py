@@ -16,7 +16,7 @@ from kio.schema.errors import ErrorCode
 
 from holdfast.errors import HoldfastError
 from holdfast_gateways.kafka import codec
-from holdfast_gateways.kafka.apis import APIS, PRODUCE, Api, api_versions
+from holdfast_gateways.kafka.apis import APIS, PRODUCE, SASL_AUTHENTICATE, Api, api_versions
 from holdfast_gateways.kafka.codec import Buffer, MalformedError, Request, Response
 from holdfast_gateways.kafka.errors import FAILURES
 from holdfast_gateways.kafka.session import Broker, Call, Session
@@ -31,6 +31,8 @@ _LINGER_S = 0.5
 _IDLE_S = 600.0
 _POLL_S = 0.05
 _PIPELINED_MAX = 256
+_PRODUCE_BYTES_MAX = 100 << 20
+"""Kafka's limit. A frame beyond the API's own limit is read without keeping all of its batches."""
 _ITEMS_MAX = 16_384
 _ITEM_BYTES = 512
 """What an array item of a request takes in memory, once it is read."""
@@ -123,6 +125,8 @@ class _Exchange:
     correlation_id: int
     size: int
     memory: Reservation
+    is_bare: bool = False
+    """Whether it is a SASL token, which has no header. A refusal only closes the connection."""
     started_s: float = field(default_factory=monotonic)
 
 
@@ -204,7 +208,7 @@ class Connection(Stream):
                 await asyncio.sleep(_POLL_S)
                 self.deadline_s = monotonic() + self._stall_s
             while not self._session.is_ending:
-                await self._read_request()
+                await (self._read_token() if self._session.awaits_token else self._read_request())
             self.transport.close()
 
     async def _read_request(self) -> None:
@@ -221,6 +225,15 @@ class Connection(Stream):
         if key != PRODUCE or len(self._responses) >= _PIPELINED_MAX:
             await asyncio.wait([self._responses[0 if key == PRODUCE else -1]])
 
+    async def _read_token(self) -> None:
+        api, size = APIS[SASL_AUTHENTICATE], int.from_bytes(await self.read(4))
+        if size > api.bytes_max:
+            raise MalformedError(f"a SASL token has more than {api.bytes_max} bytes")
+        self._session.awaits_token = False
+        request = Request(auth_bytes=await self.read(size))
+        exchange = _Exchange(api, 0, 0, size, Reservation(self._broker.requests, ""), is_bare=True)
+        await asyncio.wait([self._begin(exchange, "", request)])
+
     def _allow(self, seconds: float) -> None:
         if self._session.caller.tenant:
             self.deadline_s = monotonic() + seconds
@@ -236,25 +249,35 @@ class Connection(Stream):
             raise MalformedError("the client did not log in: set its SASL mechanism to PLAIN")
         if version not in api.versions and key != codec.API_VERSIONS:
             raise MalformedError(f"version {version} of {api.name} is not supported")
-        if not _HEAD.size - 4 <= size <= api.bytes_max:
-            raise MalformedError(f"{api.name} has {size} bytes, and at most {api.bytes_max} fit")
+        bytes_max = _PRODUCE_BYTES_MAX if key == PRODUCE else api.bytes_max
+        if not _HEAD.size - 4 <= size <= bytes_max:
+            raise MalformedError(f"{api.name} has {size} bytes, and at most {bytes_max} fit")
         return api
 
     async def _dispatch(self, exchange: _Exchange) -> None:
         """Reads the rest of a frame, and starts its handler."""
-        api, size = exchange.api, exchange.size
+        api, unread = exchange.api, exchange.size - _HEAD.size + 4
+        size = min(exchange.size, api.bytes_max)
         items_max = min(_ITEMS_MAX, size // 2)
         if not api.is_open:
             await exchange.memory.take(size + (items_max + 4) * _ITEM_BYTES)
-        reader = codec.Reader(await self.read(size - _HEAD.size + 4), items_max)
-        if exchange.version in api.versions:
-            client_id, request = reader.read(api.key, exchange.version)
-        else:  # The client then asks again in a version that is listed.
-            client_id, request, exchange.version = "", Request(is_too_new=True), 0
+        reader: codec.Reader
+        if size < exchange.size:
+            reader = codec.StreamingReader(self.read, unread, size, items_max)
+            client_id, request = await reader.receive(api.key, exchange.version)
+        else:
+            reader = codec.Reader(await self.read(unread), items_max)
+            if exchange.version in api.versions:
+                client_id, request = reader.read(api.key, exchange.version)
+            else:  # The client then asks again in a version that is listed.
+                client_id, request, exchange.version = "", Request(is_too_new=True), 0
         exchange.memory.resize(size + (items_max - reader.items_left + 4) * _ITEM_BYTES)
         if api.key != PRODUCE and self._responses:
             await asyncio.wait([self._responses[-1]])
-        call = Call(self._session, exchange.version, client_id, api.retriable)
+        self._begin(exchange, client_id, request)
+
+    def _begin(self, exchange: _Exchange, client_id: str, request: Request) -> asyncio.Task[None]:
+        call = Call(self._session, exchange.version, client_id, exchange.api.retriable)
         previous = self._responses[-1] if self._responses else None
         task = asyncio.create_task(self._respond(exchange, call, request, previous))
         self._responses.append(task)
@@ -265,6 +288,7 @@ class Connection(Stream):
             call.memory.resize(0)
 
         task.add_done_callback(finish)
+        return task
 
     async def _respond(
         self, exchange: _Exchange, call: Call, request: Request, previous: asyncio.Task[None] | None
@@ -277,7 +301,10 @@ class Connection(Stream):
 
     async def _send(self, exchange: _Exchange, call: Call, response: Response | None) -> None:
         api, size = exchange.api, 0
-        if response is not None:
+        if exchange.is_bare:
+            if not call.code:
+                await self.write([bytes(size := 4)])  # The server's token is empty.
+        elif response is not None:
             response = {**response, "throttle_time": call.throttle_ms}
             pieces = codec.encode(api.key, exchange.version, exchange.correlation_id, response)
             call.memory.resize(size := sum(map(len, pieces)))

@@ -22,6 +22,7 @@ from holdfast_gateways.kafka.errors import FAILURES, KafkaError, error_fields
 from holdfast_gateways.kafka.fetcher import Fetcher
 from holdfast_gateways.kafka.group import Scope
 from holdfast_gateways.kafka.peers import Peers
+from holdfast_gateways.kafka.topic_ids import TopicNames
 from holdfast_gateways.runtime.call_slots import Budget, Reservation
 from holdfast_gateways.runtime.metrics import GatewayMetrics, is_fault
 from holdfast_gateways.runtime.refusals import RefusalReporter
@@ -130,7 +131,12 @@ class Session:
         self.caller = Caller("", host)
         self.flusher: Flusher
         self.fetcher: Fetcher
+        self.topic_names = TopicNames()
+        self.may_create_topics = True
+        """False once the cluster has refused to create a topic on its first use."""
         self.has_mechanism = False
+        self.awaits_token = False
+        """Whether the next frame is a bare SASL token, as after version 0 of SaslHandshake."""
         self.is_ending = False
         """Whether the connection is closed after the next response."""
         self.scope: Scope = ()

@@ -8,11 +8,11 @@ from functools import partial
 
 from kio.schema.errors import ErrorCode
 
-from holdfast_gateways.kafka.apis import configs, groups, login, offsets, records, topics
+from holdfast_gateways.kafka.apis import commits, configs, groups, login, offsets, records, topics
 from holdfast_gateways.kafka.codec import API_VERSIONS, Request, Response
 from holdfast_gateways.kafka.session import Call
 
-PRODUCE = 0
+PRODUCE, SASL_AUTHENTICATE = 0, 36
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ APIS = {
         _partitions(1, "Fetch", range(4, 12), records.fetch, waits=True),
         _partitions(2, "ListOffsets", range(1, 6), records.list_offsets),
         Api(3, "Metadata", range(9), topics.metadata, ErrorCode.leader_not_available),
-        Api(8, "OffsetCommit", range(2, 8), offsets.commit, ErrorCode.coordinator_load_in_progress),
+        Api(8, "OffsetCommit", range(2, 8), commits.commit, ErrorCode.coordinator_load_in_progress),
         _groups(9, "OffsetFetch", range(1, 6), offsets.fetch),
         _group(10, "FindCoordinator", range(3), groups.find_coordinator),
         _group(11, "JoinGroup", range(6), groups.join, waits=True),
@@ -75,7 +75,7 @@ APIS = {
         _group(22, "InitProducerId", range(2), records.init_producer_id),
         Api(32, "DescribeConfigs", range(1, 3), configs.describe),
         Api(33, "AlterConfigs", range(2), configs.replace),
-        _open(36, "SaslAuthenticate", range(2), login.authenticate),
+        _open(SASL_AUTHENTICATE, "SaslAuthenticate", range(2), login.authenticate),
         Api(37, "CreatePartitions", range(2), topics.create_partitions),
         _groups(42, "DeleteGroups", range(2), groups.delete),
         Api(44, "IncrementalAlterConfigs", range(1), configs.alter),

@@ -26,13 +26,11 @@ async def handshake(call: Call, request: Request) -> Response:
     session = call.session
     if session.has_mechanism:
         raise MalformedError("the client began a second SASL exchange")
-    if call.version == 0:  # It is listed because librdkafka looks for it.
-        raise KafkaError(ErrorCode.unsupported_version)
     if request.mechanism != "PLAIN":
         session.is_ending = True
         error = KafkaError(ErrorCode.unsupported_sasl_mechanism)
         return {**call.failed(error), "mechanisms": ["PLAIN"]}
-    session.has_mechanism = True
+    session.has_mechanism, session.awaits_token = True, call.version == 0
     return {"mechanisms": ["PLAIN"]}
 
 

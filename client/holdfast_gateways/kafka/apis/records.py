@@ -13,6 +13,7 @@ from holdfast import Appended, Cluster, Fetched
 from holdfast_gateways.kafka.codec import MalformedError, Request, Response
 from holdfast_gateways.kafka.errors import NO_TRANSACTIONS, KafkaError
 from holdfast_gateways.kafka.session import Call
+from holdfast_kvstore.streams.limits import BATCH_BYTES_MAX
 
 _LATEST, _EARLIEST = -1, -2
 _WAIT_S_MAX = 2.0
@@ -31,7 +32,10 @@ async def produce(call: Call, request: Request) -> Response | None:
     elif request.acks not in (-1, 0, 1):
         outcomes = [KafkaError(ErrorCode.invalid_required_acks)] * len(items)
     else:
-        outcomes = await _finished(call.session.flusher.append(items))
+        refused = [_refusal(batch) for _, _, batch in items]
+        accepted = [item for item, error in zip(items, refused, strict=True) if not error]
+        appended = iter(await _finished(call.session.flusher.append(accepted)))
+        outcomes = [error or next(appended) for error in refused]
     results = [
         {"base_offset": outcome.offset, "log_start_offset": outcome.start_offset}
         if isinstance(outcome, Appended)
@@ -43,6 +47,16 @@ async def produce(call: Call, request: Request) -> Response | None:
     if call.code:  # It is the only way to tell the producer.
         raise MalformedError(f"a Produce request without acks failed with {call.code.name}")
     return None
+
+
+def _refusal(batch: memoryview | int) -> KafkaError | None:
+    """A number is the length of a batch that was not kept, because its request was too large."""
+    if not isinstance(batch, int):
+        return None
+    if batch > BATCH_BYTES_MAX:
+        message = f"a record batch has {batch} bytes, and no topic takes over {BATCH_BYTES_MAX}"
+        return KafkaError(ErrorCode.message_too_large, message)
+    return KafkaError(ErrorCode.request_timed_out, "the request is too large: send the batch again")
 
 
 async def _finished(future: asyncio.Future[Any]) -> Any:

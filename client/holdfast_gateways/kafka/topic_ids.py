@@ -1,0 +1,70 @@
+"""Topic ids, by which newer versions of the protocol name topics."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from time import monotonic
+from typing import Any
+
+from holdfast import Cluster, TopicInfo
+from holdfast.errors import NotFound
+
+_PREFIX = b"holdfast"
+_TRUSTED_S = 5.0
+"""How long an id can still stand for its name after the topic was deleted."""
+_KEPT_MAX = 4096
+_DESCRIBED_MAX = 8
+"""For more topics than this, one listing is cheaper than describing each."""
+
+
+def uuid_of(topic_id: int) -> bytes:
+    """Returns the protocol's form of `TopicInfo.id`."""
+    return _PREFIX + topic_id.to_bytes(8)
+
+
+class TopicNames:
+    """The names for the ids that one connection uses, found with its own key.
+
+    The id of a topic that the key does not cover is therefore unknown, like one that never existed.
+    """
+
+    def __init__(self) -> None:
+        self._known: dict[bytes, tuple[str, float]] = {}
+        self._lock = asyncio.Lock()
+        """Pipelined requests leave `resolve` in the order in which they entered it."""
+
+    async def resolve(
+        self, ids: set[bytes], run: Callable[[Callable[[Cluster], Any]], Awaitable[Any]]
+    ) -> dict[bytes, str]:
+        """Returns the names of those topics that exist. Raises the errors of `run`."""
+        async with self._lock:
+            now_s, known = monotonic(), self._known
+            names = {it: known[it][0] for it in ids if it in known and now_s < known[it][1]}
+            if missing := ids - names.keys():
+                former = [known.pop(it, ("",))[0] for it in missing]
+                for topic in await run(lambda cluster: _describe(cluster, former)):
+                    if (uuid := uuid_of(topic.id)) in missing:
+                        if len(known) >= _KEPT_MAX:
+                            del known[next(iter(known))]
+                        names[uuid] = sys.intern(topic.name)
+                        known[uuid] = names[uuid], now_s + _TRUSTED_S
+            return names
+
+    def forget(self, uuid: bytes) -> None:
+        """Stops trusting an id whose topic may have been deleted."""
+        if uuid in self._known:
+            self._known[uuid] = self._known[uuid][0], 0.0
+
+
+def _describe(cluster: Cluster, names: list[str]) -> list[TopicInfo]:
+    """Describes at least the topics of these names, in which an empty one stands for any."""
+    if len(names) > _DESCRIBED_MAX or not all(names):
+        return cluster.streams.describe_all()
+    found = []
+    for name in names:
+        with suppress(NotFound):
+            found.append(cluster.streams.describe(name))
+    return found
