@@ -19,6 +19,7 @@ from holdfast_gateways.kafka.backend import Backend, Caller, Result
 from holdfast_gateways.kafka.codec import Response
 from holdfast_gateways.kafka.coordinator import Coordinator
 from holdfast_gateways.kafka.errors import FAILURES, KafkaError, error_fields
+from holdfast_gateways.kafka.failed_batches import FailedBatches
 from holdfast_gateways.kafka.fetcher import Fetcher
 from holdfast_gateways.kafka.group import Scope
 from holdfast_gateways.kafka.peers import Peers
@@ -129,6 +130,7 @@ class Session:
     def __init__(self, broker: Broker, host: str) -> None:
         self.broker = broker
         self.caller = Caller("", host)
+        self.failed_batches = FailedBatches()
         self.flusher: Flusher
         self.fetcher: Fetcher
         self.topic_names = TopicNames()

@@ -42,6 +42,7 @@ async def produce(call: Call, request: Request) -> Response | None:
         else {**call.failed(outcome), "base_offset": -1}
         for outcome in outcomes
     ]
+    call.session.failed_batches.revise(items, results)
     if request.acks != 0:
         return {"responses": by_topic(items, results)}
     if call.code:  # It is the only way to tell the producer.
