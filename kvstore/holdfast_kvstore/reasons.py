@@ -72,6 +72,8 @@ class Reason(StrEnum):
     INVALID_RETENTION_BYTES = "invalid_retention_bytes"
     INVALID_MAX_BATCH_BYTES = "invalid_max_batch_bytes"
     INVALID_BATCH = "invalid_batch"
+    INVALID_SETTING = "invalid_setting"
+    INVALID_TIMESTAMP = "invalid_timestamp"
     CORRUPT_BATCH = "corrupt_batch"
     BATCH_TOO_LARGE = "batch_too_large"
     TRANSACTIONAL = "transactional"

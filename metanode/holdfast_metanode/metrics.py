@@ -86,6 +86,8 @@ METRICS = (
     Metric(
         "topic_merges", "counter", "Runs of small segments of topics that were rewritten as one"
     ),
+    Metric("topic_records_compacted", "counter", "Records that compaction has removed"),
+    Metric("topic_compactions_postponed", "counter", "Passes of compaction that were cut short"),
     # Triggers
     Metric("trigger_events", "counter", "Events that this member has published as the leader"),
     Metric("trigger_failures", "counter", "Steps of triggers that failed, also of stopped ones"),

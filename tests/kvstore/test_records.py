@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from holdfast_kvstore.errors import Corrupt, InvalidArgument
-from holdfast_kvstore.streams.batches import summarize
+from holdfast_kvstore.streams.batches import inspect
 from holdfast_kvstore.streams.records import (
     CODECS,
     Record,
@@ -18,7 +18,7 @@ from holdfast_kvstore.streams.records import (
     encode_batch,
     partition_for,
 )
-from holdfast_native import crc32c
+from holdfast_native import KeyMap, crc32c
 
 RECORDS = [
     Record(b"x" * 100_000, b"key", (("näme", b"1"), ("none", None)), 1_700_000_000_123, None, 0),
@@ -64,6 +64,35 @@ def test_a_damaged_batch_with_a_valid_checksum_raises_only_corrupt(codec, at, no
         assert len(list(decode_batches(resealed(batch, at, noise)))) <= 3
 
 
+@given(st.sampled_from(CODECS), st.integers(21, 90), st.binary(min_size=1, max_size=9))
+def test_what_an_append_accepts_can_be_decoded_and_compacted(codec, at, noise):
+    batch = encode_batch([Record(b"value", b"key", [("h", b"1")], 1)] * 3, compression=codec)
+    keys = KeyMap(10, 1 << 20)
+    try:
+        stored, summary, _ = inspect(0, resealed(batch, at, noise))
+    except InvalidArgument:
+        return
+    try:
+        records = list(decode_batches(stored))
+    except Corrupt:  # Only what claims to expand too far is accepted unchecked.
+        assert codec == "snappy"
+        return
+    assert len(records) == summary.records and keys.add(stored)
+    newest = {it.key or it.offset: it for it in records}
+    assert {it.offset for it in decode_batches(keys.clean(stored, 0)[0])} == {
+        it.offset for it in newest.values()
+    }
+
+
+def test_a_full_key_map_says_so_and_keeps_the_other_keys():
+    batch, keys = (
+        encode_batch([Record(b"", key) for key in (b"a", b"b", b"a", b"b")]),
+        KeyMap(1, 99),
+    )
+    assert not keys.add(batch)
+    assert [it.offset for it in decode_batches(keys.clean(batch, 0)[0])] == [1, 2, 3]
+
+
 def test_batches_that_cannot_be_appended():
     batch = encode_batch(RECORDS[1:])
     for reason, data in (
@@ -71,6 +100,8 @@ def test_batches_that_cannot_be_appended():
         ("corrupt_batch", batch[:-1]),
         ("corrupt_batch", batch[:-1] + b"\xff"),
         ("invalid_batch", batch + batch),
+        ("invalid_batch", resealed(batch, 61, b"\x7e")),
+        ("invalid_batch", resealed(batch, 22, b"\x01")),
         ("invalid_batch", resealed(batch, 16, b"\x01")),
         ("invalid_batch", resealed(batch, 22, b"\x05")),
         ("invalid_batch", resealed(batch, 23, (7).to_bytes(4))),
@@ -78,5 +109,5 @@ def test_batches_that_cannot_be_appended():
         ("transactional", resealed(batch, 22, b"\x10")),
     ):
         with pytest.raises(InvalidArgument) as raised:
-            summarize(0, data)
+            inspect(0, data)
         assert raised.value.details["reason"] == reason

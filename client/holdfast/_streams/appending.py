@@ -6,9 +6,11 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
 
 from holdfast._meta import metadata_methods as methods
-from holdfast._streams.values import Appended, error_of
+from holdfast._streams.values import Appended, AppendedWithTime, error_of
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import RENEW_AT, Lease, now_s
@@ -18,8 +20,17 @@ from holdfast.errors import HoldfastError, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import slices
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.waiting import off_loop
 from holdfast_kvstore.streams import limits
-from holdfast_kvstore.streams.batches import SUMMARY, Data, Summary, summarize
+from holdfast_kvstore.streams.batches import (
+    CONTENTS,
+    SUMMARY,
+    Contents,
+    Data,
+    Summary,
+    inspect,
+    is_compressed,
+)
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
 
@@ -27,6 +38,17 @@ Item = tuple[str, int, Data]
 _Kind = ns.WriteOperation
 _TOPIC_CACHED_S = 5.0
 _CHUNKS_WANTED_MAX = 64
+_ON_LOOP_BYTES_MAX = 16 << 10
+"""Compressed batches beyond this size are checked in a thread, if the caller is on a loop."""
+
+
+class _Batch(NamedTuple):
+    """An item that is valid."""
+
+    item: int
+    data: Data
+    summary: Summary
+    contents: Contents
 
 
 @dataclass(slots=True)
@@ -36,7 +58,7 @@ class _Part:
 
     operation: ns.WriteOperation
     indices: list[int] = field(default_factory=list)
-    summaries: list[Summary] = field(default_factory=list)
+    batches: list[_Batch] = field(default_factory=list)
     nbytes: int = 0
     shape: Shape | None = None
     spaces: Sequence[int] = ()
@@ -75,29 +97,30 @@ class Appender:
     def stage(self, items: Sequence[Item]) -> StagedBatches:
         """Validates and stores batches."""
         staged = StagedBatches(len(items))
-        by_topic: dict[str, list[tuple[int, Summary]]] = defaultdict(list)
-        for index, (name, partition, data) in enumerate(items):
-            try:
-                by_topic[name].append((index, _summary(name, partition, data)))
-            except HoldfastError as error:
-                staged._failed[index] = error
+        check = partial(_checked, items, staged._failed)
+        compressed = sum(len(it) for *_, it in items if is_compressed(it))
+        by_topic = off_loop(check) if compressed > _ON_LOOP_BYTES_MAX else check()
         for name, batches in by_topic.items():
             staged._parts += _parts(name, batches)
         large = []
         for part in staged._parts:
-            part.operation.batches = b"".join([SUMMARY.pack(*each) for each in part.summaries])
+            operation, batches = part.operation, part.batches
+            operation.batches = b"".join([SUMMARY.pack(*it.summary) for it in batches])
+            operation.batch_contents = b"".join([CONTENTS.pack(*it.contents) for it in batches])
             if part.nbytes > limits.INLINE_BYTES_MAX:
                 large.append(part)
             else:
-                part.operation.inline = b"".join([items[index][2] for index in part.indices])
+                operation.inline = b"".join([it.data for it in batches])
         if large:
             lease = staged._lease = self._namespace.leases.hold((), now_s())
             try:
                 self._allocate(large, lease)
-                self._put([part for part in large if part.error is None], items, lease)
+                self._put([part for part in large if part.error is None], lease)
             except BaseException:
                 staged.close()
                 raise
+        for part in staged._parts:  # The caller's memory is free from now on.
+            part.batches = []
         return staged
 
     def commit(self, staged: StagedBatches) -> list[Appended | HoldfastError]:
@@ -124,12 +147,11 @@ class Appender:
                 part.error = outcome
                 continue
             for index, each in zip(part.indices, outcome.appended, strict=True):
+                kind = AppendedWithTime if each.is_log_append_time else Appended
                 results[index] = (
                     error_of(each.error)
                     if each.HasField("error")
-                    else Appended(
-                        each.offset, each.start_offset, outcome.position, each.is_duplicate
-                    )
+                    else kind(each.offset, each.start_offset, outcome.position, each.is_duplicate)
                 )
         for part in staged._parts:
             if part.error is not None:
@@ -159,14 +181,14 @@ class Appender:
                 part.secret = outcome.slices[0]
         lease.slices = [slices.slice_id_of(part.secret) for part in parts if part.secret]
 
-    def _put(self, parts: list[_Part], items: Sequence[Item], lease: Lease) -> None:
+    def _put(self, parts: list[_Part], lease: Lease) -> None:
         with ExitStack() as stack:
             transfers = []
             for part in parts:
                 assert part.shape is not None, "a part without an error has a slice"
                 size_class = part.shape.size_class
                 padding = bytes(-part.nbytes % slices.CHUNK_BYTES[size_class])
-                data = b"".join([*(items[index][2] for index in part.indices), padding])
+                data = b"".join([*(it.data for it in part.batches), padding])
                 count = slices.chunks_for(part.nbytes, size_class)
                 keys = [slices.write_key(part.secret, index) for index in range(count)]
                 part.operation.pieces.add(slice=slices.slice_id_of(part.secret), length=part.nbytes)
@@ -203,7 +225,20 @@ def check_partition(name: str, partition: int) -> None:
         raise NotFound(f"topic {name!r} has no partition {partition!r}", reason=Reason.NO_PARTITION)
 
 
-def _summary(name: str, partition: int, data: Data) -> Summary:
+def _checked(items: Sequence[Item], failed: dict[int, HoldfastError]) -> dict[str, list[_Batch]]:
+    """Returns the valid items by topic, and notes the others in `failed`."""
+    by_topic: dict[str, list[_Batch]] = defaultdict(list)
+    for index, (name, partition, data) in enumerate(items):
+        try:
+            batch = _Batch(index, *_inspect(name, partition, data))
+        except HoldfastError as error:
+            failed[index] = error
+        else:
+            by_topic[name].append(batch)
+    return by_topic
+
+
+def _inspect(name: str, partition: int, data: Data) -> tuple[Data, Summary, Contents]:
     check_partition(name, partition)
     if not isinstance(data, Data):
         raise InvalidArgument(
@@ -215,27 +250,27 @@ def _summary(name: str, partition: int, data: Data) -> Summary:
             f"{limits.BATCH_BYTES_MAX}",
             reason=Reason.BATCH_TOO_LARGE,
         )
-    return summarize(partition, data)
+    return inspect(partition, data)
 
 
-def _parts(name: str, batches: list[tuple[int, Summary]]) -> Iterator[_Part]:
+def _parts(name: str, batches: list[_Batch]) -> Iterator[_Part]:
     """The batches of a partition lie together, so that they become one segment."""
     part = None
-    for index, summary in sorted(batches, key=lambda each: each[1].partition):
+    for batch in sorted(batches, key=lambda each: each.summary.partition):
         if part is None or (
-            part.nbytes + summary.nbytes > 2 * limits.BATCH_BYTES_MAX
+            part.nbytes + batch.summary.nbytes > 2 * limits.BATCH_BYTES_MAX
             or len(part.indices) == limits.BATCHES_PER_OPERATION_MAX
         ):
             yield (part := _Part(ns.WriteOperation(kind=_Kind.APPEND_RECORDS, path=name)))
-        part.indices.append(index)
-        part.summaries.append(summary)
-        part.nbytes += summary.nbytes
+        part.indices.append(batch.item)
+        part.batches.append(batch)
+        part.nbytes += batch.summary.nbytes
 
 
 def _shape(topic: pb.TopicRecord, part: _Part) -> Shape:
     """Chunks are read whole, so they are no larger than the share of one partition, if that does
     not make too many of them. Their number is rounded up, so that spare slices fit."""
-    shares = min(_CHUNKS_WANTED_MAX, len({summary.partition for summary in part.summaries}))
+    shares = min(_CHUNKS_WANTED_MAX, len({it.summary.partition for it in part.batches}))
     size_class = slices.size_class_for(part.nbytes, len(topic.spaces))
     while size_class and slices.CHUNK_BYTES[size_class] > part.nbytes // shares:
         size_class -= 1

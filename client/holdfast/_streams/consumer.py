@@ -43,6 +43,7 @@ class Consumer:
             raise InvalidArgument(f"start is {start!r}: use 'earliest', 'latest' or offsets")
         self._streams, self._topic, self._group = streams, topic, group
         self._follows_all = partitions is None
+        self._sought: set[int] = set()
         self._described_at_s = monotonic()
         info = streams.describe(topic)
         self._topic_id, ranges = info.id, info.ranges
@@ -73,6 +74,7 @@ class Consumer:
             raise InvalidArgument(f"this consumer does not read partition {partition!r}")
         check_integer("offset", offset, 0, 2**63 - 1)
         self._positions[partition] = offset
+        self._sought.add(partition)
 
     def poll(self, wait_s: float = 1.0, max_records: int | None = None) -> list[Record]:
         """Returns the next records, in order within each partition, or none after `wait_s`."""
@@ -91,8 +93,13 @@ class Consumer:
     def __iter__(self) -> Iterator[Record]:
         """Yields records without end. A commit covers those that have been yielded."""
         while True:
+            self._sought.clear()
             for record in self._next(FETCH_WAIT_MS_MAX / 1000):
-                if self._positions[record.partition or 0] == record.offset:  # unless it has sought
+                partition = record.partition or 0
+                # The caller may have sought or polled since the fetch.
+                if partition not in self._sought and self._positions[partition] <= (
+                    record.offset or 0
+                ):
                     self._pass(record)
                     yield record
 

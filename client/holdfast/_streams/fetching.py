@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import struct
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
+from operator import itemgetter
 from time import monotonic
 
 from holdfast._meta import metadata_methods as methods
@@ -20,7 +21,7 @@ from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.runtime.waiting import off_loop
 from holdfast_kvstore.streams import limits
-from holdfast_kvstore.streams.batches import frames
+from holdfast_kvstore.streams.batches import place
 from holdfast_kvstore.streams.records import first_since
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
@@ -29,7 +30,6 @@ Wanted = tuple[str, int, int, int]
 _BYTES_MAX = 256 << 20
 _EARLY_S = 0.01
 """A wait that ends this much before its time is not continued."""
-_OFFSET = struct.Struct(">q")
 _NO_FILE = ns.NamedInode()
 
 
@@ -85,6 +85,44 @@ def offset_for_time(
         if item.searched_offset >= item.end_offset:
             return None
         asked.offset = item.searched_offset
+
+
+def offset_of_max_timestamp(
+    namespace: Namespace, name: str, partition: int
+) -> tuple[int, int] | None:
+    """See `Streams.offset_of_max_timestamp`."""
+    check_partition(name, partition)
+    ranges = namespace.call(methods.DESCRIBE_TOPIC, pb.TopicRequest(topic=name)).ranges
+    most = probe = ranges[partition].timestamp_max if partition < len(ranges) else 0
+    least, newest = 0, None
+    # The first probe succeeds unless that record was deleted. A binary search follows otherwise.
+    while least <= most:
+        if found := offset_for_time(namespace, name, partition, probe):
+            least, newest = found[1] + 1, found
+        else:
+            most = probe - 1
+        probe = (least + most) // 2 if newest else least
+    return newest
+
+
+def watch(
+    namespace: Namespace, positions: Sequence[tuple[str, int, int]], wait_s: float
+) -> list[Fetched | HoldfastError]:
+    """See `Streams.watch`."""
+    wait_ms = min(round(1000 * wait_s), limits.FETCH_WAIT_MS_MAX)
+    request = pb.FetchRequest(wait_ms=wait_ms, is_watch=True)
+    for name, partition, offset in positions:
+        check_partition(name, partition)
+        check_integer("offset", offset, 0, 2**63 - 1)
+        request.items.add(topic=name, partition=partition, offset=offset)
+    return [
+        error_of(it.error)
+        if it.HasField("error")
+        else Fetched(memoryview(b""), offset, it.start_offset, it.end_offset, it.topic_id)
+        for (*_, offset), it in zip(
+            positions, namespace.call(methods.FETCH, request).items, strict=True
+        )
+    ]
 
 
 def _bounded(nbytes: int) -> int:
@@ -161,29 +199,25 @@ def _cut(
     if isinstance(data, HoldfastError):
         return data
     first = last = at = 0
-    next_offset = wanted = asked.offset
+    next_offset = asked.offset
     partition = item.start_offset, item.end_offset, item.topic_id
     for segment in item.segments:
-        offset, nbytes = segment.start_offset, segment.bytes
-        try:
-            batches = list(frames(data[at : at + nbytes]))
-        except Corrupt:
-            batches = []
-        if offset + sum(records for _, _, records in batches) != segment.end_offset:
+        if not (ends := place(data[at : at + segment.bytes], segment)):
             if last > first:
                 break
             return Corrupt(
-                f"offsets {offset} to {segment.end_offset - 1} in partition {asked.partition} of "
-                f"topic {asked.topic!r} were not written as record batches: continue behind them"
+                f"offsets {segment.start_offset} to {segment.end_offset - 1} in partition "
+                f"{asked.partition} of topic {asked.topic!r} were not written as record batches: "
+                "continue behind them"
             )
-        for start, end, records in batches:
-            if offset + records <= wanted:
-                first = at + end
-            elif at + end - first > limit and (has_data or last > first):
-                return Fetched(data[first:last], next_offset, *partition)
-            else:
-                _OFFSET.pack_into(data, at + start, offset)
-                last, next_offset = at + end, offset + records
-            offset += records
-        at += nbytes
+        if skipped := bisect_right(ends, asked.offset, key=itemgetter(1)):
+            first = at + ends[skipped - 1][0]
+        taken = bisect_right(ends, first + limit - at, key=itemgetter(0))
+        if not has_data and last <= first:
+            taken = max(taken, min(skipped + 1, len(ends)))
+        if taken > skipped:
+            last, next_offset = at + ends[taken - 1][0], ends[taken - 1][1]
+        if taken < len(ends):
+            break
+        at += segment.bytes
     return Fetched(data[first:last], next_offset, *partition)

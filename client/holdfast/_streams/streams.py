@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import fields
+from typing import Any
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._streams import fetching
@@ -17,11 +18,13 @@ from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.streams.limits import (
+    FETCH_ITEMS_MAX,
     METADATA_BYTES_MAX,
     check_group_name,
     check_membership,
     check_topic_name,
 )
+from holdfast_kvstore.streams.settings import SETTINGS, check_settings, given
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
 
@@ -58,6 +61,14 @@ class Streams:
         redundancy: str | None = None,
         force: bool = False,
         audit: str | None = None,
+        cleanup_policy: str | None = None,
+        delete_retention_ms: int | None = None,
+        min_compaction_lag_ms: int | None = None,
+        max_compaction_lag_ms: int | None = None,
+        min_cleanable_dirty_ratio: float | None = None,
+        timestamp_type: str | None = None,
+        timestamp_before_max_ms: int | None = None,
+        timestamp_after_max_ms: int | None = None,
     ) -> TopicInfo:
         """Creates a topic. Raises AlreadyExists.
 
@@ -72,15 +83,38 @@ class Streams:
             redundancy: As for a volume.
             force: Whether to create it even if the cluster has too few hosts for the redundancy.
             audit: What the audit log records: "off", "writes" or "all"; by default the tenant's.
+            cleanup_policy: "delete", the default, applies retention. "compact" instead keeps the
+                newest record of each key, and "compact,delete" does both.
+            delete_retention_ms: How long compaction keeps a record without a value: 1 day.
+            min_compaction_lag_ms: How long after its append a record is left alone: 0.
+            max_compaction_lag_ms: When compaction starts whatever the dirty ratio: never.
+            min_cleanable_dirty_ratio: The share of new bytes at which compaction starts: 0.5.
+            timestamp_type: "CreateTime", the default, or "LogAppendTime", with which the time of
+                the append replaces the timestamps of records.
+            timestamp_before_max_ms: How far in the past a record's timestamp may lie: no limit.
+            timestamp_after_max_ms: How far in the future it may lie: no limit.
         """
-        settings = {"retention_ms": retention_ms, "retention_bytes": retention_bytes}
-        settings |= {"partitions": partitions, "max_batch_bytes": max_batch_bytes}
+        settings = {
+            "partitions": partitions,
+            "retention_ms": retention_ms,
+            "retention_bytes": retention_bytes,
+            "max_batch_bytes": max_batch_bytes,
+            "cleanup_policy": cleanup_policy,
+            "delete_retention_ms": delete_retention_ms,
+            "min_compaction_lag_ms": min_compaction_lag_ms,
+            "max_compaction_lag_ms": max_compaction_lag_ms,
+            "min_cleanable_dirty_ratio": min_cleanable_dirty_ratio,
+            "timestamp_type": timestamp_type,
+            "timestamp_before_max_ms": timestamp_before_max_ms,
+            "timestamp_after_max_ms": timestamp_after_max_ms,
+        }
         request = _request(name, properties, settings, audit)
         request.exist_ok, request.force = bool(exist_ok), bool(force)
         if redundancy is not None:
             check_text("redundancy", redundancy)
             request.redundancy = str(Redundancy.parse(redundancy))
-        return _with_level(self._change(methods.CREATE_TOPIC, request), None if exist_ok else audit)
+        topic = self._change(methods.CREATE_TOPIC, request)
+        return info_of(topic) if exist_ok else _confirmed(topic, request)
 
     def configure(
         self,
@@ -88,11 +122,11 @@ class Streams:
         *,
         properties: Mapping[str, str] | None = None,
         audit: str | None = None,
-        **settings: int | None,
+        **settings: float | str | None,
     ) -> TopicInfo:
         """Changes the settings of a topic, as `Topic.configure` does."""
         request = _request(name, properties, settings, audit)
-        return _with_level(self._change(methods.UPDATE_TOPIC, request), audit)
+        return _confirmed(self._change(methods.UPDATE_TOPIC, request), request)
 
     def delete(self, name: str) -> None:
         """Deletes a topic with its records and committed offsets. Raises NotFound."""
@@ -150,6 +184,21 @@ class Streams:
         if not 0 <= wait_s <= _WAIT_S_MAX:
             raise InvalidArgument(f"wait_s is {wait_s!r}, and must be from 0 to {_WAIT_S_MAX}")
         return fetching.fetch(self._namespace, wanted, max_bytes, wait_s)
+
+    def watch(
+        self, positions: Sequence[tuple[str, int, int]], wait_s: float
+    ) -> list[Fetched | HoldfastError]:
+        """Waits up to 5 s until one of up to 2048 (topic, partition, offset) has a record or an
+        error. It reads no records, and returns each partition's range without data."""
+        if not 0 <= wait_s <= _WAIT_S_MAX or len(positions) > FETCH_ITEMS_MAX:
+            raise InvalidArgument(
+                f"a watch takes up to {FETCH_ITEMS_MAX} positions, and no negative wait_s"
+            )
+        return fetching.watch(self._namespace, positions, wait_s)
+
+    def offset_of_max_timestamp(self, name: str, partition: int) -> tuple[int, int] | None:
+        """Returns the offset and time of the first record with the largest timestamp, or None."""
+        return fetching.offset_of_max_timestamp(self._namespace, name, partition)
 
     def offset_for_time(self, name: str, partition: int, time_ms: int) -> tuple[int, int] | None:
         """Returns the offset and time of the first record of that time or later, or None."""
@@ -254,17 +303,21 @@ class Streams:
             self._appender.forget(request.topic)
 
 
-def _with_level(topic: pb.TopicRecord, audit: str | None) -> TopicInfo:
-    """A metadata node of an earlier release ignores the audit level that it is asked for."""
-    if audit not in (None, (info := info_of(topic)).audit):
+def _confirmed(topic: pb.TopicRecord, request: pb.TopicRequest) -> TopicInfo:
+    """A metadata node of an earlier release ignores the settings that it does not know."""
+    info, asked = info_of(topic), given(request.settings)
+    if request.HasField("audit") and request.audit != info.audit:
         raise VersionSkew("the audit level of topics on metadata nodes", "level 9", "an older one")
+    for name in asked:
+        if getattr(info, name) != asked[name]:
+            raise VersionSkew(f"{name} of topics on metadata nodes", "level 9", "an older one")
     return info
 
 
 def _request(
     name: str,
     properties: Mapping[str, str] | None = None,
-    settings: Mapping[str, int | None] | None = None,
+    settings: Mapping[str, Any] | None = None,
     audit: str | None = None,
 ) -> pb.TopicRequest:
     check_topic_name(name)
@@ -272,9 +325,19 @@ def _request(
         check_choice("audit", audit, AUDIT_LEVELS)
     request = pb.TopicRequest(topic=name, audit=audit)
     for setting, value in (settings or {}).items():
-        if setting not in ("partitions", "retention_ms", "retention_bytes", "max_batch_bytes"):
+        if setting not in (
+            *SETTINGS,
+            "partitions",
+            "retention_ms",
+            "retention_bytes",
+            "max_batch_bytes",
+        ):
             raise InvalidArgument(f"a topic has no setting {setting!r}")
         if value is None:
+            continue
+        if setting in SETTINGS:
+            check_settings({setting: value})
+            setattr(request.settings, setting, value)
             continue
         least, most = (-1, _OFFSET_MAX) if setting.startswith("retention") else (1, 2**32 - 1)
         try:

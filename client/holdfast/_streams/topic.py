@@ -63,8 +63,10 @@ class Topic:
         max_batch_bytes: int | None = None,
         properties: Mapping[str, str] | None = None,
         audit: str | None = None,
+        **settings: float | str | None,
     ) -> TopicInfo:
-        """Changes the settings that are given. See `Streams.create`.
+        """Changes the settings that are given, also those of compaction and timestamps. See
+        `Streams.create`.
 
         Partitions can only be added, which changes the partitions of keys. `properties` are merged
         with those that exist, and an empty value removes one. Only the tenant's own API key can
@@ -78,6 +80,7 @@ class Topic:
             max_batch_bytes=max_batch_bytes,
             properties=properties,
             audit=audit,
+            **settings,
         )
         return info
 
@@ -162,7 +165,7 @@ class Topic:
                 return
             else:
                 for record in records_from(fetched, partition, offset):
-                    if (record.offset or 0) >= last:  # A restore leaves a gap in the offsets.
+                    if (record.offset or 0) >= last:  # Offsets can have gaps.
                         return
                     yield record
                 offset = fetched.next_offset

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.errors import from_wire
+from holdfast_kvstore.streams.settings import UNLIMITED_MS, given
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
 
@@ -44,6 +45,15 @@ class TopicInfo:
     """One for each partition if the topic was described by name, and otherwise none."""
     audit: str = "off"
     """What the audit log records of its records: off, writes or all."""
+    cleanup_policy: str = "delete"
+    """This and the following are described in `Streams.create`."""
+    delete_retention_ms: int = 86_400_000
+    min_compaction_lag_ms: int = 0
+    max_compaction_lag_ms: int = UNLIMITED_MS
+    min_cleanable_dirty_ratio: float = 0.5
+    timestamp_type: str = "CreateTime"
+    timestamp_before_max_ms: int = UNLIMITED_MS
+    timestamp_after_max_ms: int = UNLIMITED_MS
 
 
 class Position(NamedTuple):
@@ -63,6 +73,22 @@ class Appended(NamedTuple):
     append_time_ms: int
     is_duplicate: bool
     """Whether its producer had appended it before, at that offset."""
+
+    @property
+    def is_log_append_time(self) -> bool:
+        """Whether `append_time_ms` has replaced the timestamps of its records."""
+        return False
+
+
+class AppendedWithTime(Appended):
+    """A batch of a topic with LogAppendTime. A fifth field would break programs that unpack."""
+
+    __slots__ = ()
+
+    @property
+    def is_log_append_time(self) -> bool:
+        """See `Appended`."""
+        return True
 
 
 class Fetched(NamedTuple):
@@ -114,6 +140,7 @@ def info_of(topic: pb.TopicRecord) -> TopicInfo:
             for number, each in enumerate(topic.ranges)
         ),
         topic.audit or "off",
+        **given(topic.settings),
     )
 
 

@@ -14,7 +14,7 @@ from holdfast.errors import InvalidArgument
 
 _MODULES_OF_EXTRA = {
     "": (),
-    "streams": ("cramjam", "kio"),
+    "streams": ("kio",),
     "tables": ("datafusion", "pyarrow", "pyiceberg"),
     "vectors": ("lance", "pyarrow"),
 }

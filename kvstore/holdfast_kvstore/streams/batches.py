@@ -1,4 +1,4 @@
-"""Record batches in Kafka's format 2, as far as they can be handled without opening them."""
+"""Record batches in Kafka's format 2, as far as they can be handled without decoding them."""
 
 from __future__ import annotations
 
@@ -8,12 +8,15 @@ from typing import NamedTuple
 
 from holdfast_kvstore.errors import Corrupt, InvalidArgument
 from holdfast_kvstore.reasons import Reason
-from holdfast_native import crc32c
+from holdfast_native import RecordsError, RecordsTooLargeError, crc32c, inspect_batch, place_batches
+from holdfast_proto import streams_pb2 as pb
 
 Data = bytes | bytearray | memoryview
 HEADER = struct.Struct(">qiibIhiqqqhii")
 SUMMARY = struct.Struct("<IIIqqhi")
 """The form in which a `Summary` travels."""
+CONTENTS = struct.Struct("<q?")
+"""The form in which `Contents` travel."""
 MAGIC = 2
 LENGTH_END = 12
 """The length of a batch counts the bytes from here on."""
@@ -21,7 +24,11 @@ CRC_END = 21
 """The checksum covers the bytes from here on, so the offset can be set without changing it."""
 CODEC_MASK = 0x07
 _CODEC_MAX = 4
-_LOG_APPEND_TIME, _TRANSACTIONAL = 0x08, 0x30
+LOG_APPEND_TIME, _TRANSACTIONAL = 0x08, 0x30
+_TIMESTAMP_MAX_START = 35
+_INSPECTED_BYTES_MAX = 16 << 20
+_INSPECTED_EXPANSION_MAX = 256
+"""With these two, the work of checking a batch is bounded by the bytes that its producer sends."""
 _FRAME = struct.Struct(">8xi45xi")
 
 
@@ -56,6 +63,13 @@ class Summary(NamedTuple):
     sequence: int
 
 
+class Contents(NamedTuple):
+    """What a topic's settings may refuse in the records of a batch."""
+
+    timestamp_min: int
+    lacks_key: bool
+
+
 def header_of(batch: Data) -> Header:
     """Returns the header of exactly one intact batch. Raises InvalidArgument."""
     if len(batch) > 16 and batch[16] != MAGIC:
@@ -78,7 +92,7 @@ def summarize(partition: int, batch: Data) -> Summary:
     header = header_of(batch)
     if header.attributes & _TRANSACTIONAL:
         raise _invalid("belongs to a transaction, which is not supported", Reason.TRANSACTIONAL)
-    if header.attributes & CODEC_MASK > _CODEC_MAX or header.attributes & _LOG_APPEND_TIME:
+    if header.attributes & CODEC_MASK > _CODEC_MAX or header.attributes & LOG_APPEND_TIME:
         raise _invalid("has an unknown compression codec, or timestamps of a broker")
     if header.records < 1 or header.last_offset_delta != header.records - 1:
         raise _invalid("has no records, or offsets that are not consecutive")
@@ -86,6 +100,52 @@ def summarize(partition: int, batch: Data) -> Summary:
         raise _invalid("has a producer id, but no epoch or sequence")
     producer = header.producer_id, header.epoch, header.sequence
     return Summary(partition, len(batch), header.records, header.timestamp_max, *producer)
+
+
+def is_compressed(batch: object) -> bool:
+    """Returns whether `inspect` may have to decompress what a caller has given as a batch."""
+    if not isinstance(batch, Data) or len(batch) < HEADER.size:
+        return False
+    return bool(batch[CRC_END + 1] & CODEC_MASK)
+
+
+def inspect(partition: int, batch: Data) -> tuple[Data, Summary, Contents]:
+    """As `summarize`, and validates the records too, unless they expand too far.
+
+    Returns the batch to store. It is a corrected copy if its largest timestamp was wrong or unset.
+    """
+    summary, limit = summarize(partition, batch), 0
+    if is_compressed(batch):
+        limit = min(_INSPECTED_BYTES_MAX, _INSPECTED_EXPANSION_MAX * len(batch))
+    try:
+        timestamp_min, timestamp_max, lacks_key = inspect_batch(batch, limit)
+    except RecordsTooLargeError:
+        return batch, summary, Contents(2**63 - 1, lacks_key=False)
+    except RecordsError as error:
+        raise _invalid(f"is malformed: {error}") from None
+    if timestamp_max != summary.timestamp_max:
+        batch, summary = bytearray(batch), summary._replace(timestamp_max=timestamp_max)
+        struct.pack_into(">q", batch, _TIMESTAMP_MAX_START, timestamp_max)
+        seal(batch)
+    return batch, summary, Contents(timestamp_min, lacks_key)
+
+
+def seal(batch: bytearray) -> None:
+    """Makes the checksum of a batch match its bytes."""
+    struct.pack_into(">I", batch, CRC_END - 4, crc32c(memoryview(batch)[CRC_END:]))
+
+
+def place(data: bytearray | memoryview, segment: pb.Segment) -> list[tuple[int, int]]:
+    """Gives the stored batches of a segment their offsets, and the time of their append if it
+    counts. Returns the position and the offset at which each ends, or nothing if they are not the
+    segment's: a modified client can misstate what it stores."""
+    time_ms = segment.appended_at_ms if segment.is_log_append_time else None
+    try:
+        return place_batches(
+            data, segment.start_offset, segment.end_offset, segment.has_offsets, time_ms
+        )
+    except RecordsError:
+        return []
 
 
 def frames(data: Data) -> Iterator[tuple[int, int, int]]:

@@ -27,6 +27,8 @@ METADATA_BYTES_MAX = 4096
 RETENTION_MS_DEFAULT = 7 * 86_400_000
 BATCH_BYTES_DEFAULT = (1 << 20) + 12
 BATCH_BYTES_MAX = 8 << 20
+EXPANDED_BYTES_MAX = 128 << 20
+"""A batch whose records expand to more is neither decoded nor compacted."""
 BATCHES_PER_OPERATION_MAX = 1024
 INLINE_BYTES_MAX = 16 << 10
 """The batches of one append to a topic travel in the Raft command up to this size."""

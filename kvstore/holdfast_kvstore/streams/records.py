@@ -1,22 +1,19 @@
-"""Encodes records as batches in Kafka's format 2, decodes them, and assigns keys to partitions.
-
-The `cramjam` library provides Kafka's four compression codecs.
-"""
+"""Encodes records as batches in Kafka's format 2, decodes them, and assigns keys to partitions."""
 
 from __future__ import annotations
 
 import contextlib
-import mmap
 import struct
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from holdfast_kvstore.checks import check_integer, check_text
-from holdfast_kvstore.errors import Corrupt, InvalidArgument, Unsupported
+from holdfast_kvstore.errors import Corrupt, InvalidArgument
 from holdfast_kvstore.streams import batches
-from holdfast_kvstore.streams.batches import CRC_END, HEADER, Data
-from holdfast_native import crc32c
+from holdfast_kvstore.streams.batches import HEADER, Data
+from holdfast_kvstore.streams.limits import EXPANDED_BYTES_MAX
+from holdfast_native import RecordsError, compress_records, decompress_records
 
 _VARINT_BITS_MAX = 70
 _HEADERS_MAX = 65_536
@@ -24,7 +21,6 @@ _SEARCHED_RECORDS_MAX = 65_536
 _SEARCHED_BYTES_MAX = 16 << 20
 CODECS = (None, "gzip", "snappy", "lz4", "zstd")
 """By their number in the attributes of a batch."""
-_XERIAL_MAGIC, _XERIAL_HEADER_BYTES = b"\x82SNAPPY\0", 16
 
 
 class Record(NamedTuple):
@@ -76,16 +72,16 @@ def encode_batch(
         parts += _varint(len(encoded)), encoded
     if not times:
         raise InvalidArgument("a batch needs at least one record")
-    body = b"".join(parts) if compression is None else compress(compression, b"".join(parts))
+    body = compress_records(codec, b"".join(parts)) if codec else b"".join(parts)
     length, count = HEADER.size - batches.LENGTH_END + len(body), len(times)
     values = codec, count - 1, times[0], max(times), producer_id, epoch, sequence, count
     batch = bytearray(HEADER.pack(0, length, -1, batches.MAGIC, 0, *values) + body)
-    struct.pack_into(">I", batch, CRC_END - 4, crc32c(memoryview(batch)[CRC_END:]))
+    batches.seal(batch)
     return bytes(batch)
 
 
 def decode_batches(
-    data: Data, partition: int | None = None, *, expanded_bytes_max: int = 128 << 20
+    data: Data, partition: int | None = None, *, expanded_bytes_max: int = EXPANDED_BYTES_MAX
 ) -> Iterator[Record]:
     """Yields the records of batches that lie end to end.
 
@@ -98,9 +94,7 @@ def decode_batches(
             yield from _records(
                 _body(view[start:end], header, expanded_bytes_max), header, partition
             )
-        except Unsupported:
-            raise
-        except (IndexError, InvalidArgument, Corrupt) as error:
+        except (IndexError, InvalidArgument, Corrupt, RecordsError) as error:
             offset = int.from_bytes(view[start : start + 8])
             raise Corrupt(f"the record batch at offset {offset} is not valid: {error}") from None
 
@@ -114,10 +108,11 @@ def first_since(data: Data, offset_min: int, timestamp_ms: int) -> tuple[int, in
     view = memoryview(data)
     for start, end, count in batches.frames(view):
         header = batches.Header._make(HEADER.unpack_from(view, start))
-        if header.timestamp_max < timestamp_ms or header.offset + count <= offset_min:
+        last_offset = header.offset + header.last_offset_delta
+        if header.timestamp_max < timestamp_ms or last_offset < offset_min:
             continue
         if count <= _SEARCHED_RECORDS_MAX:
-            with contextlib.suppress(IndexError, Corrupt):
+            with contextlib.suppress(IndexError, Corrupt, RecordsError):
                 for offset, time_ms in _times(view[start:end], header):
                     if offset >= offset_min and timestamp_ms <= time_ms <= header.timestamp_max:
                         return offset, time_ms
@@ -129,15 +124,29 @@ def first_since(data: Data, offset_min: int, timestamp_ms: int) -> tuple[int, in
 
 def _times(batch: memoryview, header: batches.Header) -> Iterator[tuple[int, int]]:
     body, at = _body(batch, header, _SEARCHED_BYTES_MAX), 0
-    for offset in range(header.offset, header.offset + header.records):
+    for index in range(header.records):
         length, at = _read_varint(body, at)
-        yield offset, header.first_timestamp + _read_varint(body, at + 1)[0]
+        yield _read_position(body, at, header, index)[:2]
         at += length
 
 
 def _body(batch: memoryview, header: batches.Header, bytes_max: int) -> bytes:
-    codec, body = CODECS[header.attributes & batches.CODEC_MASK], batch[HEADER.size :]
-    return decompress(codec, body, bytes_max) if codec else bytes(body)
+    return decompress_records(
+        header.attributes & batches.CODEC_MASK, batch[HEADER.size :], bytes_max
+    )
+
+
+def _read_position(
+    body: bytes, at: int, header: batches.Header, index: int
+) -> tuple[int, int, int]:
+    """Returns the offset and the time of a record, and where its key starts."""
+    time_delta, at = _read_varint(body, at + 1)
+    offset_delta, at = _read_varint(body, at)
+    has_gaps = header.records <= header.last_offset_delta
+    offset = header.offset + (offset_delta if has_gaps else index)
+    if header.attributes & batches.LOG_APPEND_TIME:
+        return offset, header.timestamp_max, at
+    return offset, header.first_timestamp + time_delta, at
 
 
 def _records(body: bytes, header: batches.Header, partition: int | None) -> Iterator[Record]:
@@ -145,8 +154,7 @@ def _records(body: bytes, header: batches.Header, partition: int | None) -> Iter
     for index in range(header.records):
         length, at = _read_varint(body, at)
         end = at + length
-        time_delta, at = _read_varint(body, at + 1)
-        _, at = _read_varint(body, at)
+        offset, timestamp_ms, at = _read_position(body, at, header, index)
         key, at = _read_sized(body, at)
         value, at = _read_sized(body, at)
         count, at = _read_varint(body, at)
@@ -159,8 +167,7 @@ def _records(body: bytes, header: batches.Header, partition: int | None) -> Iter
             headers.append(((name or b"").decode(errors="replace"), content))
         if at != end or end > len(body):
             raise Corrupt(f"record {index} does not have the length that it states")
-        timestamp_ms = header.first_timestamp + time_delta
-        yield Record(value, key, tuple(headers), timestamp_ms, partition, header.offset + index)
+        yield Record(value, key, tuple(headers), timestamp_ms, partition, offset)
 
 
 def checked_record(record: object) -> Record:
@@ -244,59 +251,3 @@ def codec_number(codec: str | None) -> int:
     if codec not in CODECS:
         raise InvalidArgument(f"compression {codec!r} is not known: use gzip, snappy, lz4 or zstd")
     return CODECS.index(codec)
-
-
-def compress(codec: str, data: bytes) -> bytes:
-    """Returns `data` in the form that Kafka's clients read."""
-    library = _library(codec)
-    if codec == "snappy":
-        return bytes(library.compress_raw(data))
-    if codec == "lz4":  # The Java client refuses linked blocks.
-        compressor = library.Compressor(block_linked=False)
-        compressor.compress(data)
-        return bytes(compressor.finish())
-    return bytes(library.compress(data))
-
-
-def decompress(codec: str, data: memoryview, bytes_max: int) -> bytes:
-    """Raises Corrupt if `data` is damaged or expands beyond the limit."""
-    library = _library(codec)
-    # Only the pages that are written take memory.
-    with mmap.mmap(-1, bytes_max, mmap.MAP_PRIVATE) as output:
-        try:
-            if codec != "snappy":
-                return output[: library.decompress_into(data, output)]
-            size = 0
-            for block in _snappy_blocks(data):
-                with memoryview(output)[size:] as rest:
-                    size += library.decompress_raw_into(block, rest)
-            return output[:size]
-        except _library("DecompressionError") as error:
-            raise Corrupt(
-                f"a {codec} record batch is damaged, or expands to more than "
-                f"{bytes_max >> 20} MiB: {error}"
-            ) from None
-
-
-def _snappy_blocks(data: memoryview) -> Iterator[memoryview]:
-    """The Java client frames its blocks, and librdkafka writes a single one."""
-    if data[: len(_XERIAL_MAGIC)] != _XERIAL_MAGIC:
-        yield data
-        return
-    at = _XERIAL_HEADER_BYTES
-    while at < len(data):
-        end = at + 4 + int.from_bytes(data[at : at + 4])
-        if end == at + 4:
-            raise Corrupt("a snappy record batch has an empty block")
-        yield data[at + 4 : end]
-        at = end
-
-
-def _library(name: str) -> Any:
-    try:
-        import cramjam
-    except ImportError:
-        raise Unsupported(
-            "compressed record batches need the extra: pip install '.[streams]' in a checkout"
-        ) from None
-    return getattr(cramjam, name)

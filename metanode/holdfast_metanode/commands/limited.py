@@ -24,6 +24,7 @@ _EXEMPT = frozenset(
         "delete_records",
         "delete_space",
         "delete_tenant",
+        "compact_segments",
         "delete_topic",
         "delete_trigger",
         "delete_volume",

@@ -36,6 +36,7 @@ _LOCAL = (
     "append_audit",
     "change_audit",
     "change_leases",
+    "compact_segments",
     "merge_segments",
     "note_key_uses",
     "publish_events",

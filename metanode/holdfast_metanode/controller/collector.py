@@ -16,7 +16,8 @@ from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.volumes.collect_garbage import has_work
-from holdfast_metanode.controller.merger import Merger
+from holdfast_metanode.controller.topics.compactor import Compactor
+from holdfast_metanode.controller.topics.merger import Merger
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import census
 from holdfast_metanode.state.namespace import catalog
@@ -44,7 +45,7 @@ class _Garbage(NamedTuple):
 
 
 class Collector:
-    """Runs five jobs while this member leads. Each step reads its work from the state."""
+    """Runs six jobs while this member leads. Each step reads its work from the state."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -52,7 +53,13 @@ class Collector:
         self._grace_ms = member.config.volumes.gc_grace_s * 1000
         self._lifecycle = LifecycleScan(self._grace_ms)
         self.counts = Counter(
-            gc_steps=0, gc_failures=0, gc_slices_deleted=0, gc_slices_postponed=0, topic_merges=0
+            gc_steps=0,
+            gc_failures=0,
+            gc_slices_deleted=0,
+            gc_slices_postponed=0,
+            topic_merges=0,
+            topic_records_compacted=0,
+            topic_compactions_postponed=0,
         )
         """The values of the metrics of these names. Any thread may read them."""
 
@@ -65,7 +72,11 @@ class Collector:
             "lifecycle": self._expire,
             "merge_segments": Merger(self._member, self.counts).step,
         }
+        compact = Compactor(self._member, self.counts).step
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(
+                self._member.jobs.repeat("compact_topics", compact, _IDLE_S, when=self._may_collect)
+            )
             for name, step in steps.items():
                 paced = partial(self._paced, step)
                 tasks.create_task(

@@ -21,7 +21,8 @@ a move can be redirected; every JoinNode raises the epoch."""
 VOLUMES = 8
 """Volumes and their files, access keys, quotas for volumes, and audit records."""
 RECOVERY = 9
-"""Backups and recovery mode; accounts of tenants; keys with rules; the audit archive."""
+"""Backups and recovery mode; accounts of tenants; keys with rules; the audit archive;
+compacted topics."""
 
 LEVEL_MAX = RECOVERY
 """Highest level that this build supports; commands carry the level that they need."""

@@ -24,6 +24,9 @@ exceptions! {
     NodeError(NativeError):
         "A data node could not do what was asked; the message says why and what to do.";
 
+    RecordsError(NativeError): "Record batches are malformed.";
+    RecordsTooLargeError(RecordsError): "A record batch expands beyond the limit.";
+
     RaftError(NativeError): "A RaftCore call was refused.";
     NotLeaderError(RaftError): "Only the leader can do this.";
     LeaderNotReadyError(RaftError): "The new leader has committed nothing in its term yet.";

@@ -20,6 +20,7 @@ mod raft;
 mod rdma;
 mod rdma_memory;
 mod rdma_ports;
+mod records;
 mod region;
 mod rows;
 mod segments;
@@ -48,7 +49,8 @@ mod _native {
         EntryTooLargeError, ForkedError, InFlightError, LeaderNotReadyError, MemberOutdatedError,
         NativeError, NodeError, NotLeaderError, ProposalDroppedError, RaftError,
         RaftLogClosedError, RaftLogCorruptError, RaftLogError, RaftLogInUseError, RaftLogSyncError,
-        RaftMessageError, RaftStateError, RaftStoppedError, RemovesLeaderError, SegmentsError,
+        RaftMessageError, RaftStateError, RaftStoppedError, RecordsError, RecordsTooLargeError,
+        RemovesLeaderError, SegmentsError,
     };
     #[pymodule_export]
     use crate::fuse::{FuseSession, request::FuseRequest};
@@ -76,6 +78,10 @@ mod _native {
     use crate::rdma_memory::{RdmaDomain, RdmaRegistration};
     #[pymodule_export]
     use crate::rdma_ports::{RdmaResolver, rdma_devices, rdma_ports};
+    #[pymodule_export]
+    use crate::records::{
+        KeyMap, compress_records, decompress_records, inspect_batch, place_batches,
+    };
     #[pymodule_export]
     use crate::region::Region;
     #[pymodule_export]

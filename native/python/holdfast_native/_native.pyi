@@ -1011,6 +1011,35 @@ def block_ids(cluster: bytes, tenant: int, space: int, keys: _Keys) -> bytes:
 
 def crc32c(data: Buffer) -> int: ...
 
+# --------------------------------------------------------------------------- record batches
+
+class RecordsError(NativeError): ...
+class RecordsTooLargeError(RecordsError): ...
+
+def compress_records(codec: int, data: bytes) -> bytes: ...
+def decompress_records(codec: int, data: Buffer, bytes_max: int) -> bytes: ...
+def inspect_batch(batch: Buffer, expanded_bytes_max: int) -> tuple[int, int, bool]:
+    """Returns the least and the largest timestamp, and whether a record lacks a key."""
+
+def place_batches(
+    data: Buffer, start_offset: int, end_offset: int, has_offsets: bool, append_time_ms: int | None
+) -> list[tuple[int, int]]:
+    """Changes `data`. Returns the position and the offset at which each batch ends."""
+
+@final
+class KeyMap:
+    """The newest offset of each key. It takes batches that have their offsets, in order."""
+
+    def __new__(cls, keys_max: int, expanded_bytes_max: int) -> Self: ...
+    def __len__(self) -> int: ...
+    def add(self, data: Buffer) -> bool:
+        """Returns False if some keys did not fit."""
+
+    def clean(self, data: Buffer, tombstones_from: int) -> tuple[bytes, int, int, int, bool, int]:
+        """Removes replaced records, and tombstones before an offset. Returns the batches that
+        remain, their start and end offsets, their largest timestamp, whether they have
+        tombstones, and the number of records removed."""
+
 # --------------------------------------------------------------------------- data node
 
 def sound_parquet_footer(footer: bytes, columns: Sequence[str]) -> bytes:

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 from dataclasses import asdict
 from io import BufferedIOBase
-from typing import Annotated, cast
+from typing import Annotated, Any, cast
 
 import typer
 
@@ -27,6 +27,7 @@ from holdfast_cli.output.console import (
     until_pipe_closes,
 )
 from holdfast_kvstore.settings.option_parsers import duration, size, size_option
+from holdfast_kvstore.streams.settings import SETTINGS, UNLIMITED_MS
 from holdfast_kvstore.text import printable
 
 app = typer.Typer(help="Manage topics, the event streams of a tenant.", no_args_is_help=True)
@@ -59,6 +60,37 @@ Audit = Annotated[
 ]
 
 
+def _milliseconds(text: str) -> int:
+    return UNLIMITED_MS if text == _UNLIMITED else round(1000 * duration(0)(text))
+
+
+def _time_option(text: str) -> Any:
+    return typer.Option(help=text, parser=_milliseconds, metavar="TIME")
+
+
+CleanupPolicy = Annotated[
+    str | None,
+    typer.Option(
+        help="`delete` applies retention, as at first; `compact` keeps each key's newest record.",
+        metavar="delete|compact|compact,delete",
+    ),
+]
+DeleteRetention = Annotated[
+    int | None, _time_option("How long compaction keeps a tombstone; at first 1d.")
+]
+MinLag = Annotated[int | None, _time_option("How long compaction leaves a record; at first 0s.")]
+MaxLag = Annotated[
+    int | None, _time_option("When compaction starts at the latest; at first `unlimited`.")
+]
+DirtyRatio = Annotated[
+    float | None, typer.Option(help="The share of new bytes that starts compaction; at first 0.5.")
+]
+TimestampType = Annotated[
+    str | None,
+    typer.Option(help="Whose time records have.", metavar="CreateTime|LogAppendTime"),
+]
+
+
 @app.command("create")
 def create(
     context: typer.Context,
@@ -68,6 +100,12 @@ def create(
     retention_size: RetentionSize = None,
     max_batch: MaxBatch = None,
     audit: Audit = None,
+    cleanup_policy: CleanupPolicy = None,
+    delete_retention: DeleteRetention = None,
+    min_compaction_lag: MinLag = None,
+    max_compaction_lag: MaxLag = None,
+    min_dirty_ratio: DirtyRatio = None,
+    timestamp_type: TimestampType = None,
     redundancy: Annotated[str | None, typer.Option(help="As for `volume create`.")] = None,
     exist_ok: Annotated[
         bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
@@ -89,6 +127,12 @@ def create(
             audit=audit,
             redundancy=redundancy,
             force=force,
+            cleanup_policy=cleanup_policy,
+            delete_retention_ms=delete_retention,
+            min_compaction_lag_ms=min_compaction_lag,
+            max_compaction_lag_ms=max_compaction_lag,
+            min_cleanable_dirty_ratio=min_dirty_ratio,
+            timestamp_type=timestamp_type,
         )
     say(f"topic {name} is ready, with {counted(info.partitions, 'partition')}")
 
@@ -102,21 +146,34 @@ def update(
     retention_size: RetentionSize = None,
     max_batch: MaxBatch = None,
     audit: Audit = None,
+    cleanup_policy: CleanupPolicy = None,
+    delete_retention: DeleteRetention = None,
+    min_compaction_lag: MinLag = None,
+    max_compaction_lag: MaxLag = None,
+    min_dirty_ratio: DirtyRatio = None,
+    timestamp_type: TimestampType = None,
 ) -> None:
     """Change the settings of a topic. Partitions can only be added.
 
     Example: [bold]holdfast topic update events --retention unlimited[/]
     """
-    if {partitions, retention, retention_size, max_batch, audit} == {None}:
+    settings: dict[str, Any] = {
+        "partitions": partitions,
+        "retention_ms": retention,
+        "retention_bytes": retention_size,
+        "max_batch_bytes": max_batch,
+        "audit": audit,
+        "cleanup_policy": cleanup_policy,
+        "delete_retention_ms": delete_retention,
+        "min_compaction_lag_ms": min_compaction_lag,
+        "max_compaction_lag_ms": max_compaction_lag,
+        "min_cleanable_dirty_ratio": min_dirty_ratio,
+        "timestamp_type": timestamp_type,
+    }
+    if set(settings.values()) == {None}:
         raise InvalidArgument("nothing to change: pass a setting, such as --retention")
     with connection_of(context).cluster() as cluster:
-        info = cluster.topic(name).configure(
-            partitions=partitions,
-            retention_ms=retention,
-            retention_bytes=retention_size,
-            max_batch_bytes=max_batch,
-            audit=audit,
-        )
+        info = cluster.topic(name).configure(**settings)
     table(_COLUMNS, [_cells(info)])
 
 
@@ -149,6 +206,9 @@ def describe(context: typer.Context, name: Name, as_json: AsJson = False) -> Non
         return
     table(_COLUMNS, [_cells(info)])
     say(f"audit: {info.audit}")
+    for label, setting in SETTINGS.items():
+        if (value := getattr(info, label)) != setting.default:
+            say(f"{label}: {value}")
     say("")
     rows = [
         (it.partition, it.start_offset, it.end_offset, human_bytes(it.nbytes)) for it in info.ranges
@@ -195,17 +255,21 @@ def produce(
     ] = "",
     partition: Annotated[int | None, typer.Option(help="By default chosen by the key.")] = None,
     compression: Annotated[str | None, typer.Option(metavar="gzip|snappy|lz4|zstd")] = None,
+    null_marker: Annotated[
+        str | None, typer.Option(help="A value that stands for none, which deletes its key.")
+    ] = None,
 ) -> None:
     """Append each line of standard input as a record.
 
     Example: [bold]holdfast topic produce events --key-separator : < events.txt[/]
     """
     separator, count = key_separator.encode(errors="surrogateescape"), 0
+    null = None if null_marker is None else null_marker.encode(errors="surrogateescape")
     with connection_of(context).cluster() as cluster:
         topic = cluster.topic(name)
         try:
             for lines in _lines(topic.describe().max_batch_bytes):
-                records = [_record(line, separator, partition) for line in lines]
+                records = [_record(line, separator, null, partition) for line in lines]
                 count += len(topic.produce_many(records, compression=compression))
         finally:
             inform(f"appended {counted(count, 'record')} to topic {name}")
@@ -262,11 +326,11 @@ def _lines(line_bytes_max: int) -> Iterator[list[bytes]]:
         yield [rest.removesuffix(b"\r")]
 
 
-def _record(line: bytes, separator: bytes, partition: int | None) -> Record:
+def _record(line: bytes, separator: bytes, null: bytes | None, partition: int | None) -> Record:
     if not separator or separator not in line:
         return Record(line, partition=partition)
     key, _, value = line.partition(separator)
-    return Record(value, key, partition=partition)
+    return Record(None if value == null else value, key, partition=partition)
 
 
 def _line(record: Record, as_json: bool) -> bytes:
@@ -290,5 +354,7 @@ def _cells(info: TopicInfo) -> tuple[object, ...]:
         limits.append(next(f"{time_ms // ms}{unit}" for unit, ms in units if time_ms % ms == 0))
     if info.retention_bytes >= 0:
         limits.append(human_bytes(info.retention_bytes))
+    if info.cleanup_policy != "delete":
+        limits = ["compacted", *(limits if "delete" in info.cleanup_policy else ())]
     retention = ", ".join(limits) or _UNLIMITED
     return info.name, info.partitions, human_bytes(info.used_bytes), retention, info.redundancy

@@ -369,6 +369,8 @@ class AppendRecords(OnTopic):
     data: Data
     summaries: bytes
     """A packed `SUMMARY` for each batch."""
+    contents: bytes
+    """A packed `CONTENTS` for each batch. A client of an earlier release sends none."""
 
 
 @dataclass(slots=True)

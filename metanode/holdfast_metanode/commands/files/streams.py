@@ -16,7 +16,8 @@ from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams import limits
-from holdfast_kvstore.streams.batches import SUMMARY, Summary, holds_records
+from holdfast_kvstore.streams.batches import CONTENTS, SUMMARY, Contents, Summary, holds_records
+from holdfast_kvstore.streams.settings import LOG_APPEND_TIME, is_compacted, settings_of
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.leases import check_shapes, lease_slices
@@ -47,7 +48,7 @@ def allocate(batch: Batch, operation: ops.AllocateRecords, result: ns.OperationR
 
 @declare(
     ops.AppendRecords,
-    lambda m, t, c: ops.AppendRecords(t, c, m.topic, data_of(m), m.batches),
+    lambda m, t, c: ops.AppendRecords(t, c, m.topic, data_of(m), m.batches, m.batch_contents),
     needs=(),
 )
 def append(batch: Batch, operation: ops.AppendRecords, result: ns.OperationResult) -> None:
@@ -60,9 +61,17 @@ def append(batch: Batch, operation: ops.AppendRecords, result: ns.OperationResul
     log.check_room(sum(summary.nbytes for summary in summaries), is_inline=stored is None)
     appender = _Appender(batch, log, operation.data.inline, stored)
     position = 0
-    for summary in summaries:
+    has_rules = log.topic.HasField("settings") and len(operation.contents) == CONTENTS.size * len(
+        summaries
+    )
+    for index, summary in enumerate(summaries):
         appended = result.appended.add()
         try:
+            if has_rules:
+                contents = Contents(
+                    *CONTENTS.unpack_from(operation.contents, index * CONTENTS.size)
+                )
+                _check_records(log.topic, summary, contents, batch.now_ms)
             appender.add(summary, position, appended)
         except HoldfastError as error:
             code, message, details = to_wire(error)
@@ -164,6 +173,28 @@ def _checked(
     return summaries, stored
 
 
+def _check_records(topic: pb.TopicRecord, batch: Summary, contents: Contents, now_ms: int) -> None:
+    """Raises InvalidArgument for records that the topic's settings do not allow."""
+    if contents.lacks_key and is_compacted(topic):
+        raise InvalidArgument(
+            f"topic {topic.name!r} is compacted, so each record needs a key",
+            reason=Reason.INVALID_BATCH,
+        )
+    settings = settings_of(topic)
+    if settings.timestamp_type == LOG_APPEND_TIME:
+        return
+    for name, time_ms, distance_ms in (
+        ("timestamp_before_max_ms", contents.timestamp_min, now_ms - contents.timestamp_min),
+        ("timestamp_after_max_ms", batch.timestamp_max, batch.timestamp_max - now_ms),
+    ):
+        if topic.settings.HasField(name) and distance_ms > (limit_ms := getattr(settings, name)):  # type: ignore[arg-type]
+            raise InvalidArgument(
+                f"the timestamp {time_ms} is {distance_ms} ms from the present, and topic "
+                f"{topic.name!r} allows {limit_ms} ({name})",
+                reason=Reason.INVALID_TIMESTAMP,
+            )
+
+
 @dataclass(slots=True)
 class _OpenSegment:
     partition: int
@@ -201,6 +232,7 @@ class _Appender:
         first_free = self._log.next_offset(summary.partition)
         offset = self._open.segment.end_offset if self._open else first_free
         appended.start_offset = partition.start_offset
+        appended.is_log_append_time = topic.settings.timestamp_type == LOG_APPEND_TIME
         if summary.producer_id >= 0:
             known = producers.admit(self._batch.writer, topic, summary, offset, self._batch.now_ms)
             if known is not None:

@@ -1,4 +1,4 @@
-"""Creates, changes and deletes topics, merges their segments, and deletes records and offsets."""
+"""Creates, changes and deletes topics, rewrites their segments, and deletes records and offsets."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice, strictness
-from holdfast_kvstore.streams import limits
+from holdfast_kvstore.streams import limits, settings
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes import pools
 from holdfast_metanode.state import levels, tables
@@ -25,7 +25,11 @@ from holdfast_proto import streams_pb2 as pb
 
 
 def _level(command: records.TopicCommand) -> int:
-    return levels.RECOVERY if command.request.HasField("audit") else levels.VOLUMES
+    request = command.request
+    is_new = request.HasField("audit") or settings.without_defaults(
+        settings.given(request.settings)
+    )
+    return levels.RECOVERY if is_new else levels.VOLUMES
 
 
 @declare("create_topic", level=_level)
@@ -81,6 +85,7 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
     for number in range(topic.partitions):
         if log.partition(number).bytes:
             log.trim_by(number, change.now_ms)
+            log.compact_by(number, change.now_ms)
     log.save()
     return records.Result(topic=topic)
 
@@ -164,6 +169,11 @@ def _apply_settings(topic: pb.TopicRecord, request: pb.TopicRequest) -> None:
                     reason=Reason(f"invalid_{name}"),
                 )
             setattr(topic, name, value)
+    if changed := settings.given(request.settings):
+        settings.check_settings(merged := settings.given(topic.settings) | changed)
+        topic.ClearField("settings")
+        if stored := settings.without_defaults(merged):
+            topic.settings.CopyFrom(pb.TopicSettings(**stored))
     properties = {
         name: text for name, text in {**topic.properties, **request.properties}.items() if text
     }
@@ -208,3 +218,26 @@ def _replace(log: TopicLog, slices: Slices, partition: int, run: pb.MergeSegment
     except Expired:
         return False
     return log.replace(partition, run.start_offset, run.end_offset, run.piece.length, extent)
+
+
+@declare("compact_segments", level=levels.RECOVERY)
+def compact_segments(change: Change, command: pb.CompactSegments) -> records.Result:
+    """Replaces runs of segments by what the leader's compactor has kept of them, in order.
+
+    Raises Expired if the topic's settings, a run or a lease are not what the compactor saw.
+    """
+    topic = topics.topic_of_id(change.writer, command.topic)
+    if topic is None or topic.settings != command.settings:
+        raise Expired("the topic has changed during its compaction")
+    slices = Slices(change.writer, change.now_ms, command.grace_ms)
+    log = TopicLog.of(change, topic, command.grace_ms)
+    try:
+        for run in command.runs:
+            stored = slices.extents_of([run.piece] if run.piece.length else [], topic.id, 0)
+            if not log.compact(command.partition, run, extents.pack(stored) if stored else b""):
+                raise Expired("segments have changed during their compaction")
+        if command.HasField("end"):
+            log.end_compaction(command.partition, command.end)
+    finally:  # The runs before one that fails have been replaced.
+        log.save()
+    return records.Result()

@@ -88,6 +88,7 @@ RULES: dict[bytes, Rule | None] = {
     tables.AUDIT_ORDER: Rule(lambda _, value: int.from_bytes(value[:4])),
     tables.AUDIT_RECORDS: _tenant_at(1),
     tables.AUDIT_SEGMENTS: _tenant_at(1),
+    tables.COMPACTION_QUEUE: _id_at(10),
     tables.DELETED_TOPICS: _id_at(10),
     tables.DIVERGED_COPIES: _tenant_at(2),
     tables.EXPORTS: _id_at(2),

@@ -25,13 +25,14 @@ class FetchPass:
     def __init__(self, reader: Reader, caller: Caller, request: pb.FetchRequest) -> None:
         self._reader = reader
         self._caller = caller
+        self._is_watch = request.is_watch
         self._bytes_left = max(1, request.max_bytes)
         self._inline_left = _INLINE_BYTES_MAX
         self._segments_left = _SEGMENTS_MAX
         self.topics: dict[str, pb.TopicRecord] = {}
         """Those that were opened, by name."""
         self.is_empty = True
-        """Whether the reply has nothing but the ranges of partitions."""
+        """Whether no item has records or an error."""
         self.reply = pb.FetchReply()
         for item in request.items:
             result = self.reply.items.add()
@@ -56,6 +57,8 @@ class FetchPass:
             self._search(topic, item, result)
         elif not partition.start_offset <= item.offset <= partition.end_offset:
             raise out_of_range(topic, item.partition, partition, item.offset)
+        elif self._is_watch:
+            self.is_empty &= item.offset == partition.end_offset
         elif item.offset < partition.end_offset:
             self._read(topic, item, result)
         if result.segments:

@@ -1,4 +1,4 @@
-"""Changes to the logs of a topic's partitions: appends, retention and merges."""
+"""Changes to the logs of a topic's partitions: appends, retention, merges and compaction."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from itertools import islice, takewhile
 from holdfast_kvstore.errors import Busy, FailedPrecondition
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.batches import summarize
+from holdfast_kvstore.streams.settings import LOG_APPEND_TIME, is_compacted, retention_of
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.state.streams import topics
-from holdfast_metanode.state.streams.merge_plan import SEGMENTS_PER_PLAN, is_small
+from holdfast_metanode.state.streams.merge_plan import SEGMENTS_PER_PLAN, is_small, rewrite_delay_ms
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import streams_pb2 as pb
 
-_MERGE_DELAY_MS = 60_000
 _MERGE_AT_SEGMENTS = 512
 """A partition with this many new small segments is merged without the delay."""
 _TRIM_DELAY_MS = 1000
@@ -38,7 +38,7 @@ class TopicLog:
         self._slices = slices
         self._usage = usage
         self._partitions: dict[int, pb.PartitionRecord] = {}
-        self._merge_delay_ms = min(_MERGE_DELAY_MS, slices.grace_ms)
+        self._merge_delay_ms = rewrite_delay_ms(slices.grace_ms)
 
     @classmethod
     def of(cls, change: Change, topic: pb.TopicRecord, grace_ms: int) -> TopicLog:
@@ -98,6 +98,8 @@ class TopicLog:
         partition, topic, now_ms = self.partition(number), self.topic, self._change.now_ms
         assert segment.start_offset == self.next_offset(number), "only a restore leaves a gap"
         partition.end_offset = segment.end_offset
+        if topic.settings.timestamp_type == LOG_APPEND_TIME:
+            segment.is_log_append_time, segment.timestamp_max = True, now_ms
         partition.timestamp_max = max(partition.timestamp_max, segment.timestamp_max)
         segment.timestamp_max_so_far = partition.timestamp_max
         segment.first_appended_at_ms = segment.appended_at_ms = now_ms
@@ -107,10 +109,12 @@ class TopicLog:
             partition.unmerged += 1
             is_urgent = partition.unmerged >= _MERGE_AT_SEGMENTS
             self._merge_by(number, now_ms + (0 if is_urgent else self._merge_delay_ms))
-        if topic.retention_ms >= 0:
-            self.trim_by(number, now_ms + topic.retention_ms + _TRIM_DELAY_MS)
-        if 0 <= topic.retention_bytes < partition.bytes:
+        retention_ms, retention_bytes = retention_of(topic)
+        if retention_ms >= 0:
+            self.trim_by(number, now_ms + retention_ms + _TRIM_DELAY_MS)
+        if 0 <= retention_bytes < partition.bytes:
             self.trim_by(number, now_ms + _TRIM_DELAY_MS)
+        self.compact_by(number, now_ms + self._merge_delay_ms)
 
     # ------------------------------------------------------------------------ retention
 
@@ -134,17 +138,18 @@ class TopicLog:
         """Drops up to `budget` segments of a dequeued partition, and returns how many."""
         partition, topic, now_ms = self.partition(number), self.topic, self._change.now_ms
         partition.trim_due_ms = 0
+        retention_ms, retention_bytes = retention_of(topic)
         for done in range(budget):
             first = next(topics.segments(self._writer, topic.id, number, 0), None)
             if first is None:
                 return done
-            expires_at_ms = first.appended_at_ms + topic.retention_ms
+            expires_at_ms = first.appended_at_ms + retention_ms
             if not (
                 first.end_offset <= partition.start_offset
-                or (topic.retention_ms >= 0 and expires_at_ms <= now_ms)
-                or 0 <= topic.retention_bytes <= partition.bytes - first.bytes
+                or (retention_ms >= 0 and expires_at_ms <= now_ms)
+                or 0 <= retention_bytes <= partition.bytes - first.bytes
             ):
-                if topic.retention_ms >= 0:
+                if retention_ms >= 0:
                     self.trim_by(number, expires_at_ms + _TRIM_DELAY_MS)
                 return done
             self._remove(number, first)
@@ -157,27 +162,16 @@ class TopicLog:
     def replace(self, number: int, start: int, end: int, nbytes: int, extent: bytes) -> bool:
         """Replaces the segments from offset `start` to `end` by one with the same bytes.
 
-        Returns False if retention or another merge has changed them.
+        Returns False if retention, compaction or another merge has changed them.
         """
-        found = islice(
-            topics.segments(self._writer, self.topic.id, number, start), SEGMENTS_PER_PLAN
-        )
-        run = list(takewhile(lambda segment: segment.end_offset <= end, found))
-        if not run or (start, end, nbytes) != _span(run):
+        run = self._run(number, start, end, nbytes)
+        if not run or any(segment.has_offsets for segment in run):
             return False
-        for segment in run:
-            self._remove(number, segment)
+        newest = max(segment.timestamp_max for segment in run)
         merged = pb.Segment(
-            start_offset=start,
-            end_offset=end,
-            bytes=nbytes,
-            timestamp_max=max(segment.timestamp_max for segment in run),
-            timestamp_max_so_far=run[-1].timestamp_max_so_far,
-            first_appended_at_ms=run[0].first_appended_at_ms,
-            appended_at_ms=run[-1].appended_at_ms,
-            extent=extent,
+            start_offset=start, end_offset=end, bytes=nbytes, timestamp_max=newest, extent=extent
         )
-        self._add(number, merged)
+        self._exchange(number, run, merged)
         return True
 
     def end_merge(self, merge: pb.MergeSegments.Merge, *, is_done: bool) -> None:
@@ -193,7 +187,57 @@ class TopicLog:
         elif merge.seen_offset < partition.end_offset:
             self._merge_by(number, self._change.now_ms + self._merge_delay_ms)
 
+    # ------------------------------------------------------------------------ compaction
+
+    def compact_by(self, number: int, due_ms: int) -> None:
+        """Makes sure that compaction, if it is on, looks at a partition no later than then."""
+        if is_compacted(self.topic):
+            partition = self.partition(number)
+            partition.compaction_due_ms = self._queue(
+                tables.COMPACTION_QUEUE, number, partition.compaction_due_ms, due_ms
+            )
+
+    def compact(self, number: int, step: pb.CompactSegments.Run, extent: bytes) -> bool:
+        """Replaces segments by what remains of them. Returns False if they have changed."""
+        if not (run := self._run(number, step.start_offset, step.end_offset, step.bytes)):
+            return False
+        kept = pb.Segment(bytes=step.piece.length, extent=extent, has_offsets=True)
+        kept.MergeFrom(step.kept)
+        self._exchange(number, run, kept if extent else None)
+        partition = self.partition(number)
+        partition.merged_offset = max(partition.merged_offset, step.end_offset)
+        return True
+
+    def end_compaction(self, number: int, end: pb.CompactSegments.End) -> None:
+        """Takes a partition off the compaction queue, and queues it again if work is left."""
+        partition, queue = self.partition(number), tables.COMPACTION_QUEUE
+        self._writer.delete(
+            topics.queue_key(queue, partition.compaction_due_ms, self.topic.id, number)
+        )
+        partition.compaction_due_ms = 0
+        partition.compacted_offset = max(partition.compacted_offset, end.compacted_offset)
+        partition.compacted_at_ms = max(partition.compacted_at_ms, end.compacted_at_ms)
+        if end.due_ms:
+            self.compact_by(number, end.due_ms)
+        if end.seen_offset < partition.end_offset:
+            self.compact_by(number, self._change.now_ms + self._merge_delay_ms)
+
     # ------------------------------------------------------------------------ rows
+
+    def _run(self, number: int, start: int, end: int, nbytes: int) -> list[pb.Segment]:
+        """Returns the segments from offset `start` to `end`, if they have this many bytes."""
+        found = topics.segments(self._writer, self.topic.id, number, start)
+        run = list(takewhile(lambda it: it.end_offset <= end, islice(found, SEGMENTS_PER_PLAN)))
+        return run if run and (start, end, nbytes) == _span(run) else []
+
+    def _exchange(self, number: int, run: list[pb.Segment], new: pb.Segment | None) -> None:
+        for segment in run:
+            self._remove(number, segment)
+        if new is not None:
+            new.timestamp_max_so_far = run[-1].timestamp_max_so_far
+            new.first_appended_at_ms = run[0].first_appended_at_ms
+            new.appended_at_ms = run[-1].appended_at_ms
+            self._add(number, new)
 
     def _merge_by(self, number: int, due_ms: int) -> None:
         partition = self.partition(number)

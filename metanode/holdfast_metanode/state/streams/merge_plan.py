@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_kvstore.streams.limits import SEGMENT_BYTES
+from holdfast_kvstore.streams.settings import retention_of
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import streams_pb2 as pb
@@ -15,8 +16,25 @@ from holdfast_proto import streams_pb2 as pb
 SEGMENTS_PER_PLAN = 1024
 READ_BYTES_PER_PLAN = 16 << 20
 _SMALL_BYTES = 128 << 10
-_SPANS_PER_RETENTION = 8
+_DELAY_MS = 60_000
+SPANS_PER_RETENTION = 8
 """A segment expires with its newest record, so it covers only this part of the retention time."""
+
+
+def rewrite_delay_ms(grace_ms: int) -> int:
+    """Returns how long after an append the leader looks whether to merge or compact."""
+    return min(_DELAY_MS, grace_ms)
+
+
+def span_ms(topic: pb.TopicRecord) -> int:
+    """Returns how far apart the appends of one segment may be."""
+    retention_ms, _ = retention_of(topic)
+    return retention_ms // SPANS_PER_RETENTION if retention_ms >= 0 else 2**64
+
+
+def read_bytes_of(segment: pb.Segment) -> int:
+    """Returns the most that reading a segment takes, in whole chunks."""
+    return segment.bytes + sum(CHUNK_BYTES[it.size_class] for it in extents.unpack(segment.extent))
 
 
 def is_small(segment: pb.Segment) -> bool:
@@ -51,8 +69,7 @@ class MergePlan:
             plan.segments.append(segment)
             plan.seen_offset = segment.end_offset
             if is_small(segment):
-                chunks = [CHUNK_BYTES[each.size_class] for each in extents.unpack(segment.extent)]
-                plan.read_bytes += segment.bytes + sum(chunks)
+                plan.read_bytes += read_bytes_of(segment)
         return plan
 
     def runs(self, skipped: Collection[int] = ()) -> tuple[list[list[pb.Segment]], int]:
@@ -60,8 +77,9 @@ class MergePlan:
 
         `skipped` has the start offsets of segments that must stay as they are.
         """
-        retention_ms = self.topic.retention_ms
-        span_ms = retention_ms // _SPANS_PER_RETENTION if retention_ms >= 0 else 2**64
+        longest_ms = span_ms(self.topic)
+        if lag_ms := self.topic.settings.min_compaction_lag_ms:  # It counts from the newest too.
+            longest_ms = min(longest_ms, lag_ms // SPANS_PER_RETENTION)
         runs: list[list[pb.Segment]] = [[]]
         nbytes = 0
         for segment in self.segments:
@@ -70,7 +88,7 @@ class MergePlan:
                 not is_taken
                 or segment.start_offset != runs[-1][-1].end_offset
                 or nbytes + segment.bytes > SEGMENT_BYTES
-                or segment.appended_at_ms - runs[-1][0].first_appended_at_ms > span_ms
+                or segment.appended_at_ms - runs[-1][0].first_appended_at_ms > longest_ms
             ):
                 runs.append([])
                 nbytes = 0

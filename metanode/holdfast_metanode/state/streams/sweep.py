@@ -55,6 +55,7 @@ def _sweep_topic(change: Change, slices: Slices, queue_key: bytes, topic_id: int
             for queue, due_ms in (
                 (tables.TRIM_QUEUE, partition.trim_due_ms),
                 (tables.MERGE_QUEUE, partition.merge_due_ms),
+                (tables.COMPACTION_QUEUE, partition.compaction_due_ms),
             ):
                 writer.delete(topics.queue_key(queue, due_ms, topic_id, number))
     if len(rows) < _BUDGET:

@@ -4,9 +4,10 @@ import { get } from "../api.js";
 import { bytes, count, counted, dateTime, dotted, duration } from "../format.js";
 import { empty, heading, link, numberColumn, section, table } from "../widgets.js";
 
-function retention({ retention_ms: ms, retention_bytes: size }) {
+function retention({ retention_ms: ms, retention_bytes: size, cleanup_policy: policy }) {
+  if (policy === "compact") return "Compacted";
   const limits = [ms >= 0 && duration(ms / 1000), size >= 0 && `${bytes(size)} per partition`];
-  return dotted(...limits) || "No limit";
+  return dotted(policy === "compact,delete" && "Compacted", ...limits) || "No limit";
 }
 
 const TOPIC_COLUMNS = [

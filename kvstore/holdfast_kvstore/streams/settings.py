@@ -1,0 +1,90 @@
+"""The settings of a topic's compaction and timestamps. They mean what they do in Kafka."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.reasons import Reason
+from holdfast_proto import streams_pb2 as pb
+
+UNLIMITED_MS = 2**63 - 1
+LOG_APPEND_TIME = "LogAppendTime"
+
+
+class Setting(NamedTuple):
+    """Its type is that of its default."""
+
+    kafka_name: str
+    default: str | int | float
+    choices: tuple[str, ...] = ()
+    least: int = 0
+
+
+SETTINGS = {
+    "cleanup_policy": Setting("cleanup.policy", "delete", ("delete", "compact", "compact,delete")),
+    "delete_retention_ms": Setting("delete.retention.ms", 86_400_000),
+    "min_compaction_lag_ms": Setting("min.compaction.lag.ms", 0),
+    "max_compaction_lag_ms": Setting("max.compaction.lag.ms", UNLIMITED_MS, least=1),
+    "min_cleanable_dirty_ratio": Setting("min.cleanable.dirty.ratio", 0.5),
+    "timestamp_type": Setting(
+        "message.timestamp.type", "CreateTime", ("CreateTime", LOG_APPEND_TIME)
+    ),
+    "timestamp_before_max_ms": Setting("message.timestamp.before.max.ms", UNLIMITED_MS),
+    "timestamp_after_max_ms": Setting("message.timestamp.after.max.ms", UNLIMITED_MS),
+}
+
+
+def check_settings(values: Mapping[str, Any]) -> None:
+    """Raises InvalidArgument unless a topic can have these settings, by their names here."""
+    try:
+        for name, value in values.items():
+            _check(name, value)
+        if values.get("min_compaction_lag_ms", 0) > values.get(
+            "max_compaction_lag_ms", UNLIMITED_MS
+        ):
+            raise InvalidArgument("min_compaction_lag_ms must not be above max_compaction_lag_ms")
+    except InvalidArgument as error:
+        raise InvalidArgument(error.message, reason=Reason.INVALID_SETTING) from None
+
+
+def _check(name: str, value: Any) -> None:
+    if (setting := SETTINGS.get(name)) is None:
+        raise InvalidArgument(f"a topic has no setting {name!r}")
+    if isinstance(setting.default, int):
+        check_integer(name, value, setting.least, UNLIMITED_MS)
+    elif setting.choices and value not in setting.choices:
+        choices = " or ".join(map(repr, setting.choices))
+        raise InvalidArgument(f"{name} is {value!r:.80}, it must be {choices}")
+    elif not setting.choices and not (isinstance(value, int | float) and 0 <= value <= 1):
+        raise InvalidArgument(f"{name} is {value!r:.80}, it must be a number from 0 to 1")
+
+
+def given(settings: pb.TopicSettings) -> dict[str, Any]:
+    """Returns the settings that a message has."""
+    return {field.name: value for field, value in settings.ListFields()}
+
+
+def without_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the settings that a topic stores."""
+    return {name: value for name, value in values.items() if value != SETTINGS[name].default}
+
+
+def settings_of(topic: pb.TopicRecord) -> pb.TopicSettings:
+    """Returns all settings of a topic, with the defaults of those that it does not store."""
+    defaults: dict[str, Any] = {name: setting.default for name, setting in SETTINGS.items()}
+    return pb.TopicSettings(**defaults | given(topic.settings))
+
+
+def is_compacted(topic: pb.TopicRecord) -> bool:
+    """Returns whether newer records of a topic replace those with the same key."""
+    return "compact" in topic.settings.cleanup_policy
+
+
+def retention_of(topic: pb.TopicRecord) -> tuple[int, int]:
+    """Returns the time and the size that retention keeps of a partition; -1 means no limit."""
+    if topic.settings.cleanup_policy == "compact":
+        return -1, -1
+    return topic.retention_ms, topic.retention_bytes

@@ -1,0 +1,1 @@
+"""The leader's rewriting of the segments of topics: merges and compaction."""

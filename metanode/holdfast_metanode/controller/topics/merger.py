@@ -1,0 +1,113 @@
+"""Rewrites runs of small segments as one, which also moves inline records to the data nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass
+from itertools import islice
+
+import structlog
+
+from holdfast_kvstore.errors import Unavailable
+from holdfast_metanode.cluster.chunks import Chunks
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.controller.topics.segment_data import (
+    Upload,
+    read_segments,
+    spaces_of,
+    write_slices,
+)
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.streams import topics
+from holdfast_metanode.state.streams.merge_plan import (
+    READ_BYTES_PER_PLAN,
+    SEGMENTS_PER_PLAN,
+    MergePlan,
+    is_small,
+)
+from holdfast_native import NativeError
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import streams_pb2 as pb
+
+_LOG = structlog.get_logger("controller")
+_PARTITIONS_PER_STEP = 64
+
+
+@dataclass(slots=True)
+class _Job:
+    """The merge of one partition."""
+
+    plan: MergePlan
+    upload: Upload
+    merge: pb.MergeSegments.Merge
+
+    def postpone(self, error: Exception) -> None:
+        """Leaves the partition as it is, until its next turn."""
+        _LOG.info("segments will be merged later", topic=self.plan.topic.name, error=str(error))
+        self.merge = pb.MergeSegments.Merge(topic=self.merge.topic, partition=self.merge.partition)
+
+
+class Merger:
+    """Each step reads its work from the state."""
+
+    def __init__(self, member: MemberContext, counts: Counter[str]) -> None:
+        self._member = member
+        self._counts = counts
+        self._grace_ms = member.config.volumes.gc_grace_s * 1000
+
+    async def step(self) -> bool:
+        """Merges some partitions that are due. Returns whether there was progress."""
+        jobs = self._due()
+        if not jobs:
+            return False
+        with self._member.machine.view() as view:
+            chunks = Chunks(view.map(), self._member.node_ca())
+        await asyncio.to_thread(_read_all, jobs, chunks)
+        await write_slices(self._member, [job.upload for job in jobs])
+        for job in jobs:
+            if job.upload.error is not None:
+                job.postpone(job.upload.error)
+        step = pb.MergeSegments(merges=[job.merge for job in jobs], grace_ms=self._grace_ms)
+        await self._member.proposer.propose(records.Command(merge_segments=step))
+        self._counts["topic_merges"] += sum(len(job.merge.runs) for job in jobs)
+        return any(job.merge.seen_offset for job in jobs)
+
+    def _due(self) -> list[_Job]:
+        jobs: list[_Job] = []
+        segments = read_bytes = 0
+        with self._member.machine.view() as view:
+            due = topics.due_entries(view.reader, tables.MERGE_QUEUE, self._member.clock.unix_ms())
+            for _, topic_id, partition in islice(due, _PARTITIONS_PER_STEP):
+                if (topic := topics.topic_of_id(view.reader, topic_id)) is None:
+                    continue
+                plan = MergePlan.of(view.reader, topic, partition)
+                merge = pb.MergeSegments.Merge(topic=topic_id, partition=partition, more=plan.more)
+                same = (job.upload.spaces for job in jobs if job.plan.topic.spaces == topic.spaces)
+                spaces = next(same, None) or spaces_of(self._member, view, topic)
+                jobs.append(_Job(plan, Upload(topic_id, spaces), merge))
+                segments, read_bytes = segments + len(plan.segments), read_bytes + plan.read_bytes
+                if segments >= SEGMENTS_PER_PLAN or read_bytes >= READ_BYTES_PER_PLAN:
+                    break
+        return jobs
+
+
+def _read_all(jobs: list[_Job], chunks: Chunks) -> None:
+    """Gives each job its runs and their bytes."""
+    with chunks:
+        for job in jobs:
+            wanted = list(filter(is_small, job.plan.segments))
+            try:
+                found = read_segments(chunks, job.upload.spaces, wanted)
+            except (NativeError, Unavailable) as error:
+                job.upload.error = error
+                continue
+            # A segment that cannot be read would shift the offsets of those behind it.
+            skipped = {segment.start_offset for segment in wanted} - found.keys()
+            runs, job.merge.merged_offset = job.plan.runs(skipped)
+            job.merge.seen_offset = job.plan.seen_offset
+            for run in runs:
+                piece = job.upload.add(b"".join([found[segment.start_offset] for segment in run]))
+                job.merge.runs.add(
+                    start_offset=run[0].start_offset, end_offset=run[-1].end_offset, piece=piece
+                )

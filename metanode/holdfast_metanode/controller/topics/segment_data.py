@@ -1,0 +1,146 @@
+"""Reads the bytes of segments, and writes new slices for them.
+
+The leader does this, because no key that may write to a topic may rewrite its history.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+
+from holdfast_kvstore.errors import Unavailable
+from holdfast_kvstore.objects import extents
+from holdfast_kvstore.objects.slices import (
+    CHUNK_BYTES,
+    SLICE_ID_BYTES,
+    chunk_key,
+    chunks_for,
+    size_class_for,
+)
+from holdfast_kvstore.streams.batches import place
+from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state.view import StateView
+from holdfast_native import NativeError
+from holdfast_proto import command_pb2 as records
+from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto import streams_pb2 as pb
+
+
+@dataclass(slots=True)
+class Upload:
+    """The new slices of one topic."""
+
+    topic_id: int
+    spaces: list[SpaceAccess]
+    data: dict[bytes, bytes] = field(default_factory=dict)
+    """By the ids of their slices."""
+    error: Exception | None = None
+    """Why they were not all written."""
+
+    def add(self, data: bytes) -> ns.SlicePiece:
+        """Returns where `data` will be."""
+        piece = ns.SlicePiece(slice=os.urandom(SLICE_ID_BYTES), length=len(data))
+        self.data[piece.slice] = data
+        return piece
+
+    def shape(self, slice_id: bytes) -> ns.SliceShape:
+        """Returns the chunks that one of its slices takes."""
+        size_class = size_class_for(length := len(self.data[slice_id]), len(self.spaces))
+        return ns.SliceShape(size_class=size_class, chunks=chunks_for(length, size_class))
+
+
+def spaces_of(member: MemberContext, view: StateView, topic: pb.TopicRecord) -> list[SpaceAccess]:
+    """Issues the tickets for the spaces of a topic, by size class."""
+    return [space_access(member, view, topic.tenant_number, number) for number in topic.spaces]
+
+
+def read_segments(
+    chunks: Chunks, spaces: Sequence[SpaceAccess], segments: Sequence[pb.Segment]
+) -> dict[int, bytearray]:
+    """Returns the batches of segments as consumers get them, by the segments' start offsets.
+
+    Leaves out a segment that is lost, or that a modified client has filled with something else.
+    Blocks, and raises NativeError or Unavailable.
+    """
+    found = {segment.start_offset: bytearray(segment.inline) for segment in segments}
+    places: dict[int, list[tuple[int, extents.Extent, list[bytes]]]] = defaultdict(list)
+    for segment in segments:
+        for extent in extents.unpack(segment.extent):
+            first = extent.slice_offset // CHUNK_BYTES[extent.size_class]
+            end = chunks_for(extent.slice_offset + extent.length, extent.size_class)
+            keys = [chunk_key(extent.slice_id, index) for index in range(first, end)]
+            places[extent.size_class].append((segment.start_offset, extent, keys))
+    for size_class, wanted in places.items():
+        read = chunks.get(spaces[size_class], {key for *_, keys in wanted for key in keys})
+        for offset, extent, keys in wanted:
+            if all(key in read for key in keys):
+                start = extent.slice_offset % CHUNK_BYTES[size_class]
+                whole = memoryview(b"".join([read[key] for key in keys]))
+                found[offset] += whole[start : start + extent.length]
+    return {
+        segment.start_offset: data
+        for segment in segments
+        if (data := found[segment.start_offset]) and place(data, segment)
+    }
+
+
+async def write_slices(member: MemberContext, uploads: Sequence[Upload]) -> None:
+    """Leases the slices and writes them. They must be committed within the grace period."""
+    leases = [
+        pb.MergeSegments.Lease(topic=upload.topic_id, slice=slice_id, shape=upload.shape(slice_id))
+        for upload in uploads
+        for slice_id in upload.data
+    ]
+    if not leases:
+        return
+    grace_ms = member.config.volumes.gc_grace_s * 1000
+    lease_ends_ms = member.clock.monotonic_ms() + grace_ms
+    _limit_tickets(member, uploads, grace_ms)
+    command = pb.MergeSegments(leases=leases, grace_ms=grace_ms)
+    result = await member.proposer.propose(records.Command(merge_segments=command))
+    leased = set(result.batch.results[0].slices)
+
+    def may_put(slice_id: bytes) -> bool:
+        # A chunk that is put after its slice was collected would stay for ever.
+        return slice_id in leased and member.clock.monotonic_ms() < lease_ends_ms
+
+    with member.machine.view() as view:
+        chunks = Chunks(view.map(), member.node_ca())
+    await asyncio.to_thread(_put_all, uploads, chunks, may_put)
+
+
+def _limit_tickets(member: MemberContext, uploads: Sequence[Upload], grace_ms: int) -> None:
+    """Has data nodes refuse puts that arrive after their slices may have been collected.
+
+    That is two grace periods from now at the earliest. A deadline would not do: a put that
+    waits in a socket during a partition is delivered when the partition ends.
+    """
+    until_ms = member.clock.unix_ms() + grace_ms * 3 // 2
+    with member.machine.view() as view:
+        cluster = view.cluster()
+    limited: dict[int, SpaceAccess] = {}
+    for upload in uploads:
+        for size_class in {upload.shape(slice_id).size_class for slice_id in upload.data}:
+            space = upload.spaces[size_class]
+            if space.spec.number not in limited:
+                ticket = member.tickets.for_space(cluster, space.spec, until_ms=until_ms).bytes
+                limited[space.spec.number] = replace(space, space_ticket=ticket)
+            upload.spaces[size_class] = limited[space.spec.number]
+
+
+def _put_all(uploads: Sequence[Upload], chunks: Chunks, may_put: Callable[[bytes], bool]) -> None:
+    with chunks:
+        for upload in uploads:
+            try:
+                for slice_id, data in upload.data.items():
+                    if not may_put(slice_id):
+                        raise Unavailable("the topic was deleted, or the lease has ended")
+                    shape = upload.shape(slice_id)
+                    keys = [chunk_key(slice_id, index) for index in range(shape.chunks)]
+                    chunks.put(upload.spaces[shape.size_class], keys, data)
+            except (NativeError, Unavailable) as error:
+                upload.error = error

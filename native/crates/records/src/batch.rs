@@ -1,0 +1,231 @@
+//! The header and the records of a batch.
+
+use std::borrow::Cow;
+
+use holdfast_checksum::crc32c;
+
+use crate::{Codec, Error};
+
+// Where the fields of the header start. All are big endian.
+const OFFSET: usize = 0;
+pub(crate) const LENGTH: usize = 8;
+const CRC: usize = 17;
+const ATTRIBUTES: usize = 21;
+pub(crate) const LAST_OFFSET_DELTA: usize = 23;
+const FIRST_TIMESTAMP: usize = 27;
+pub(crate) const TIMESTAMP_MAX: usize = 35;
+pub(crate) const RECORDS: usize = 57;
+pub(crate) const HEADER_BYTES: usize = 61;
+/// The length of a batch counts the bytes from here on.
+pub(crate) const LENGTH_END: usize = 12;
+const LOG_APPEND_TIME: u16 = 0x08;
+const NO_TIMESTAMP: i64 = -1;
+
+/// A batch that has a whole header, and the length that it states.
+#[derive(Clone, Copy)]
+pub(crate) struct Batch<'a>(pub &'a [u8]);
+
+/// One record of a batch.
+pub(crate) struct Record<'a> {
+    /// All of it, with its length.
+    pub bytes: &'a [u8],
+    pub offset_delta: i32,
+    pub timestamp: i64,
+    pub key: Option<&'a [u8]>,
+    pub has_value: bool,
+}
+
+impl<'a> Batch<'a> {
+    /// Returns the batch with which `data` starts.
+    pub fn first_of(data: &'a [u8]) -> Result<Self, Error> {
+        let header = Self(data.get(..HEADER_BYTES).ok_or(Error::Framing)?);
+        let length = LENGTH_END + u32::from_be_bytes(header.field(LENGTH)) as usize;
+        let is_whole = (HEADER_BYTES..=data.len()).contains(&length) && header.count() > 0;
+        is_whole
+            .then(|| Self(&data[..length]))
+            .ok_or(Error::Framing)
+    }
+
+    fn field<const BYTES: usize>(self, start: usize) -> [u8; BYTES] {
+        std::array::from_fn(|index| self.0[start + index])
+    }
+
+    pub fn offset(self) -> u64 {
+        u64::from_be_bytes(self.field(OFFSET))
+    }
+
+    pub fn count(self) -> i32 {
+        i32::from_be_bytes(self.field(RECORDS))
+    }
+
+    fn last_offset_delta(self) -> i32 {
+        i32::from_be_bytes(self.field(LAST_OFFSET_DELTA))
+    }
+
+    fn attributes(self) -> u16 {
+        u16::from_be_bytes(self.field(ATTRIBUTES))
+    }
+
+    pub fn codec(self) -> Result<Codec, Error> {
+        Codec::of(self.attributes())
+    }
+
+    pub fn verify(self) -> Result<(), Error> {
+        let is_intact = crc32c(&self.0[ATTRIBUTES..]) == u32::from_be_bytes(self.field(CRC));
+        is_intact.then_some(()).ok_or(Error::Checksum)
+    }
+
+    /// Returns the bytes of its records.
+    pub fn body(self, expanded_bytes_max: usize) -> Result<Cow<'a, [u8]>, Error> {
+        self.codec()?
+            .decompress(&self.0[HEADER_BYTES..], expanded_bytes_max)
+    }
+
+    /// Calls `visit` with each record of `body`, and checks that they are all of it.
+    pub fn each_record<'b>(
+        self,
+        body: &'b [u8],
+        mut visit: impl FnMut(Record<'b>),
+    ) -> Result<(), Error> {
+        let first_timestamp = i64::from_be_bytes(self.field(FIRST_TIMESTAMP));
+        let append_time = (self.attributes() & LOG_APPEND_TIME != 0)
+            .then(|| i64::from_be_bytes(self.field(TIMESTAMP_MAX)));
+        let (mut rest, mut previous) = (Cursor(body), -1);
+        let (count, last) = (self.count() as u32, self.last_offset_delta());
+        for index in 0..count {
+            let mut record = rest
+                .record(first_timestamp)
+                .filter(|record| previous < record.offset_delta && record.offset_delta <= last)
+                .ok_or(Error::Record(index))?;
+            previous = record.offset_delta;
+            record.timestamp = append_time.unwrap_or(record.timestamp);
+            visit(record);
+        }
+        let is_all = rest.0.is_empty() && previous == last;
+        is_all.then_some(()).ok_or(Error::Record(count - 1))
+    }
+}
+
+struct Cursor<'a>(&'a [u8]);
+
+impl<'a> Cursor<'a> {
+    fn record(&mut self, first_timestamp: i64) -> Option<Record<'a>> {
+        let start = self.0;
+        let mut fields = Cursor(self.sized()??);
+        fields.0.split_off_first()?; // The attributes of a record are unused.
+        let record = Record {
+            bytes: &start[..start.len() - self.0.len()],
+            timestamp: first_timestamp.wrapping_add(fields.varint()?),
+            offset_delta: fields.varint()?.try_into().ok()?,
+            key: fields.sized()?,
+            has_value: fields.sized()?.is_some(),
+        };
+        for _ in 0..u32::try_from(fields.varint()?).ok()? {
+            fields.sized()??; // The name of a header is never null.
+            fields.sized()?;
+        }
+        fields.0.is_empty().then_some(record)
+    }
+
+    /// Reads a length and that many bytes. The inner option is empty for a null.
+    fn sized(&mut self) -> Option<Option<&'a [u8]>> {
+        match usize::try_from(self.varint()?) {
+            Ok(length) => self.0.split_off(..length).map(Some),
+            Err(_) => Some(None),
+        }
+    }
+
+    fn varint(&mut self) -> Option<i64> {
+        let mut zigzag = 0u64;
+        for shift in (0..70).step_by(7) {
+            let byte = *self.0.split_off_first()?;
+            zigzag |= u64::from(byte & 0x7F) << shift;
+            if byte < 0x80 {
+                return Some((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64));
+            }
+        }
+        None
+    }
+}
+
+pub(crate) fn set(batch: &mut [u8], start: usize, value: &[u8]) {
+    batch[start..start + value.len()].copy_from_slice(value);
+}
+
+/// Makes the checksum of a batch match its bytes.
+pub(crate) fn seal(batch: &mut [u8]) {
+    let crc = crc32c(&batch[ATTRIBUTES..]);
+    set(batch, CRC, &crc.to_be_bytes());
+}
+
+/// What the records of a batch say, which its header may not.
+pub struct Contents {
+    /// Of the records that have a timestamp; `i64::MAX` if none has.
+    pub timestamp_min: i64,
+    /// At least -1, which stands for no timestamp.
+    pub timestamp_max: i64,
+    /// Whether a record has no key.
+    pub lacks_key: bool,
+}
+
+/// Checks every record of one batch.
+pub fn inspect(data: &[u8], expanded_bytes_max: usize) -> Result<Contents, Error> {
+    let batch = Batch::first_of(data)?;
+    let mut contents = Contents {
+        timestamp_min: i64::MAX,
+        timestamp_max: NO_TIMESTAMP,
+        lacks_key: false,
+    };
+    batch.each_record(&batch.body(expanded_bytes_max)?, |record| {
+        if record.timestamp != NO_TIMESTAMP {
+            contents.timestamp_min = contents.timestamp_min.min(record.timestamp);
+        }
+        contents.timestamp_max = contents.timestamp_max.max(record.timestamp);
+        contents.lacks_key |= record.key.is_none();
+    })?;
+    Ok(contents)
+}
+
+/// What the index knows of a segment.
+pub struct Placement {
+    /// The offset of its first batch.
+    pub start_offset: u64,
+    /// The offset behind its last record.
+    pub end_offset: u64,
+    /// Whether its batches have their offsets already, with gaps between them.
+    pub has_offsets: bool,
+    /// The time that replaces the timestamps of its records.
+    pub append_time_ms: Option<i64>,
+}
+
+/// Gives the batches of a segment their offsets and their time. Returns, for each, the position
+/// and the offset at which it ends.
+pub fn place(data: &mut [u8], segment: &Placement) -> Result<Vec<(usize, u64)>, Error> {
+    let (mut position, mut next, mut ends) = (0, segment.start_offset, Vec::new());
+    while position < data.len() {
+        let batch = Batch::first_of(&data[position..])?;
+        let (offset, span) = match segment.has_offsets {
+            true => (batch.offset(), i64::from(batch.last_offset_delta()) + 1),
+            false => (next, i64::from(batch.count())),
+        };
+        if !(next..segment.end_offset).contains(&offset) || span < 1 {
+            return Err(Error::Framing);
+        }
+        // A damaged batch keeps its wrong checksum, so that its reader notices.
+        let time_ms = segment.append_time_ms.filter(|_| batch.verify().is_ok());
+        let (end, attributes) = (position + batch.0.len(), batch.attributes());
+        let bytes = &mut data[position..end];
+        set(bytes, OFFSET, &offset.to_be_bytes());
+        if let Some(time_ms) = time_ms {
+            let attributes = attributes | LOG_APPEND_TIME;
+            set(bytes, ATTRIBUTES, &attributes.to_be_bytes());
+            set(bytes, TIMESTAMP_MAX, &time_ms.to_be_bytes());
+            seal(bytes);
+        }
+        (position, next) = (end, offset.saturating_add(span as u64));
+        ends.push((position, next));
+    }
+    (next == segment.end_offset)
+        .then_some(ends)
+        .ok_or(Error::Framing)
+}

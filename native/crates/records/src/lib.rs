@@ -1,0 +1,34 @@
+//! Record batches in Kafka's format 2: their validation, their offsets and their compaction.
+//!
+//! Tenants choose these bytes, so every length is checked and every expansion has a limit.
+
+mod batch;
+mod codec;
+mod compaction;
+
+pub use batch::{Contents, Placement, inspect, place};
+pub use codec::Codec;
+pub use compaction::{Cleaned, KeyMap};
+
+/// Why record batches could not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The bytes are not whole batches with the offsets that their segment states.
+    #[error("the bytes are not whole record batches with the expected offsets")]
+    Framing,
+    /// A batch does not match its checksum.
+    #[error("the batch does not match its checksum")]
+    Checksum,
+    /// The record with this index is cut short, is too long or is out of order.
+    #[error("record {0} does not have the length or the offset that it states")]
+    Record(u32),
+    /// The attributes of a batch name this codec, which Kafka does not define.
+    #[error("compression codec {0} is not known")]
+    UnknownCodec(u16),
+    /// The codec refused the data.
+    #[error("the compressed records are damaged: {0}")]
+    Codec(#[from] std::io::Error),
+    /// The records take more than this many bytes once they are decompressed.
+    #[error("the batch expands to more than {} MiB", .0 >> 20)]
+    TooLarge(usize),
+}
