@@ -1,25 +1,29 @@
-"""The leader's metrics of usage by tenant, space, volume and topic, in a bounded number."""
+"""The leader's metrics by tenant, space, volume, topic and function, in a bounded number."""
 
 from __future__ import annotations
 
+import contextlib
 import heapq
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Any, NamedTuple
 
 from holdfast_kvstore.cluster.spaces import SpaceSpec
+from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.functions import FUNCTION_PROPERTY, SOURCE_PROPERTY, Progress, first_progress
 from holdfast_kvstore.runtime.metrics import Metric
 from holdfast_metanode.state.accounting.limits import Allowance
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.streams import topics
+from holdfast_metanode.state.streams import offsets, topics
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import accounts_pb2
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.command_pb2 import TenantRecord
+from holdfast_proto.streams_pb2 import TopicRecord
 
 SERIES_MAX = 1000
-"""Tenants, spaces, volumes and topics that are reported, of each kind."""
+"""Tenants, spaces, volumes, topics and functions that are reported, of each kind."""
 _SCANNED_MAX = 20_000
 """Records of each kind that one scrape reads."""
 _NEAR_QUOTA = 0.8
@@ -70,8 +74,16 @@ METRICS = (
         inline_bytes="The part of them that is still in the metadata store",
         segments="Rows in the topic's index",
     ),
+    *_gauges(
+        "function",
+        ("tenant", "function"),
+        lost_events="Events that the function's topic has dropped before a worker got them",
+    ),
     Metric(
-        "usage_omitted", "gauge", "Tenants, spaces, volumes or topics without series", ("kind",)
+        "usage_omitted",
+        "gauge",
+        "Tenants, spaces, volumes, topics or functions without series",
+        ("kind",),
     ),
 )
 
@@ -90,11 +102,13 @@ def usage_values(
     records = list(islice(view.tenants(), _SCANNED_MAX))
     names = {tenant.number: tenant.name for tenant in records}
     usages = {number: catalog.usage_of(view.reader, number) for number in names}
+    functions = list(_topic_functions(view, names))
     kinds = {
         "tenant": (_tenants(view, records, usages, loads, share_bytes), view.counters().tenants),
         "space": (_spaces(view, names, loads), sum(tenant.spaces for tenant in records)),
         "volume": (_volumes(view, names), sum(usage.volumes for usage in usages.values())),
         "topic": (_topics(view, names), sum(usage.topics for usage in usages.values())),
+        "function": (_functions(view, names, functions), len(functions)),
     }
     values: dict[str, Any] = {metric.name: {} for metric in METRICS}
     for kind, (rows, count) in kinds.items():
@@ -177,6 +191,42 @@ def _topics(view: StateView, names: dict[int, str]) -> Iterator[_Row]:
                     "segments": topic.segments,
                 }
                 yield _Row((False, topic.used_bytes), (tenant, name), values)
+
+
+def _topic_functions(view: StateView, names: dict[int, str]) -> Iterator[TopicRecord]:
+    """Yields the own topic of each function that reads another topic."""
+    candidates = (
+        topics.find_topic(view.reader, number, name)
+        for number in names
+        for name in takewhile(
+            lambda it: it.startswith("fn."), topics.topic_names(view.reader, number, "fn.")
+        )
+    )
+    for topic in filter(None, islice(candidates, _SCANNED_MAX)):
+        function = topic.properties.get(FUNCTION_PROPERTY)
+        if topic.name == f"fn.{function}" and SOURCE_PROPERTY in topic.properties:
+            yield topic
+
+
+def _functions(
+    view: StateView, names: dict[int, str], inboxes: Iterable[TopicRecord]
+) -> Iterator[_Row]:
+    reader, partitions_left = view.reader, _SCANNED_MAX
+    for inbox in inboxes:
+        source, lost = None, 0
+        with contextlib.suppress(InvalidArgument):  # Tenants can set any property.
+            name = inbox.properties[SOURCE_PROPERTY]
+            source = topics.find_topic(reader, inbox.tenant_number, name)
+        if source is not None:
+            if (partitions_left := partitions_left - source.partitions) < 0:
+                return
+            committed = offsets.committed(reader, source, inbox.name)
+            progress = {it.partition: Progress.of(it.offset, it.metadata) for it in committed}
+            for number, held in enumerate(topics.with_ranges(reader, source).ranges):
+                done = progress.get(number) or first_progress(inbox.properties, held.start_offset)
+                lost += done.lost_before(held.start_offset, held.restore_gaps)
+        labels = (names[inbox.tenant_number], inbox.properties[FUNCTION_PROPERTY])
+        yield _Row((False, lost), labels, {"lost_events": lost})
 
 
 def _sums(

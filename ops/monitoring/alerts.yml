@@ -174,6 +174,13 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Volume {{ $labels.volume }} of tenant {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its quota"
+      - alert: HoldfastFunctionLosesEvents
+        # The count has grown within the hour, whichever member was the leader.
+        expr: max without (instance) (holdfast_metanode_function_lost_events) > 0 unless max without (instance) (holdfast_metanode_function_lost_events) <= max without (instance) (last_over_time(holdfast_metanode_function_lost_events[1h] offset 1h))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Function {{ $labels.function }} of tenant {{ $labels.tenant }} has lost {{ $value }} events: start more workers, or raise its topic's retention"
       - alert: HoldfastGatewayFails
         expr: rate(holdfast_gateway_faults_total[5m]) / sum without (operation, code) (rate(holdfast_gateway_requests_total[5m])) > 0.05
         for: 5m

@@ -12,7 +12,8 @@ def test_volumes_near_their_quota_and_the_largest_are_reported(monkeypatch):
     with cluster.rig.machine.view() as view:
         values = usage_metrics.usage_values(view, [])
     assert {name: size for (_, name), size in values["volume_bytes"].items()} == {"b": 900, "c": 9}
-    assert values["usage_omitted"] == {("tenant",): 0, ("space",): 0, ("volume",): 2, ("topic",): 0}
+    omitted = {kind: count for (kind,), count in values["usage_omitted"].items()}
+    assert omitted == {"tenant": 0, "space": 0, "volume": 2, "topic": 0, "function": 0}
     assert list(values["tenant_volume_bytes"].values()) == [1419]
     assert values["tenant_metadata_bytes"][("t",)] > 1419
     assert values["tenant_stored_bytes"] == values["tenant_suspended"] == {("t",): 0}

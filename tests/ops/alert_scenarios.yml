@@ -46,6 +46,24 @@ tests:
           - exp_labels: {severity: info, tenant: t, volume: full}
             exp_annotations: {summary: Volume full of tenant t uses 95% of its quota}
 
+  - name: a function's loss is reported for an hour, and not again after an election
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_metanode_function_lost_events{instance="a",tenant="t",function="f"}', values: 0x69 5x70 stale}
+      - {series: 'holdfast_metanode_function_lost_events{instance="b",tenant="t",function="f"}', values: _x141 5x20}
+      - {series: 'holdfast_metanode_function_lost_events{instance="a",tenant="t",function="new"}', values: _x70 2x69 stale}
+      - {series: 'holdfast_metanode_function_lost_events{instance="a",tenant="t",function="fine"}', values: 0x140 stale}
+    alert_rule_test:
+      - alertname: HoldfastFunctionLosesEvents
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: {severity: warning, tenant: t, function: f}
+            exp_annotations: {summary: "Function f of tenant t has lost 5 events: start more workers, or raise its topic's retention"}
+          - exp_labels: {severity: warning, tenant: t, function: new}
+            exp_annotations: {summary: "Function new of tenant t has lost 2 events: start more workers, or raise its topic's retention"}
+      - {alertname: HoldfastFunctionLosesEvents, eval_time: 135m, exp_alerts: []}
+      - {alertname: HoldfastFunctionLosesEvents, eval_time: 155m, exp_alerts: []}
+
   - name: the errors of callers are not faults of a gateway
     interval: 1m
     input_series:

@@ -25,6 +25,7 @@ from holdfast_cli.exit_codes import ExitCode
 from holdfast_gateways.grpc.daemon import GrpcGateway
 from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
+from holdfast_kvstore.functions import FUNCTION_PROPERTY, SOURCE_PROPERTY
 from ops import programs
 from tests.client.command_runner import runner
 from tests.client.gateways.storage_client import NO_PROXY, Storage
@@ -66,6 +67,8 @@ def live(tmp_path_factory):
             volume.put("kept", BLOCK)
             volume.put("garbage", BLOCK)
             volume.delete("garbage")
+            marks = {FUNCTION_PROPERTY: "work", SOURCE_PROPERTY: "jobs"}
+            cluster.topic("fn.work", create=True, properties=marks)
             try:
                 with repeating(traffic(cluster, Storage(channel, local.key, "data"))):
                     yield SimpleNamespace(

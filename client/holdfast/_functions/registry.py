@@ -14,12 +14,15 @@ from holdfast._streams.topic import Topic
 from holdfast._streams.values import TopicInfo
 from holdfast.errors import Corrupt, HoldfastError, InvalidArgument, NotFound, PermissionDenied
 from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.functions import (
+    FUNCTION_PROPERTY,
+    SOURCE_PROPERTY,
+    Progress,
+    first_progress,
+    used_offsets,
+)
 from holdfast_kvstore.streams.records import Record, decode_batches
 
-FUNCTION_PROPERTY = "holdfast.function"
-"""Marks the topic of a function's events, and holds the function's name."""
-SOURCE_PROPERTY = "holdfast.function.topic"
-"""Names the further topic that the function reads."""
 HOPS_HEADER = "holdfast-hops"
 ERROR_HEADER = "holdfast-error"
 REPLAYED_HEADER = "holdfast-replayed"
@@ -55,7 +58,9 @@ class FunctionInfo:
     last_error: str
     """The error of the newest dead letter."""
     problem: str
-    """Why it gets no new events; empty if it does."""
+    """Why it gets no new events, or is losing some; otherwise empty."""
+    lost: int = 0
+    """Events that its topic has dropped before a worker got them, since it was registered."""
 
 
 class Functions:
@@ -137,19 +142,31 @@ class Functions:
         else:
             source, problem = trigger.source, trigger.problem
             lag = trigger.backlog + trigger.is_scanning
-        done = {(it.topic, it.partition): it.offset for it in self._streams.committed(inbox.name)}
+        # The offsets are read last, so that an event that is done and then dropped is no loss.
+        offsets = self._streams.committed(inbox.name)
+        progress = {(it.topic, it.partition): Progress.of(it.offset, it.metadata) for it in offsets}
+        lost = unpassed = 0
         for topic in topics:
             for held in topic.ranges:
-                position = max(held.start_offset, done.get((topic.name, held.partition), 0))
-                lag += max(0, held.end_offset - position)
-        return FunctionInfo(name, source, lag, *self._failures(name), problem)
+                first = first_progress(inbox.properties, held.start_offset)
+                done = progress.get((topic.name, held.partition), first)
+                position = max(held.start_offset, done.offset)
+                lag += used_offsets(position, held.end_offset, held.restore_gaps)
+                if topic is not inbox:
+                    lost += done.lost_before(held.start_offset, held.restore_gaps)
+                    unpassed += used_offsets(done.offset, held.start_offset, held.restore_gaps)
+        if unpassed:
+            problem = (
+                f"its topic has dropped {unpassed} of its waiting events: start more workers, or "
+                "raise the topic's retention"
+            )
+        return FunctionInfo(name, source, lag, *self._failures(name), problem, lost)
 
     def _failures(self, name: str) -> tuple[int, str]:
         """The console does this for its tenants, so it decodes one record of a limited size."""
         held = self._streams.describe(dead := dead_letter_topic(name)).ranges[0]
-        if held.end_offset == held.start_offset:
+        if not (count := used_offsets(held.start_offset, held.end_offset, held.restore_gaps)):
             return 0, ""
-        count = held.end_offset - held.start_offset
         (fetched,) = self._streams.fetch([(dead, 0, held.end_offset - 1, 1)])
         if isinstance(fetched, PermissionDenied):
             raise fetched

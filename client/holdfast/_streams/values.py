@@ -22,6 +22,8 @@ class PartitionRange:
     end_offset: int
     """The offset that the next record will get."""
     nbytes: int
+    restore_gaps: tuple[int, ...] = ()
+    """The start and the end of each range of offsets that a restore has skipped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,8 +138,8 @@ def info_of(topic: pb.TopicRecord) -> TopicInfo:
         topic.used_bytes,
         topic.segments,
         tuple(
-            PartitionRange(number, each.start_offset, each.end_offset, each.bytes)
-            for number, each in enumerate(topic.ranges)
+            PartitionRange(number, it.start_offset, it.end_offset, it.bytes, tuple(it.restore_gaps))
+            for number, it in enumerate(topic.ranges)
         ),
         topic.audit or "off",
         **given(topic.settings),

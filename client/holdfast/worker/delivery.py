@@ -21,13 +21,14 @@ from holdfast._functions.registry import (
     dead_letter_topic,
     resource_name,
 )
+from holdfast.worker.losses import LossCounter
 from holdfast.worker.process import LOAD_S_MAX, FunctionProcess
 from holdfast_kvstore.runtime.backoff import Backoff
 
 _LOG = structlog.get_logger("worker")
 _POLL_S = 0.5
 _BACKOFF_S_MAX = 300
-_DEAD_LETTER_RETRY_S = 5
+_CLUSTER_RETRY_S = 5
 _WARNING_S = 10
 _CLOSE_S = 10
 
@@ -37,7 +38,10 @@ class _Pending:
     """An event that is not done. While it waits, its partition is paused and the others go on."""
 
     next_offset: TopicPartition
-    record: Event
+    record: Event | None
+    """None at the end of a partition, which may lie behind a gap."""
+    is_counted: bool
+    """Whether `next_offset` has the count of lost events, or needs none."""
     attempts: int = 0
     extra_attempts: int = 0
     due_s: float = 0
@@ -66,6 +70,7 @@ class Delivery:
                 "partition.assignment.strategy": "cooperative-sticky",
                 "auto.offset.reset": "earliest",
                 "enable.auto.offset.store": False,
+                "enable.partition.eof": bool(spec.topic),
                 "auto.commit.interval.ms": 500,
                 "session.timeout.ms": 10_000,
                 "heartbeat.interval.ms": 1000,
@@ -78,6 +83,7 @@ class Delivery:
                 "error_cb": self._warn,
             }
         )
+        self._losses = LossCounter(spec, cluster, self.consumer)
         topics = [group, spec.topic] if spec.topic else [group]
         self.consumer.subscribe(topics, on_revoke=self._forget, on_lost=self._forget)
 
@@ -91,12 +97,17 @@ class Delivery:
             self._deliver(first)
             return
         message, self._has_polled = self.consumer.poll(max(0, wait_s)), True
-        if message is not None and (error := message.error()) is not None:
+        if message is None:
+            return
+        error, is_source = message.error(), message.topic() == self._spec.topic
+        is_paused = (message.topic(), message.partition()) in self._waiting
+        if error is None:
+            assert not is_paused, "a paused partition yields no record"
+            self._deliver(_Pending(_position(message, 1), _event(message), not is_source))
+        elif error.code() != KafkaError._PARTITION_EOF:
             self._warn(error)
-        elif message is not None:
-            key = (message.topic(), message.partition())
-            assert key not in self._waiting, "a paused partition yields no record"
-            self._deliver(_pending(message))
+        elif is_source and not is_paused:
+            self._deliver(_Pending(_position(message, 0), None, is_counted=False))
 
     def close(self) -> None:
         """Commits and leaves the group. Without a gateway, the Kafka client would wait for ever."""
@@ -105,8 +116,11 @@ class Delivery:
         closing.join(_CLOSE_S)
 
     def _deliver(self, pending: _Pending) -> None:
+        wait_s = self._count_losses(pending)
+        if wait_s is None and pending.record is not None:
+            wait_s = self._attempt(pending, pending.record)
         partition = pending.next_offset
-        key, wait_s = (partition.topic, partition.partition), self._attempt(pending)
+        key = (partition.topic, partition.partition)
         with contextlib.suppress(KafkaException):  # The partition now belongs to another member.
             if wait_s is None:
                 if self._waiting.pop(key, None) is not None:
@@ -117,9 +131,24 @@ class Delivery:
                 self._waiting[key] = pending
                 self.consumer.pause([partition])
 
-    def _attempt(self, pending: _Pending) -> float | None:
+    def _count_losses(self, pending: _Pending) -> float | None:
+        """Returns the seconds until the next attempt, or None if the count is known."""
+        if pending.is_counted:
+            return None
+        place = pending.next_offset
+        offset = place.offset - (pending.record is not None)
+        try:
+            pending.next_offset = self._losses.advance(place.partition, offset, place.offset)
+        except HoldfastError as error:
+            log = _LOG.bind(function=self._spec.name, error=error.message)
+            log.warning("failed to check for lost events, and will try again")
+            return _CLUSTER_RETRY_S
+        pending.is_counted = True
+        return None
+
+    def _attempt(self, pending: _Pending, record: Event) -> float | None:
         """Returns the seconds until the next attempt, or None if the event is done."""
-        spec, event = self._spec, parsed_event(pending.record)
+        spec, event = self._spec, parsed_event(record)
         log = _LOG.bind(function=spec.name, id=event.id, path=event.path)
         if event.hops >= spec.max_hops:
             pending.error = (
@@ -128,7 +157,7 @@ class Delivery:
             )
         elif pending.attempts <= spec.retries + pending.extra_attempts:
             pending.attempts += 1
-            pending.error = self._process.call(spec, pending.record, pending.attempts)
+            pending.error = self._process.call(spec, record, pending.attempts)
             if not pending.error:
                 return None
             log.warning("call failed", attempt=pending.attempts, error=pending.error)
@@ -137,7 +166,6 @@ class Delivery:
             if pending.attempts > spec.retries:
                 return 0
             return Backoff(spec.backoff_s, _BACKOFF_S_MAX).pause_s(pending.attempts - 1)
-        record = pending.record
         notes = [(ERROR_HEADER, pending.error.encode()), (ID_HEADER, record.id.encode())]
         letter = Record(record.value, record.key, [*record.headers, *notes])
         try:
@@ -148,7 +176,7 @@ class Delivery:
             log.error("failed to store a dead letter, and will try again", error=error.message)
             # The call may have failed for the same reason, so the event gets another chance.
             pending.extra_attempts += error.retryable
-            return _DEAD_LETTER_RETRY_S
+            return _CLUSTER_RETRY_S
         log.error("stored a dead letter", error=pending.error)
         return None
 
@@ -160,23 +188,28 @@ class Delivery:
 
     def _forget(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         for partition in partitions:
+            if partition.topic == self._spec.topic:
+                self._losses.forget(partition.partition)
             if self._waiting.pop((partition.topic, partition.partition), None) is not None:
                 consumer.resume([partition])
 
 
-def _pending(message: Message) -> _Pending:
-    topic, partition, offset = str(message.topic()), message.partition(), message.offset()
-    assert partition is not None and offset is not None, "a record has a position"
+def _position(message: Message, step: int) -> TopicPartition:
+    partition, offset = message.partition(), message.offset()
+    assert partition is not None and offset is not None, "a record or an end has a position"
+    return TopicPartition(str(message.topic()), partition, offset + step)
+
+
+def _event(message: Message) -> Event:
     try:
         headers = cast("list[tuple[str, bytes | None]]", message.headers() or [])
     except (SystemError, UnicodeDecodeError):  # The name of a header is not text.
         headers = []
     original = (dict(headers).get(REPLAYED_HEADER) or b"").decode(errors="replace")
-    record = Event(
-        id=original or f"{topic}/{partition}/{offset}",
+    return Event(
+        id=original or f"{message.topic()}/{message.partition()}/{message.offset()}",
         time_ms=message.timestamp()[1],
         key=message.key(),
         value=message.value(),
         headers=headers,
     )
-    return _Pending(TopicPartition(topic, partition, offset + 1), record)

@@ -24,14 +24,10 @@ from holdfast import (
     Unavailable,
 )
 from holdfast._functions.declaration import FunctionSpec
-from holdfast._functions.registry import (
-    FUNCTION_PROPERTY,
-    SOURCE_PROPERTY,
-    dead_letter_topic,
-    resource_name,
-)
+from holdfast._functions.registry import dead_letter_topic, resource_name
 from holdfast.worker.delivery import Delivery
 from holdfast.worker.process import Connection, FunctionProcess, NotLoadedError
+from holdfast_kvstore.functions import BASELINE_PROPERTY, FUNCTION_PROPERTY, SOURCE_PROPERTY
 
 _LOG = structlog.get_logger("worker")
 _CHECK_S = 5
@@ -202,8 +198,21 @@ def register(cluster: Cluster, spec: FunctionSpec) -> None:
             backfill=spec.backfill,
             replace=True,
         )
-    if inbox.describe().properties.get(SOURCE_PROPERTY, "") != spec.topic:
-        inbox.configure(properties={SOURCE_PROPERTY: spec.topic})
+    properties = inbox.describe().properties
+    wanted = dict.fromkeys((SOURCE_PROPERTY, BASELINE_PROPERTY), spec.topic)
+    if any(properties.get(key, "") != spec.topic for key in wanted):
+        if spec.topic:
+            _commit_baseline(cluster, name, spec.topic)
+        inbox.configure(properties=wanted)
+
+
+def _commit_baseline(cluster: Cluster, group: str, topic: str) -> None:
+    """Records where a function begins, because what the topic has dropped before is no loss."""
+    ranges = cluster.streams.describe(topic).ranges
+    known = {it.partition for it in cluster.streams.committed(group, [topic])}
+    starts = {(topic, it.partition): it.start_offset for it in ranges if it.partition not in known}
+    for error in cluster.streams.commit_offsets(group, starts).values():
+        raise error
 
 
 def _open_topic(cluster: Cluster, name: str, partitions: int, function: str) -> Topic:

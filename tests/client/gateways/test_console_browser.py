@@ -6,6 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 import holdfast
+from holdfast_kvstore.functions import BASELINE_PROPERTY, FUNCTION_PROPERTY, SOURCE_PROPERTY
 from tests.client.gateways.console_browser import chromium, console_page, log_in
 from tests.client.gateways.test_console import admin_token
 from tests.patience import PATIENT
@@ -219,9 +220,15 @@ def test_topics_show_their_lag_and_triggers_their_state(page, local, cluster):
     cluster.topic("gone", create=True)
     cluster.triggers.create("nightly", topic="gone", schedule="0 3 * * *")
     cluster.delete_topic("gone")
+    cluster.topic("jobs", create=True).produce_many([holdfast.Record(b"")] * 37)
+    marks = {FUNCTION_PROPERTY: "work", SOURCE_PROPERTY: "jobs", BASELINE_PROPERTY: "jobs"}
+    cluster.topic("fn.work", create=True, properties=marks)
+    cluster.topic("fn.work.dead", create=True)
+    cluster.topic("jobs").delete_records(0)
     log_in(page, local.key)
     follow(page, "Topics")
     follow(page, "shown")
     expect(page.get_by_role("row").filter(has_text=MARKUP)).to_contain_text("1,111")
     follow(page, "Functions")
     expect(page.get_by_role("row").filter(has_text="nightly")).to_contain_text("Stopped")
+    expect(page.get_by_role("row").filter(has_text="Losing events")).to_contain_text("37")

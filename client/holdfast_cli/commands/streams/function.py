@@ -76,7 +76,7 @@ def run(
 
 @app.command("list")
 def list_functions(context: typer.Context, as_json: AsJson = False) -> None:
-    """List the functions, with the events that wait and those that have failed.
+    """List the functions, with the events that wait, have failed or are lost.
 
     Example: [bold]holdfast function list[/]
     """
@@ -86,10 +86,17 @@ def list_functions(context: typer.Context, as_json: AsJson = False) -> None:
         print_json([asdict(function) for function in functions])
         return
     rows = [
-        (it.name, it.source or "-", it.lag, it.failures, it.problem or it.last_error or "-")
+        (
+            it.name,
+            it.source or "-",
+            it.lag,
+            it.failures,
+            it.problem or it.last_error or "-",
+            it.lost,
+        )
         for it in functions
     ]
-    table(("function", "source", "lag", "failures", "last error"), rows)
+    table(("function", "source", "lag", "failures", "last error", "lost"), rows)
 
 
 @app.command("replay")

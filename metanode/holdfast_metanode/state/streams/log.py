@@ -9,7 +9,7 @@ from holdfast_kvstore.errors import Busy, FailedPrecondition
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams.batches import summarize
 from holdfast_kvstore.streams.settings import LOG_APPEND_TIME, is_compacted, retention_of
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slices import Slices
@@ -97,6 +97,9 @@ class TopicLog:
         """Adds a segment that starts at the end of a partition."""
         partition, topic, now_ms = self.partition(number), self.topic, self._change.now_ms
         assert segment.start_offset == self.next_offset(number), "only a restore leaves a gap"
+        is_gap = segment.start_offset > partition.end_offset
+        if is_gap and self._change.cluster().level >= levels.RECOVERY:
+            partition.restore_gaps.extend((partition.end_offset, segment.start_offset))
         partition.end_offset = segment.end_offset
         if topic.settings.timestamp_type == LOG_APPEND_TIME:
             segment.is_log_append_time, segment.timestamp_max = True, now_ms

@@ -1,4 +1,4 @@
-// Functions with their lag and failures, and triggers.
+// Functions with their lag, failures and lost events, and triggers.
 
 import { get, post } from "../api.js";
 import { ask, toast } from "../dialogs.js";
@@ -13,6 +13,13 @@ function state(problem, ...otherwise) {
   return problem ? [badge("Stopped", "bad"), note(problem)] : otherwise;
 }
 
+function functionState(it) {
+  if (it.lost && it.problem) return [badge("Losing events", "bad"), note(it.problem)];
+  return it.failures
+    ? state(it.problem, badge("Has failures", "warn"), note(it.last_error))
+    : state(it.problem, it.lag ? badge("Behind") : badge("Up to date", "good"));
+}
+
 const FUNCTION_COLUMNS = [
   {
     name: "Function",
@@ -22,13 +29,11 @@ const FUNCTION_COLUMNS = [
   },
   numberColumn("Lag", (it) => it.lag),
   numberColumn("Failures", (it) => it.failures),
+  numberColumn("Lost", (it) => it.lost),
   {
     name: "State",
     style: "name",
-    cell: (it) =>
-      it.failures
-        ? state(it.problem, badge("Has failures", "warn"), note(it.last_error))
-        : state(it.problem, it.lag ? badge("Behind") : badge("Up to date", "good")),
+    cell: functionState,
   },
   {
     name: "Actions",

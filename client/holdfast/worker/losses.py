@@ -1,0 +1,63 @@
+"""Counts the events that a function's topic has dropped before a worker got them."""
+
+from __future__ import annotations
+
+import contextlib
+
+import structlog
+from confluent_kafka import Consumer, KafkaException, TopicPartition
+
+from holdfast import Cluster, NotFound
+from holdfast._functions.declaration import FunctionSpec
+from holdfast._functions.registry import resource_name
+from holdfast_kvstore.functions import Progress
+
+_LOG = structlog.get_logger("worker")
+
+
+class LossCounter:
+    """Follows one member's partitions of the topic that its function reads."""
+
+    def __init__(self, spec: FunctionSpec, cluster: Cluster, consumer: Consumer) -> None:
+        self._spec, self._streams, self._consumer = spec, cluster.streams, consumer
+        self._progress: dict[int, Progress] = {}
+
+    def advance(self, partition: int, offset: int, next_offset: int) -> TopicPartition:
+        """Notes that the consumer has got nothing before `offset` since the last call.
+
+        Returns what to commit once all before `next_offset` is done. Raises HoldfastError.
+        """
+        before = self._progress.get(partition) or self._committed(partition)
+        lost = before.lost
+        if before.offset < offset and self._may_start_behind(partition, before.offset):
+            with contextlib.suppress(NotFound):
+                for held in self._streams.describe(self._spec.topic).ranges:
+                    if held.partition == partition:
+                        lost = before.lost_before(min(offset, held.start_offset), held.restore_gaps)
+        if lost > before.lost:
+            _LOG.error(
+                "events were dropped from the topic before a worker got them",
+                function=self._spec.name,
+                partition=partition,
+                events=lost - before.lost,
+            )
+        after = self._progress[partition] = Progress(next_offset, lost)
+        return TopicPartition(self._spec.topic, partition, next_offset, after.metadata)
+
+    def forget(self, partition: int) -> None:
+        """Call it when another member may take over the partition."""
+        self._progress.pop(partition, None)
+
+    def _committed(self, partition: int) -> Progress:
+        offsets = self._streams.committed(resource_name(self._spec.name), [self._spec.topic])
+        found = (Progress.of(it.offset, it.metadata) for it in offsets if it.partition == partition)
+        return next(found, Progress())
+
+    def _may_start_behind(self, partition: int, offset: int) -> bool:
+        """Each fetch tells the consumer the start, so the gaps of compaction cost no call."""
+        place = TopicPartition(self._spec.topic, partition)
+        try:
+            start, _ = self._consumer.get_watermark_offsets(place, cached=True)
+        except KafkaException:
+            return True
+        return not 0 <= start <= offset

@@ -1,0 +1,53 @@
+"""How clients, workers and the leader's metrics recognize a function, and count its lost events."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+FUNCTION_PROPERTY = "holdfast.function"
+"""Marks the topic of a function's events, and holds the function's name."""
+SOURCE_PROPERTY = "holdfast.function.topic"
+"""Names the further topic that the function reads."""
+BASELINE_PROPERTY = "holdfast.function.baseline"
+"""Names that topic too, once the function has had an offset in each of its partitions. A partition
+without one is then newer than the function, so all that it has dropped is lost."""
+_METADATA = re.compile(r"lost=([0-9]{1,18})\0?")
+"""confluent-kafka sends the terminator of its C string."""
+
+
+class Progress(NamedTuple):
+    """How far a function has come in one partition of the topic that it reads."""
+
+    offset: int = 0
+    lost: int = 0
+    """Events before `offset` that were dropped before a worker got them."""
+
+    @classmethod
+    def of(cls, offset: int, metadata: str) -> Progress:
+        """Decodes a committed offset."""
+        found = _METADATA.fullmatch(metadata)
+        return cls(offset, int(found[1]) if found else 0)
+
+    @property
+    def metadata(self) -> str:
+        """What is committed with the offset."""
+        return f"lost={self.lost}" if self.lost else ""
+
+    def lost_before(self, start_offset: int, restore_gaps: Sequence[int]) -> int:
+        """Returns all lost events, given that the records before `start_offset` are gone."""
+        return self.lost + used_offsets(self.offset, start_offset, restore_gaps)
+
+
+def first_progress(properties: Mapping[str, str], start_offset: int) -> Progress:
+    """Returns the progress of a function in a partition in which it has no committed offset."""
+    has_baseline = properties.get(BASELINE_PROPERTY) == properties.get(SOURCE_PROPERTY)
+    return Progress(0 if has_baseline else start_offset)
+
+
+def used_offsets(start: int, end: int, restore_gaps: Sequence[int]) -> int:
+    """Returns how many offsets from `start` to before `end` were given to records."""
+    gaps = zip(restore_gaps[::2], restore_gaps[1::2], strict=True)
+    skipped = sum(max(0, min(end, gap_end) - max(start, gap_start)) for gap_start, gap_end in gaps)
+    return max(0, end - start) - skipped
