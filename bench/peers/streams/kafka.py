@@ -1,12 +1,13 @@
-"""Throughput and latency through librdkafka, with `acks=all` and an idempotent producer."""
+"""Throughput, latency and commits through librdkafka, with an idempotent producer."""
 
 from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
+from functools import partial
 
 import numpy as np
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
@@ -21,10 +22,14 @@ RECORD_BYTES, PARTITIONS, RECORDS = 1 << 10, 8, 200_000
 LATENCY_RECORDS, LATENCY_PAUSE_S = 100, 0.005
 ROUNDS_MAX, WARM_UP_ROUNDS = 5, 3
 SYNCED, UNSYNCED = "kafka-synced", "kafka-unsynced"
+COMMITS = {"commit": 10_000, "single_commit": 1000}
+QUEUED_COMMITS = 100
+"""The consumer waits for the response to one in this many."""
 BOUNDS = {
-    "produce": Bound(0.8, 1.5),
-    "consume": Bound(0.6, 1.0),
-    "latency": Bound(5, 2, at_least=False),
+    "produce": Bound(1.3, 2),
+    "consume": Bound(0.9, 1.3),
+    "latency": Bound(1.6, 1, at_least=False),
+    "commit": Bound(3, 1, at_least=False),
 }
 TIMEOUT_S = 120
 _NUMBERS = itertools.count()
@@ -88,6 +93,33 @@ class Bed:
             consumer.poll(TIMEOUT_S)
             return {"latency": self.node.sample(exchange)}
 
+    def commits(self) -> dict[str, Measurement]:
+        """A member of a group commits after each record: without waiting for the response, which is
+        librdkafka's default, and then one commit at a time."""
+        topic, _ = self._new_topic(PARTITIONS, {})
+
+        def commit(count: int, is_queued: bool) -> tuple[float, float]:
+            start_s = time.perf_counter()
+            for number in range(1, count + 1):
+                offsets = [TopicPartition(topic, number % PARTITIONS, number)]
+                if is_queued and number % QUEUED_COMMITS:
+                    consumer.commit(offsets=offsets)
+                else:
+                    consumer.commit(offsets=offsets, asynchronous=False)
+            seconds, last = time.perf_counter() - start_s, TopicPartition(topic, count % PARTITIONS)
+            if consumer.committed([last], TIMEOUT_S)[0].offset != count:
+                raise RuntimeError("the last commit was not stored")
+            return count, seconds
+
+        with closing(self._consumer(topic, {"auto.offset.reset": "earliest"})) as consumer:
+            consumer.subscribe([topic])
+            consumer.poll(TIMEOUT_S)
+            consumer.pause(consumer.assignment())
+            return {
+                load: self.node.sample(partial(commit, count, load == "commit"))
+                for load, count in COMMITS.items()
+            }
+
     def _new_topic(self, partitions: int, settings: Settings) -> tuple[str, Producer]:
         """Each partition gets one record, so that the producer is connected and has its id."""
         topic, admin = f"bench-{next(_NUMBERS)}", AdminClient(self.client)
@@ -103,10 +135,10 @@ class Bed:
         _flush(producer)
         return topic, producer
 
-    def _consumer(self, topic: str) -> Consumer:
+    def _consumer(self, topic: str, more: Settings | None = None) -> Consumer:
         # By default librdkafka pauses for a second whenever its queue is full.
         settings = {"group.id": topic, "enable.auto.commit": False, "fetch.queue.backoff.ms": 1}
-        consumer = Consumer(self.client | settings)
+        consumer = Consumer(self.client | settings | (more or {}))
         consumer.get_watermark_offsets(TopicPartition(topic, 0), TIMEOUT_S)
         return consumer
 
@@ -133,16 +165,22 @@ def sample(names: Sequence[str], rounds: int) -> Results:
             beds[SYNCED] = Bed(kafka, client, {"flush.messages": "1"})
             beds[UNSYNCED] = Bed(kafka, client)
         results: Results = {}
-        for take in (Bed.throughput, Bed.latency):
+        for take in (Bed.throughput, Bed.latency, Bed.commits):
+            if take is Bed.commits:  # Kafka never syncs them.
+                beds.pop(UNSYNCED, None)
             in_turns(beds, WARM_UP_ROUNDS, take)
             results = {**results, **in_turns(beds, rounds, take)}
     return results
 
 
 def measure(rounds: int) -> list[Figure]:
-    """Returns three figures against Kafka when it syncs, and three against its default."""
+    """Returns three figures against Kafka when it syncs, three against its default, and the cost
+    of commits."""
     results, figures = sample([HOLDFAST, SYNCED], min(rounds, ROUNDS_MAX)), []
     for load, samples in results.items():
+        if load in COMMITS:
+            figures.append(_cpu_figure(load, samples))
+            continue
         for peer, suffix, bound in ((SYNCED, "peer", BOUNDS[load]), (UNSYNCED, "unsynced", None)):
             figure = compare(f"kafka_{load}_vs_{suffix}", samples, [peer], bound, is_bytes=True)
             if load == "latency":
@@ -153,3 +191,13 @@ def measure(rounds: int) -> list[Figure]:
                 figure = Figure(figure.name, "", [1 / it for it in figure.values], bound, beside)
             figures.append(figure)
     return figures
+
+
+def _cpu_figure(load: str, samples: Mapping[str, Sequence[Measurement]]) -> Figure:
+    seconds = {
+        name: np.array([sum(it.cpu_s.values()) - it.cpu_s["client"] for it in samples[name]])
+        for name in (HOLDFAST, SYNCED)
+    }
+    beside = {name: f"{1e6 * np.median(values):.0f} us" for name, values in seconds.items()}
+    ratios = (seconds[HOLDFAST] / seconds[SYNCED]).tolist()
+    return Figure(f"kafka_{load}_cpu_vs_peer", "", ratios, BOUNDS.get(load), beside)

@@ -19,7 +19,7 @@ from holdfast._volumes.namespace import Namespace
 from holdfast.errors import Corrupt, HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import extents
-from holdfast_kvstore.runtime.waiting import off_loop
+from holdfast_kvstore.runtime.waiting import interruptible, off_loop
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import place
 from holdfast_kvstore.streams.records import first_since
@@ -115,13 +115,13 @@ def watch(
         check_partition(name, partition)
         check_integer("offset", offset, 0, 2**63 - 1)
         request.items.add(topic=name, partition=partition, offset=offset)
+    with interruptible():
+        reply = namespace.call(methods.FETCH, request)
     return [
         error_of(it.error)
         if it.HasField("error")
         else Fetched(memoryview(b""), offset, it.start_offset, it.end_offset, it.topic_id)
-        for (*_, offset), it in zip(
-            positions, namespace.call(methods.FETCH, request).items, strict=True
-        )
+        for (*_, offset), it in zip(positions, reply.items, strict=True)
     ]
 
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import math
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import cast
 
 import structlog
 from kio.schema.errors import ErrorCode
@@ -17,6 +16,8 @@ from kio.schema.errors import ErrorCode
 from holdfast.errors import HoldfastError
 from holdfast_gateways.kafka import codec
 from holdfast_gateways.kafka.apis import APIS, PRODUCE, SASL_AUTHENTICATE, Api, api_versions
+from holdfast_gateways.kafka.apis.commits import OFFSET_COMMIT, MergedCommits
+from holdfast_gateways.kafka.byte_stream import Stream
 from holdfast_gateways.kafka.codec import Buffer, MalformedError, Request, Response
 from holdfast_gateways.kafka.errors import FAILURES
 from holdfast_gateways.kafka.session import Broker, Call, Session
@@ -24,7 +25,6 @@ from holdfast_gateways.runtime.call_slots import Reservation
 from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_kvstore.runtime.request_metrics import OK
 
-_READ_AHEAD_BYTES = 32 << 10
 _HEAD = struct.Struct(">ihhi")
 """A frame's size, and the API, version and correlation id with which it starts."""
 _LINGER_S = 0.5
@@ -34,88 +34,10 @@ _PIPELINED_MAX = 256
 _PRODUCE_BYTES_MAX = 100 << 20
 """Kafka's limit. A frame beyond the API's own limit is read without keeping all of its batches."""
 _ITEMS_MAX = 16_384
+_MERGED_ITEMS_MAX = 1024
 _ITEM_BYTES = 512
 """What an array item of a request takes in memory, once it is read."""
 _LOG = structlog.get_logger("gateway")
-
-
-class Stream(asyncio.BufferedProtocol):
-    """A connection's bytes. A large frame is received straight into its own buffer.
-
-    Has one reader and one writer at a time.
-    """
-
-    def __init__(self) -> None:
-        self.closed = asyncio.Event()
-        self.transport: asyncio.Transport
-        self._ahead = memoryview(bytearray(_READ_AHEAD_BYTES))
-        self._start = self._end = 0
-        self._missing = self._ahead[:0]
-        """The part of the frame being read that has not arrived."""
-        self._is_paused = False
-        self._arrived = asyncio.Event()
-        self._writable = asyncio.Event()
-        self._writable.set()
-
-    async def read(self, size: int) -> bytearray:
-        """Returns exactly `size` bytes. Raises EOFError once all that has arrived is read."""
-        frame = bytearray(size)
-        missing = memoryview(frame)
-        while missing:
-            count = min(len(missing), self._end - self._start)
-            missing[:count] = self._ahead[self._start : self._start + count]
-            missing = missing[count:]
-            self._start += count
-            if self._start < self._end:
-                break
-            self._start = self._end = 0
-            if len(missing) > _READ_AHEAD_BYTES:
-                self._missing, missing = missing, missing[:0]
-            self._arrived.clear()
-            if self._is_paused and not self.closed.is_set():
-                self._is_paused = False
-                self.transport.resume_reading()
-            if missing or self._missing:
-                if self.closed.is_set():
-                    raise EOFError
-                await self._arrived.wait()
-                if self._missing:  # The connection has ended in the middle of the frame.
-                    raise EOFError
-        return frame
-
-    async def write(self, pieces: Sequence[Buffer]) -> None:
-        """Sends data, and returns when little of it is still buffered."""
-        if not self.closed.is_set() and not self.transport.is_closing():
-            self.transport.writelines(pieces)
-            await self._writable.wait()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast("asyncio.Transport", transport)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.closed.set()
-        self._arrived.set()
-        self._writable.set()
-
-    def get_buffer(self, sizehint: int) -> memoryview:
-        return self._missing or self._ahead[self._end :]
-
-    def buffer_updated(self, nbytes: int) -> None:
-        if self._missing:
-            self._missing = self._missing[nbytes:] or self._ahead[:0]
-        else:
-            self._end += nbytes
-        if self._end == _READ_AHEAD_BYTES:
-            self._is_paused = True
-            self.transport.pause_reading()
-        if not self._missing:
-            self._arrived.set()
-
-    def pause_writing(self) -> None:
-        self._writable.clear()
-
-    def resume_writing(self) -> None:
-        self._writable.set()
 
 
 @dataclass(slots=True)
@@ -128,10 +50,16 @@ class _Exchange:
     is_bare: bool = False
     """Whether it is a SASL token, which has no header. A refusal only closes the connection."""
     started_s: float = field(default_factory=monotonic)
+    commits: MergedCommits | None = None
+    merged: list[tuple[int, int]] = field(default_factory=list)
+    """The correlation id and the size of each further request in `commits`."""
 
 
 class Connection(Stream):
-    """Produce requests are pipelined. Any other request waits for those before it, as in Kafka."""
+    """Produce requests are pipelined. Any other request waits for those before it, as in Kafka.
+
+    The commits that have queued up meanwhile are merged, so that heartbeats do not wait long.
+    """
 
     def __init__(self, broker: Broker, stall_s: float, peer: str) -> None:
         super().__init__()
@@ -274,7 +202,36 @@ class Connection(Stream):
         exchange.memory.resize(size + (items_max - reader.items_left + 4) * _ITEM_BYTES)
         if api.key != PRODUCE and self._responses:
             await asyncio.wait([self._responses[-1]])
+        if api.key == OFFSET_COMMIT and self.peek():
+            request = self._merge_commits(exchange, request)
         self._begin(exchange, client_id, request)
+
+    def _merge_commits(self, exchange: _Exchange, first: Request) -> Request:
+        """Takes the commits that have arrived behind one, and returns the request for all."""
+        commits, items = MergedCommits(first), 0
+        while (
+            commits.is_open
+            and len(arrived := self.peek()) >= _HEAD.size
+            and items < _MERGED_ITEMS_MAX
+        ):
+            size, key, version, correlation_id = _HEAD.unpack_from(arrived)
+            is_whole = _HEAD.size <= size + 4 <= len(arrived)
+            if not is_whole or (key, version) != (OFFSET_COMMIT, exchange.version):
+                break
+            reader = codec.Reader(arrived[_HEAD.size : size + 4], _MERGED_ITEMS_MAX)
+            try:
+                if not commits.add(reader.read(key, version)[1]):
+                    break
+            except MalformedError:  # It is read again in its turn.
+                break
+            self.skip(size + 4)
+            exchange.merged.append((correlation_id, size))
+            items += 1 + _MERGED_ITEMS_MAX - reader.items_left
+        if not exchange.merged:
+            return first
+        exchange.commits = commits
+        exchange.memory.grow(items * _ITEM_BYTES)
+        return commits.request()
 
     def _begin(self, exchange: _Exchange, client_id: str, request: Request) -> asyncio.Task[None]:
         call = Call(self._session, exchange.version, client_id, exchange.api.retriable)
@@ -300,26 +257,50 @@ class Connection(Stream):
             await self._send(exchange, call, response)
 
     async def _send(self, exchange: _Exchange, call: Call, response: Response | None) -> None:
-        api, size = exchange.api, 0
-        if exchange.is_bare:
-            if not call.code:
-                await self.write([bytes(size := 4)])  # The server's token is empty.
-        elif response is not None:
-            response = {**response, "throttle_time": call.throttle_ms}
-            pieces = codec.encode(api.key, exchange.version, exchange.correlation_id, response)
-            call.memory.resize(size := sum(map(len, pieces)))
+        api, frames = exchange.api, _frames(exchange, call, response)
+        sizes = [sum(map(len, frame)) for frame in frames]
+        if any(sizes):
+            call.memory.resize(sum(sizes))
             self._write_deadline_s = monotonic() + self._stall_s
-            await self.write(pieces)
+            await self.write([piece for frame in frames for piece in frame])
             self._write_deadline_s = math.inf
-        self._broker.metrics.observe(
-            api.name,
-            call.code.name.upper() if call.code else OK,
-            None if api.waits else monotonic() - exchange.started_s,
-            is_fault=call.is_fault,
-            tenant=call.tenant,
-            received_bytes=exchange.size,
-            sent_bytes=size,
-        )
+        code = call.code.name.upper() if call.code else OK
+        seconds = None if api.waits else monotonic() - exchange.started_s
+        for (_, received), sent in zip([(0, exchange.size), *exchange.merged], sizes, strict=True):
+            self._broker.metrics.observe(
+                api.name,
+                code,
+                seconds,
+                is_fault=call.is_fault,
+                tenant=call.tenant,
+                received_bytes=received,
+                sent_bytes=sent,
+            )
+
+
+def _frames(exchange: _Exchange, call: Call, response: Response | None) -> list[list[Buffer]]:
+    """Returns the pieces of the frame for each request of an exchange."""
+
+    def encode(response: Response) -> list[Buffer]:
+        response = {**response, "throttle_time": call.throttle_ms}
+        return codec.encode(exchange.api.key, exchange.version, exchange.correlation_id, response)
+
+    if exchange.is_bare:
+        return [[] if call.code else [bytes(4)]]  # The server's token is empty.
+    if response is None:
+        return [[]]
+    if exchange.commits is None:
+        return [encode(response)]
+    parts = exchange.commits.responses(response)
+    encoded = {key: b"".join(encode(it)) for key, it in {id(it): it for it in parts}.items()}
+    numbers = [exchange.correlation_id, *(number for number, _ in exchange.merged)]
+    return [
+        [_renumbered(encoded[id(it)], number)] for it, number in zip(parts, numbers, strict=True)
+    ]
+
+
+def _renumbered(frame: bytes, correlation_id: int) -> bytes:
+    return frame[:4] + correlation_id.to_bytes(4, signed=True) + frame[8:]
 
 
 async def _handle(api: Api, call: Call, request: Request) -> Response | None:

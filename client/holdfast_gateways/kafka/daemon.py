@@ -10,6 +10,7 @@ from holdfast_gateways.kafka.connection import Connection
 from holdfast_gateways.kafka.coordinator import Coordinator
 from holdfast_gateways.kafka.peers import Peers
 from holdfast_gateways.kafka.session import Broker
+from holdfast_gateways.kafka.watches import Watches
 from holdfast_gateways.runtime.call_slots import Budget
 from holdfast_gateways.runtime.config import GatewayConfig, check_advertised
 from holdfast_gateways.runtime.gateway import Gateway
@@ -44,8 +45,10 @@ class KafkaGateway(Gateway):
         super().__init__(config.gateway, config.connections_max)
         peers = Peers()
         self.announcer, self.advertised = peers, config.advertise
+        backend = Backend(self.clients, self.config.calls_max)
         broker = Broker(
-            Backend(self.clients, self.config.calls_max),
+            backend,
+            Watches(backend),
             peers,
             Coordinator(peers),
             self.metrics,

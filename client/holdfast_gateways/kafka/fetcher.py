@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
+from time import monotonic
 
 from holdfast import Fetched
 from holdfast.errors import HoldfastError
 from holdfast_gateways.kafka.backend import Backend, Caller
+from holdfast_gateways.kafka.watches import Watches
 from holdfast_gateways.runtime.call_slots import Budget, Reservation
 
 Wanted = tuple[str, int, int, int]
@@ -19,6 +21,13 @@ _TAIL_BYTES_MAX = 128 << 10
 """For a consumer that has caught up, which holds its memory while it waits."""
 _POLL_S = 0.25
 """How often a consumer looks for records when its tenant has no slot for a long poll."""
+_IDLE_S = 2.0
+"""A consumer that has had no records for this long shares its wait with others."""
+_WAIT_S_MAX = 2.0
+"""For the first record. A client whose wait is longer asks again."""
+_GATHER_S_MAX = 30.0
+"""For `min_bytes`."""
+_GATHER_READS = 8
 _AHEAD_S = 1.0
 """How long records that were read ahead are kept."""
 _PAUSE_FETCHES = 8
@@ -35,23 +44,71 @@ class _Ahead:
 class Fetcher:
     """Clients have one fetch in flight, so without read-ahead they and the gateway take turns."""
 
-    def __init__(self, backend: Backend, caller: Caller, budget: Budget) -> None:
+    def __init__(self, backend: Backend, watches: Watches, caller: Caller, budget: Budget) -> None:
         self._backend = backend
+        self._watches = watches
         self._caller = caller
         self._budget = budget
         self._fetches = self._paused_until = 0
         self._is_behind = False
         self._ahead: _Ahead | None = None
+        self._empty: dict[Wanted, Fetched] = {}
+        """The outcomes of the last fetch, if it has found nothing."""
+        self._active_at_s = monotonic()
 
     async def fetch(
-        self, wanted: list[Wanted], max_bytes: int, wait_s: float, memory: Reservation
+        self,
+        wanted: list[Wanted],
+        max_bytes: int,
+        wait_s: float,
+        memory: Reservation,
+        min_bytes: int = 1,
     ) -> Outcomes:
         """Returns the outcome of each item. `memory` then holds what they take."""
-        self._fetches += 1
+        end_s = monotonic() + min(wait_s, _GATHER_S_MAX)
         max_bytes = max(1, min(max_bytes, _BYTES_MAX, sum(item[3] for item in wanted)))
+        tail_bytes = min(max_bytes, max(_TAIL_BYTES_MAX, 2 * min_bytes))
+        first_wait_s = min(wait_s, _WAIT_S_MAX)
+        if first_wait_s and (idle := await self._wait_with_others(wanted, first_wait_s)):
+            return idle
+        outcomes = await self._fetch(wanted, max_bytes, tail_bytes, first_wait_s, memory)
+        pause_s = (end_s - monotonic()) / _GATHER_READS
+        for _ in range(_GATHER_READS if pause_s > 0 else 0):
+            has_failed = not all(isinstance(it, Fetched) for it in outcomes)
+            if has_failed or self._is_behind or not 0 < _bytes_of(outcomes) < min_bytes:
+                break
+            outcomes.clear()
+            memory.resize(0)
+            await asyncio.sleep(min(pause_s, end_s - monotonic()))
+            outcomes = await self._fetch(wanted, max_bytes, tail_bytes, 0, memory)
+        pairs = zip(wanted, outcomes, strict=True)
+        self._empty = {item: it for item, it in pairs if isinstance(it, Fetched) and not it.data}
+        if len(self._empty) < len(wanted):
+            self._empty, self._active_at_s = {}, monotonic()
+        return outcomes
+
+    async def _wait_with_others(self, wanted: list[Wanted], wait_s: float) -> Outcomes:
+        """Returns the outcomes of a fetch that finds nothing, or none if it has to be made."""
+        if monotonic() < self._active_at_s + _IDLE_S or not all(it in self._empty for it in wanted):
+            return []
+        positions = [item[:3] for item in wanted]
+        watch = self._watches.watch_for(self._caller, positions) if positions else None
+        if watch is None or not await watch.wait(positions, wait_s):
+            return []
+        return [watch.spots[item[:3]].latest or self._empty[item] for item in wanted]
+
+    async def _fetch(
+        self,
+        wanted: list[Wanted],
+        max_bytes: int,
+        tail_bytes: int,
+        wait_s: float,
+        memory: Reservation,
+    ) -> Outcomes:
+        self._fetches += 1
         outcomes = await self._take_ahead(wanted, max_bytes, memory)
         if outcomes is None:
-            size = max_bytes if self._is_behind else min(max_bytes, _TAIL_BYTES_MAX)
+            size = max_bytes if self._is_behind else tail_bytes
             await memory.take(size)
             try:
                 outcomes = await self._wait_and_read(wanted, size, wait_s)
@@ -80,7 +137,7 @@ class Fetcher:
                 return await self._read(wanted, size, wait_s)
             finally:
                 polls.give_back(tenant)
-        if not self._is_behind:
+        if wait_s and not self._is_behind:
             await asyncio.sleep(min(wait_s, _POLL_S))
         return await self._read(wanted, size, 0)
 

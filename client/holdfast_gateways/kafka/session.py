@@ -24,6 +24,7 @@ from holdfast_gateways.kafka.fetcher import Fetcher
 from holdfast_gateways.kafka.group import Scope
 from holdfast_gateways.kafka.peers import Peers
 from holdfast_gateways.kafka.topic_ids import TopicNames
+from holdfast_gateways.kafka.watches import Watches
 from holdfast_gateways.runtime.call_slots import Budget, Reservation
 from holdfast_gateways.runtime.metrics import GatewayMetrics, is_fault
 from holdfast_gateways.runtime.refusals import RefusalReporter
@@ -115,6 +116,7 @@ class Broker:
     """The parts that all connections share."""
 
     backend: Backend
+    watches: Watches
     peers: Peers
     coordinator: Coordinator
     metrics: GatewayMetrics
@@ -148,7 +150,9 @@ class Session:
     def log_in(self, caller: Caller) -> None:
         """Makes later calls with the caller's key."""
         self.caller = caller
-        self.fetcher = Fetcher(self.broker.backend, caller, self.broker.responses)
+        self.fetcher = Fetcher(
+            self.broker.backend, self.broker.watches, caller, self.broker.responses
+        )
         self.flusher = self.broker.flushers.setdefault(caller, Flusher(self.broker.backend, caller))
 
     async def check_group(self, name: str) -> Scope:

@@ -164,3 +164,7 @@ class Reservation:
         """Holds `size` bytes from now on, without waiting."""
         self._budget.add(self._tenant, size - self._size)
         self._size = size
+
+    def grow(self, size: int) -> None:
+        """Holds `size` more bytes, without waiting."""
+        self.resize(self._size + size)

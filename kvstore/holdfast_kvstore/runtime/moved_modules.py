@@ -127,6 +127,7 @@ MOVED = {
     "holdfast_datanode.workers.worker_thread": "holdfast_kvstore.runtime.jobs",
     "holdfast_datanode.log": "holdfast_kvstore.runtime.logs",
     "holdfast_metanode.controller.lease_expiry": "holdfast_metanode.controller.sites",
+    "holdfast_metanode.controller.merger": "holdfast_metanode.controller.topics.merger",
     "holdfast_metanode.controller.site_heartbeat": "holdfast_metanode.controller.sites",
     "holdfast_metanode.logs": "holdfast_kvstore.runtime.logs",
     "holdfast_gateways._server": "holdfast_gateways.runtime",

@@ -1,6 +1,7 @@
 """The workloads of a run. All of them run at the same time."""
 
 from tests.chaos.workloads.audit import Audit
+from tests.chaos.workloads.compaction import Compaction
 from tests.chaos.workloads.interface import Workload
 from tests.chaos.workloads.locks import Locks
 from tests.chaos.workloads.mixed import Mixed
@@ -22,6 +23,7 @@ WORKLOADS: tuple[type[Workload], ...] = (
     Locks,
     Subtrees,
     Streams,
+    Compaction,
     Volumes,
 )
 """`Volumes` is last, because its check deletes the files of all."""

@@ -11,6 +11,7 @@ from typing import Any
 
 from confluent_kafka import Consumer, Producer
 
+from holdfast import Cluster
 from tests.chaos.checker import ACKNOWLEDGED_MIN
 from tests.chaos.history import WRONG_BYTES, Violation
 from tests.chaos.log_model import broken_rules
@@ -34,24 +35,11 @@ class Streams(Workload):
         self._topic = self._cluster.topic(
             _TOPIC, create=True, partitions=_PARTITIONS, redundancy="ec:4+2"
         )
-        key = self._cluster.keys.create(topics=[_TOPIC])
-        log = logging.Logger("librdkafka")  # noqa: LOG001
-        log.addHandler(logging.FileHandler(world.cluster.folder / "librdkafka.log"))
-        settings: dict[str, Any] = {
-            "bootstrap.servers": ",".join(gateway.endpoint for gateway in world.kafka_gateways),
-            "security.protocol": "SASL_PLAINTEXT",
-            "sasl.mechanism": "PLAIN",
-            "sasl.username": key.id,
-            "sasl.password": key.secret,
-            "reconnect.backoff.max.ms": 1000,
-            "enable.metrics.push": False,
-            "logger": log,
-        }
+        settings = client_settings(world, self._cluster, _TOPIC)
         self._producer = Producer(settings | {"enable.idempotence": True, "message.timeout.ms": 0})
         # A commit that is lost makes it start again, and one that is too high makes it skip.
         group = {"group.id": "chaos", "auto.offset.reset": "earliest", "check.crcs": True}
         timing = {"session.timeout.ms": 10_000, "auto.commit.interval.ms": 1000}
-        timing["retry.backoff.ms"] = 1000  # as docs/guides/kafka.md recommends
         self._consumer = Consumer(settings | group | timing)
         self._consumer.subscribe([_TOPIC])
         self._numbers = itertools.count()
@@ -112,6 +100,23 @@ class Streams(Workload):
             ]
         self._cluster.delete_topic(_TOPIC)
         return violations
+
+
+def client_settings(world: World, cluster: Cluster, topic: str) -> dict[str, Any]:
+    """Returns the settings of librdkafka, with a new key for a topic."""
+    key = cluster.keys.create(topics=[topic])
+    log = logging.Logger("librdkafka")  # noqa: LOG001
+    log.addHandler(logging.FileHandler(world.cluster.folder / "librdkafka.log"))
+    return {
+        "bootstrap.servers": ",".join(gateway.endpoint for gateway in world.kafka_gateways),
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "PLAIN",
+        "sasl.username": key.id,
+        "sasl.password": key.secret,
+        "reconnect.backoff.max.ms": 1000,
+        "enable.metrics.push": False,
+        "logger": log,
+    }
 
 
 def _value(partition: int, number: int, size: int) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from time import monotonic
+from typing import Any
 
 from holdfast_gateways.kafka import membership
 from holdfast_gateways.kafka.apis.groups import group_of, open_groups
@@ -12,6 +13,10 @@ from holdfast_gateways.kafka.codec import Request, Response
 from holdfast_gateways.kafka.errors import FAILURES, KafkaError
 from holdfast_gateways.kafka.group import COMPLETING
 from holdfast_gateways.kafka.session import Call
+
+OFFSET_COMMIT = 8
+_Places = tuple[tuple[object, tuple[int, ...]], ...]
+"""The topics of a request, by name or id, each with its partitions."""
 
 
 async def commit(call: Call, request: Request) -> Response:
@@ -50,3 +55,71 @@ async def _check_member(call: Call, request: Request) -> None:
     if group.members or generation >= 0:
         with coordinator.change(call.tenant, name, group):
             group.check(request, generation, monotonic(), refused_in=COMPLETING)
+
+
+class MergedCommits:
+    """Commits that follow one another on a connection, as one request in which the last one wins.
+
+    They are merged only where that cannot change the outcome of any of them.
+    """
+
+    def __init__(self, first: Request) -> None:
+        self._head = _head_of(first)
+        self._topics: dict[object, tuple[Request, dict[int, Request]]] = {}
+        self._places: list[_Places] = []
+        self.is_open = self.add(first)
+        """Whether others can be added."""
+
+    def add(self, request: Request) -> bool:
+        """Returns False, and changes nothing, for a request that has to be handled on its own."""
+        if _head_of(request) != self._head:
+            return False
+        for topic in request.topics:
+            _, known = self._topics.get(_key_of(topic), (None, {}))
+            for it in topic.partitions:
+                metadata = known.get(it.partition_index, it).committed_metadata
+                if it.committed_offset < 0 or it.committed_metadata != metadata:
+                    return False
+        places = []
+        for topic in request.topics:
+            partitions = {it.partition_index: it for it in topic.partitions}
+            self._topics.setdefault(key := _key_of(topic), (topic, {}))[1].update(partitions)
+            places.append((key, tuple(partitions)))
+        self._places.append(tuple(places))
+        return True
+
+    def request(self) -> Request:
+        """Returns the request that stands for all."""
+        topics = [
+            Request(**vars(topic) | {"partitions": list(partitions.values())})
+            for topic, partitions in self._topics.values()
+        ]
+        return Request(**self._head, topics=topics)
+
+    def responses(self, merged: Response) -> list[Response]:
+        """Returns the part of the response for each request. Equal ones are the same object."""
+        topics = {it.get("topic_id") or it["name"]: it for it in merged["topics"]}
+        results = {
+            (key, it["partition_index"]): it
+            for key, topic in topics.items()
+            for it in topic["partitions"]
+        }
+        parts = {
+            places: {
+                "topics": [
+                    {**topics[key], "partitions": [results[key, it] for it in partitions]}
+                    for key, partitions in places
+                    if partitions
+                ]
+            }
+            for places in set(self._places)
+        }
+        return [parts[places] for places in self._places]
+
+
+def _head_of(request: Request) -> dict[str, Any]:
+    return {name: value for name, value in vars(request).items() if name != "topics"}
+
+
+def _key_of(topic: Request) -> object:
+    return getattr(topic, "topic_id", None) or topic.name

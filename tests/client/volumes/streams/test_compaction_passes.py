@@ -68,6 +68,10 @@ class Leader(WithTopics):
     def merge(self):
         self._runner.run(self.merger.step())
 
+    def wait(self, time_ms):
+        self.spares.clear()  # The client does not see this clock.
+        super().wait(time_ms)
+
     def settle(self, time_ms=60_000):
         self.wait(time_ms)
         assert not all(self.step() for _ in range(2000)), "compaction does not end"
