@@ -1,5 +1,6 @@
 """The events that a function's topic drops before a worker gets them."""
 
+import contextlib
 from types import SimpleNamespace
 
 import pytest
@@ -15,11 +16,13 @@ from holdfast_metanode import usage_metrics
 from holdfast_metanode.services.tenants.streams import _list_offsets
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.streams import topics
+from tests.client.command_runner import runner
 from tests.client.gateways.functions.test_functions import HEADER, wait_done
-from tests.client.gateways.functions.workers import function_state, until
+from tests.client.gateways.functions.workers import Workers, function_state, until
 from tests.client.gateways.test_console import User
 from tests.client.volumes.in_process import DictTransfer
 from tests.client.volumes.streams.test_log_state import WithTopics
+from tests.patience import PATIENT
 
 GAP = 10**12
 
@@ -60,6 +63,30 @@ def test_the_count_outlasts_workers(served, library, name, gateway, workers, run
     assert f"{name}\ttopic {name}\t0\t0\t-\t5\n" in run("function", "list").stdout
     listed = User(served, served.key)("GET functions")["functions"]
     assert [it["lost"] for it in listed if it["name"] == name] == [5]
+
+
+@pytest.mark.process
+@pytest.mark.full
+def test_a_worker_passes_the_gaps_of_compaction(tmp_path):
+    layout = holdfast.LocalLayout(arena_mib=64, flash_mib=256, gc_grace_s=5, serve="kafka")
+    with (
+        holdfast.LocalCluster(layout) as local,
+        local.connect(timeouts=PATIENT) as cluster,
+        contextlib.closing(Workers(tmp_path)) as workers,
+    ):
+        runner(local, tmp_path / "context.toml")
+        topic = cluster.topic(
+            "t", create=True, cleanup_policy="compact", min_cleanable_dirty_ratio=0
+        )
+        register(cluster, spec_of("f", "t"))
+        for key in b"aabcc":
+            topic.produce(b"x", key=bytes([key]))
+        until("compaction", lambda: [it.offset for it in topic.read(0)] == [1, 2, 4])
+        workers.path.write_text(f"{HEADER}@holdfast.function(topic='t')\ndef f(e, c): note(e.id)")
+        workers.start()
+        state = wait_done(cluster, "f")
+        assert (state.lost, state.problem) == (0, "")
+        assert workers.calls() == [["t/0/1"], ["t/0/2"], ["t/0/4"]]
 
 
 class WithFunction(WithTopics):
