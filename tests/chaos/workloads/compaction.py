@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import time
 from collections import Counter
 from collections.abc import Iterator
 from functools import partial
@@ -12,7 +11,8 @@ from typing import Any
 
 from confluent_kafka import Producer
 
-from holdfast import Record
+from holdfast import DeadlineExceeded, Record
+from holdfast.local_cluster.waiting import wait_for
 from tests.chaos.checker import ACKNOWLEDGED_MIN
 from tests.chaos.history import Violation
 from tests.chaos.workloads.interface import Workload
@@ -77,15 +77,16 @@ class Compaction(Workload):
             broken.append(("no_progress", "few records were acknowledged"))
         if unanswered := self._producer.flush(_DEADLINE_S):
             broken.append(("unusable", f"{unanswered} records are unanswered"))
-        end_s = self.world.now() + _DEADLINE_S
-        while not broken:
+
+        def is_settled() -> bool:
             records = [it for number in range(_PARTITIONS) for it in self._topic.read(number)]
-            broken += itertools.islice(self._broken_rules(records), 10)
-            if len(records) == len({it.key for it in records}):
-                break
-            if self.world.now() > end_s:
-                broken.append(("no_progress", "the topic was not compacted"))
-            time.sleep(1)
+            broken.extend(itertools.islice(self._broken_rules(records), 10))
+            return bool(broken) or len(records) == len({it.key for it in records})
+
+        try:
+            wait_for("the compaction of the topic", is_settled, _DEADLINE_S)
+        except DeadlineExceeded as error:
+            broken.append(("no_progress", str(error)))
         self._producer.purge()
         self._cluster.delete_topic(_TOPIC)
         return [Violation(rule, message, _TOPIC) for rule, message in broken]

@@ -2,7 +2,6 @@
 
 import datetime as dt
 import socket
-import time
 
 from kio.schema.errors import ErrorCode
 from kio.schema.fetch.v11.request import FetchPartition, FetchRequest, FetchTopic
@@ -41,12 +40,13 @@ def counted_calls(monkeypatch, owner, name):
     return calls
 
 
-def test_a_fetch_waits_for_its_least_size_until_its_time_is_up(gateway, key, library, topic):
+def test_a_fetch_waits_for_its_least_size(gateway, key, library, topic, monkeypatch):
     with Wire(gateway.address, key.id, key.secret) as wire:
         library.topic(topic).produce(b"small", partition=0)
         assert fetched(wire.call(fetch(topic, 0, 0.2, 5000))) == [b"small"]
+        reads = counted_calls(monkeypatch, fetching, "fetch")
         wire.sendall(frame(fetch(topic, 0, 12, 5000)))
-        time.sleep(0.3)
+        wait_until("it has looked twice", lambda: len(reads) > 1, 60)
         library.topic(topic).produce(bytes(5000), partition=0)
         assert fetched(wire.response(1, 11)) == [b"small", bytes(5000)]
 
