@@ -119,7 +119,7 @@ def test_the_time_of_the_append_survives_a_merge(cluster):
         (appended,) = cluster.streams.append([("stamped", 0, batch)])
         assert appended.is_log_append_time and len(appended) == 4
         times += [appended.append_time_ms] * 2
-        wait_for("a later time", lambda: time.time() * 1000 > times[-1] + 1, 10)
+        wait_for("a later time", lambda last=times[-1]: time.time() * 1000 > last + 1, 10)
     topic.configure(timestamp_type="CreateTime")
     topic.produce("own time", timestamp_ms=9)
     for segments in (4, 1):
