@@ -1,4 +1,4 @@
-"""Reads requests and writes responses of the Kafka protocol, driven by the schemas of `kio`.
+"""Reads requests and writes responses of the Kafka protocol, driven by their schemas.
 
 kio's own reader is not used: it copies record batches and puts no limit on arrays.
 
@@ -8,71 +8,25 @@ response is a dict that may hold the fields of any version. One that it lacks ge
 
 from __future__ import annotations
 
-import dataclasses
 import struct
 import types
-import typing
 from collections.abc import Awaitable, Callable, Mapping
-from functools import cache
-from typing import Any, NamedTuple
+from typing import Any
 
-from kio.index import load_request_schema, load_response_schema
-
+from holdfast_gateways.kafka.schemas import NUMBERS, Field, schema_of
 from holdfast_kvstore.streams.limits import BATCH_BYTES_MAX
 
 Request = types.SimpleNamespace
 Response = Mapping[str, Any]
 Buffer = bytes | bytearray | memoryview
 API_VERSIONS = 18
-_NUMBERS = {
-    kind: struct.Struct(f">{code}")
-    for code, kinds in {
-        "?": ["bool"],
-        "b": ["int8"],
-        "h": ["int16", "error_code"],
-        "i": ["int32", "timedelta_i32"],
-        "q": ["int64", "timedelta_i64", "datetime_i64"],
-    }.items()
-    for kind in kinds
-}
-_INT16, _INT32 = _NUMBERS["int16"], _NUMBERS["int32"]
+_INT16, _INT32 = NUMBERS["int16"], NUMBERS["int32"]
 _WINDOW_BYTES = 64 << 10
 """More than any field takes, apart from record batches."""
 
 
 class MalformedError(Exception):
     """The client broke the protocol, so its connection is closed."""
-
-
-class _Field(NamedTuple):
-    name: str
-    kind: Any
-    """Kafka's name of a primitive type, or the fields of a structure."""
-    is_array: bool
-    is_nullable: bool
-    default: Any
-
-
-def _fields_of(schema: Any) -> tuple[_Field, ...]:
-    return tuple(_field_of(it) for it in dataclasses.fields(schema) if "tag" not in it.metadata)
-
-
-def _field_of(field: dataclasses.Field[Any]) -> _Field:
-    annotation: Any = field.type
-    if is_nullable := type(None) in typing.get_args(annotation):
-        annotation = typing.get_args(annotation)[0]
-    is_array = typing.get_origin(annotation) is tuple
-    kind = field.metadata.get("kafka_type") or _fields_of(typing.get_args(annotation)[0])
-    default: Any = None if is_nullable else () if is_array else "" if kind == "string" else b""
-    if not is_array and kind in _NUMBERS:
-        default = field.default if isinstance(field.default, int) else -1 if is_nullable else 0
-    return _Field(field.name, kind, is_array, is_nullable, default)
-
-
-@cache
-def _schema(load: Any, key: int, version: int) -> tuple[tuple[_Field, ...], bool]:
-    schema = load(key, version)
-    return _fields_of(schema), schema.__flexible__
 
 
 class Reader:
@@ -89,9 +43,9 @@ class Reader:
         client_id, fields = self._header(key, version)
         return client_id, self._value(fields, False)
 
-    def _header(self, key: int, version: int) -> tuple[str, tuple[_Field, ...]]:
+    def _header(self, key: int, version: int) -> tuple[str, tuple[Field, ...]]:
         client_id = self._value("string", True) or ""
-        fields, self._is_flexible = _schema(load_request_schema, key, version)
+        fields, self._is_flexible = schema_of(key, version, True)
         self._skip_tags()
         return client_id, fields
 
@@ -103,7 +57,7 @@ class Reader:
             }
             self._skip_tags()
             return Request(**values)
-        if number := _NUMBERS.get(kind):
+        if number := NUMBERS.get(kind):
             return self._number(number)
         length = self._length(_INT16 if kind == "string" else _INT32, is_nullable)
         if length is None:
@@ -184,7 +138,7 @@ class StreamingReader(Reader):
         await self._discard(len(self._view) - self._at + self._unread)
         return client_id, request
 
-    async def _structure(self, fields: tuple[_Field, ...]) -> Request:
+    async def _structure(self, fields: tuple[Field, ...]) -> Request:
         values: dict[str, Any] = {}
         for name, kind, is_array, is_nullable, _ in fields:
             await self._fill(_WINDOW_BYTES)
@@ -225,7 +179,7 @@ class StreamingReader(Reader):
 
 def encode(key: int, version: int, correlation_id: int, response: Response) -> list[Buffer]:
     """Returns the pieces of a frame. A `records` field is a list of buffers, and is not copied."""
-    fields, is_flexible = _schema(load_response_schema, key, version)
+    fields, is_flexible = schema_of(key, version, False)
     head = bytearray(struct.pack(">ii", 0, correlation_id))
     if (
         is_flexible and key != API_VERSIONS
@@ -249,7 +203,7 @@ def _write(pieces: list[Any], kind: Any, value: Any, is_flexible: bool) -> None:
                 _write(pieces, inner, each, is_flexible)
         if is_flexible:
             pieces[-1].append(0)
-    elif number := _NUMBERS.get(kind):
+    elif number := NUMBERS.get(kind):
         pieces[-1] += number.pack(value)
     elif kind == "records":  # librdkafka cannot read a null here.
         pieces[-1] += _length(_INT32, sum(map(len, value or ())), is_flexible)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -20,6 +21,7 @@ _TICK_S = 0.1
 _LEASE_WAIT_S = 6.0
 """Longer than a newcomer waits for its lease, and shorter than the clients' request timeouts."""
 _MEMORY_BYTES = 128 << 20
+_OFFERS_MAX = 4096
 
 
 class Coordinator:
@@ -36,6 +38,17 @@ class Coordinator:
         self._budget = Budget(_MEMORY_BYTES)
         self._groups: dict[tuple[str, str], dict[Group, Reservation]] = {}
         self._ticking: asyncio.Task[None] | None = None
+        self._offers: OrderedDict[tuple[str, str, str], bool] = OrderedDict()
+
+    def offer(self, tenant: str, name: str, member_id: str) -> None:
+        """Remembers the id with which a new member is to join. One that is forgotten asks again."""
+        self._offers[tenant, name, member_id] = True
+        if len(self._offers) > _OFFERS_MAX:
+            self._offers.popitem(last=False)
+
+    def take_offer(self, tenant: str, name: str, member_id: str) -> bool:
+        """Returns whether an id was offered and has not been used yet."""
+        return self._offers.pop((tenant, name, member_id), False)
 
     async def wait_for_lease(self, tenant: str, name: str) -> None:
         """Holds a request for a group that this gateway is about to coordinate."""

@@ -16,6 +16,8 @@ _BY_REASON: dict[Reason | None, ErrorCode] = {
     Reason.INVALID_TOPIC: ErrorCode.invalid_topic_exception,
     Reason.INVALID_PARTITIONS: ErrorCode.invalid_partitions,
     Reason.INVALID_MAX_BATCH_BYTES: ErrorCode.invalid_config,
+    Reason.INVALID_SETTING: ErrorCode.invalid_config,
+    Reason.INVALID_TIMESTAMP: ErrorCode.invalid_timestamp,
     Reason.INVALID_GROUP: ErrorCode.invalid_group_id,
     Reason.INVALID_BATCH: ErrorCode.invalid_record,
     Reason.CORRUPT_BATCH: ErrorCode.corrupt_message,

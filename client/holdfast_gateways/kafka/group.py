@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import uuid
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -42,6 +41,9 @@ class Client(NamedTuple):
     id: str
     host: str
     scope: Scope
+    new_member_id: str
+    """Its id if it is not a member yet."""
+    can_skip_assignment: bool
 
 
 @dataclass(eq=False, slots=True)
@@ -174,17 +176,11 @@ class Group:
         member = arriving or (
             self._find(request, now_s) if request.member_id else self._static(instance_id)
         )
-        others = [it.protocols for it in self.members.values() if it is not member]
-        if not set(protocols).intersection(*others) or (
-            others and request.protocol_type != self.protocol_type
-        ):
-            raise KafkaError(ErrorCode.inconsistent_group_protocol)
-        if len(others) >= MEMBERS_MAX:
-            raise KafkaError(ErrorCode.group_max_size_reached)
+        self.check_protocols(request, member)
         member = member or Member("", instance_id)
-        # A restarted static member has lost the state in its metadata. If it is the leader, the
-        # response names its old id, so that it does not compute an assignment. Members rejoin by
-        # themselves when they subscribe to something else later.
+        # A restarted static member has lost the state in its metadata. If it is the leader, it
+        # must not compute an assignment, so an older client is told that its old id leads. Members
+        # rejoin by themselves when they subscribe to something else later.
         is_unchanged = member.protocols == protocols or (
             not request.member_id and _topics(member.protocols) == _topics(protocols)
         )
@@ -194,7 +190,7 @@ class Group:
         if arriving is not None:
             self.members[arriving.id], may_skip = arriving, False
         elif not request.member_id:
-            self._rename(member, f"{client.id[:64]}-{uuid.uuid4()}", now_s)
+            self._rename(member, client.new_member_id, now_s)
         member.client_id, member.host, member.protocols = client.id[:256], client.host, protocols
         member.session_s = request.session_timeout / 1000
         rebalance_ms = getattr(request, "rebalance_timeout", request.session_timeout)
@@ -204,13 +200,31 @@ class Group:
             self._rebalance(now_s)
         waiting = self._wait(member, now_s)
         if self.state != PREPARING:
-            member.respond(self._joined(member, leader), now_s)
+            skips = client.can_skip_assignment and leader != self.leader
+            joined = self._joined(member, self.leader if skips else leader)
+            member.respond({**joined, "skip_assignment": skips}, now_s)
         self._complete_join(now_s)
         return waiting
+
+    def check_protocols(self, request: Request, member: Member | None) -> None:
+        """Raises unless a JoinGroup request fits in with the members other than `member`."""
+        others = [it.protocols for it in self.members.values() if it is not member]
+        if not {it.name for it in request.protocols}.intersection(*others) or (
+            others and request.protocol_type != self.protocol_type
+        ):
+            raise KafkaError(ErrorCode.inconsistent_group_protocol)
+        if len(others) >= MEMBERS_MAX:
+            raise KafkaError(ErrorCode.group_max_size_reached)
 
     def sync(self, request: Request, now_s: float) -> asyncio.Future[Response]:
         """Returns the future response to SyncGroup."""
         member = self.check(request, request.generation_id, now_s, refused_in=PREPARING)
+        for name, agreed in (
+            ("protocol_type", self.protocol_type),
+            ("protocol_name", self.protocol),
+        ):
+            if getattr(request, name, None) not in (None, agreed):
+                raise KafkaError(ErrorCode.inconsistent_group_protocol)
         waiting = self._wait(member, now_s)
         if self.state == COMPLETING and member.id == self.leader:
             assignments = {it.member_id: it.assignment for it in request.assignments}
@@ -268,12 +282,12 @@ class Group:
 
     def _find(self, request: Request, now_s: float = -math.inf) -> Member:
         member = self.members.get(request.member_id)
-        static = self._static(getattr(request, "group_instance_id", None))
+        static = self._static(instance_id := getattr(request, "group_instance_id", None))
         if static is not None and static is not member:
             if static.is_confirmed:  # Clients treat this error as fatal.
                 raise KafkaError(ErrorCode.fenced_instance_id)
             raise KafkaError(ErrorCode.unknown_member_id)
-        if member is None:
+        if member is None or (static is None and instance_id is not None):
             if not self.generation and self.not_before_s < now_s and request.member_id:
                 self.not_before_s = now_s + _TAKEOVER_S
             raise KafkaError(ErrorCode.unknown_member_id)
@@ -340,6 +354,7 @@ class Group:
         listed = self.members.values() if member.id == leader else ()
         return {
             "generation_id": self.generation,
+            "protocol_type": self.protocol_type,
             "protocol_name": self.protocol,
             "leader": leader,
             "member_id": member.id,

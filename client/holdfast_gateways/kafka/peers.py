@@ -14,6 +14,7 @@ from holdfast_gateways.runtime.announcer import INTERVAL_S, Announcer
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_proto import gateway_pb2 as pb
 
+CLUSTER_ID = "holdfast"
 _INTRODUCTION_S = 2 * INTERVAL_S
 """Time for the other gateways to learn of a new one."""
 
@@ -75,6 +76,11 @@ class Peers(Announcer):
         metadata was in flight there, the consumer does not repeat it and does not join its group.
         """
         return self._monotonic_s() >= self._introduced_s
+
+    @property
+    def address(self) -> str:
+        """Where clients reach this gateway."""
+        return self._me.address
 
     def addresses(self) -> list[str]:
         """Returns the sorted addresses of all gateways."""

@@ -136,8 +136,9 @@ class Session:
         self.flusher: Flusher
         self.fetcher: Fetcher
         self.topic_names = TopicNames()
-        self.may_create_topics = True
-        """False once the cluster has refused to create a topic on its first use."""
+        self.converting = asyncio.Lock()
+        """Keeps pipelined Produce requests in order while their message sets are converted."""
+        self.client_software = ""
         self.has_mechanism = False
         self.awaits_token = False
         """Whether the next frame is a bare SASL token, as after version 0 of SaslHandshake."""

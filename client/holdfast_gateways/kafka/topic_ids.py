@@ -10,7 +10,8 @@ from time import monotonic
 from typing import Any
 
 from holdfast import Cluster, TopicInfo
-from holdfast.errors import NotFound
+from holdfast.errors import InvalidArgument, NotFound
+from holdfast_kvstore.streams.limits import check_topic_name
 
 _PREFIX = b"holdfast"
 _TRUSTED_S = 5.0
@@ -25,6 +26,14 @@ def uuid_of(topic_id: int) -> bytes:
     return _PREFIX + topic_id.to_bytes(8)
 
 
+def is_valid_name(name: str) -> bool:
+    """Returns whether a topic can have this name."""
+    with suppress(InvalidArgument):
+        check_topic_name(name)
+        return True
+    return False
+
+
 class TopicNames:
     """The names for the ids that one connection uses, found with its own key.
 
@@ -37,12 +46,20 @@ class TopicNames:
         """Pipelined requests leave `resolve` in the order in which they entered it."""
 
     async def resolve(
-        self, ids: set[bytes], run: Callable[[Callable[[Cluster], Any]], Awaitable[Any]]
+        self,
+        ids: set[bytes],
+        run: Callable[[Callable[[Cluster], Any]], Awaitable[Any]],
+        *,
+        is_fresh: bool = False,
     ) -> dict[bytes, str]:
-        """Returns the names of those topics that exist. Raises the errors of `run`."""
+        """Returns the names of those topics that exist. Raises the errors of `run`.
+
+        With `is_fresh`, the cluster is asked even about the ids that are known.
+        """
         async with self._lock:
             now_s, known = monotonic(), self._known
-            names = {it: known[it][0] for it in ids if it in known and now_s < known[it][1]}
+            trusted = () if is_fresh else ids & known.keys()
+            names = {it: known[it][0] for it in trusted if now_s < known[it][1]}
             if missing := ids - names.keys():
                 former = [known.pop(it, ("",))[0] for it in missing]
                 for topic in await run(lambda cluster: _describe(cluster, former)):
@@ -52,11 +69,6 @@ class TopicNames:
                         names[uuid] = sys.intern(topic.name)
                         known[uuid] = names[uuid], now_s + _TRUSTED_S
             return names
-
-    def forget(self, uuid: bytes) -> None:
-        """Stops trusting an id whose topic may have been deleted."""
-        if uuid in self._known:
-            self._known[uuid] = self._known[uuid][0], 0.0
 
 
 def _describe(cluster: Cluster, names: list[str]) -> list[TopicInfo]:

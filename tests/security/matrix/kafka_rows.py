@@ -3,24 +3,26 @@
 import itertools
 from dataclasses import fields, is_dataclass
 from datetime import timedelta
-from typing import get_args, get_type_hints
-
-from kio.index import load_request_schema
+from uuid import UUID
 
 from holdfast import Record, encode_batch
-from holdfast_gateways.kafka.apis import APIS
+from holdfast_gateways.kafka.topic_ids import uuid_of
 from tests.client.gateways.kafka import group_requests
+from tests.client.gateways.kafka.any_request import BY_NAME, ask
 from tests.client.gateways.kafka.clients import Wire
 from tests.security.matrix.caller import Failed
 from tests.security.matrix.framework import NO_KEY, Protocol, Row
 
-_BY_NAME = {api.name: api for api in APIS.values()}
 _CODES = {
     "topic_authorization_failed": "permission_denied",
     "group_authorization_failed": "permission_denied",
     "sasl_authentication_failed": "forbidden",
     "unknown_server_error": "internal",
 }
+_VERSIONS = {"Produce": 12, "Fetch": 12, "OffsetCommit": 9, "DeleteTopics": 5, "Metadata": 9}
+"""The last ones that name topics, or a single group or member, or that kio has."""
+_VERSIONS |= {"OffsetFetch": 7, "FindCoordinator": 3, "LeaveGroup": 2, "SyncGroup": 4}
+_VERSIONS |= {"ApiVersions": 4, "DeleteGroups": 2, "DescribeGroups": 5}
 _TIMEOUT = timedelta(seconds=60)
 _GROUPS = "read topic=*"
 _numbers = itertools.count()
@@ -35,20 +37,6 @@ class _Wire(Wire):
     def connect(self, address):
         self.bind((self._source, 0))
         super().connect(address)
-
-
-def _build(kind, values):
-    """Makes a message of kio from dictionaries and lists."""
-    hints = get_type_hints(kind)
-
-    def convert(hint, value):
-        if not isinstance(value, list):
-            return value
-        inner = get_args(hint)[0]
-        inner = inner if is_dataclass(inner) else (get_args(inner) or [inner])[0]
-        return tuple(_build(inner, it) if isinstance(it, dict) else it for it in value)
-
-    return kind(**{name: convert(hints[name], values[name]) for name in values if name in hints})
 
 
 def _errors(value):
@@ -67,14 +55,14 @@ def _checked(response):
 
 
 def _send(cell, name, values):
-    api = _BY_NAME[name]
-    version = 2 if name == "LeaveGroup" else api.versions[-1]  # Later ones take many members.
+    api = BY_NAME[name]
+    version = values.get("version", _VERSIONS.get(name, api.versions[-1]))
     try:
         with _Wire(cell) as wire:
             if not api.is_open or name == "SaslAuthenticate":
                 reply = _checked(wire.log_in(cell.key.id, cell.key.secret))
             if name != "SaslAuthenticate":
-                reply = wire.call(_build(load_request_schema(api.key, version), values))
+                reply = ask(wire, name, version, **values)
             return _checked(reply)
     except ConnectionResetError:
         raise Failed("closed", "the gateway has closed the connection") from None
@@ -163,7 +151,13 @@ _row(
     topics=_topics(partition=0, fetch_offset=0, partition_max_bytes=999),
     forgotten_topics_data=[],
 )
-_row("ListOffsets", "any topic", replica_id=-1, isolation_level=0, topics=_topics(timestamp=-1))
+_row(
+    "ListOffsets",
+    "any topic",
+    replica_id=-1,
+    isolation_level=0,
+    topics=_topics(timestamp=-1),
+)
 _row(
     "DeleteRecords",
     "delete topic",
@@ -212,6 +206,7 @@ _row(
     "DeleteGroups", _GROUPS, "DeleteOffsets", "topics", reaches="read topic", groups_names=["group"]
 )
 _row("ListGroups", "", shows="hidden-group", states_filter=[])
+_row("DescribeLogDirs", "", shows="hidden-topic", topics=None)
 _ROWS["JoinGroup"] = Row(_join, "read topic")
 _row("SyncGroup", _GROUPS, shows="marked-member", assignments=[], **_MEMBER)
 _row("Heartbeat", _GROUPS, **_MEMBER)
@@ -219,5 +214,36 @@ _row("LeaveGroup", _GROUPS, changes=_has_left, **_MEMBER)
 _row(
     "DescribeGroups", _GROUPS, shows="marked-member", include_authorized_operations=False, **_MEMBER
 )
+_row(
+    "Metadata: first use",
+    "any topic=lake-new",
+    "CreateTopic",
+    "topics",
+    reaches="manage topic=lake-new",
+    topics=[{"name": "lake-new"}],
+)
 
-KAFKA = Protocol("kafka", list(_BY_NAME), _ROWS)
+
+def _by_id(name, version, reaches, record="", changes="", shows="", needs=""):
+    """A key that does not cover the topic is not refused: it is told that the id is unknown."""
+
+    def call(cell):
+        topic_id = UUID(bytes=uuid_of(cell.tenant.cluster.streams.describe("lake").id))
+        place = {"records": encode_batch([Record(b"new")]), "partition_max_bytes": 999}
+        partitions = [place | {"committed_offset": 1}]
+        topic = {"topic_id": topic_id, "partitions": partitions, "partition_data": partitions}
+        group = {"group_id": "group", "topics": [topic | {"partition_indexes": [0]}]}
+        values = {"version": version, "acks": -1, "topic_data": [topic], "groups": [group]}
+        return _send(cell, name, values | group)
+
+    _ROWS[f"{name}: by id"] = Row(call, needs, record, changes, shows, reaches=reaches)
+
+
+_by_id("Metadata", 13, "any topic")
+_by_id("Produce", 13, "write topic", "AppendRecords lake", "topics")
+_by_id("Fetch", 18, "read topic", "Fetch lake", shows="marked-record")
+_by_id("OffsetCommit", 10, "read topic", changes="topics", needs=_GROUPS)
+_by_id("OffsetFetch", 10, "read topic", shows="marked-offset", needs=_GROUPS)
+_by_id("DeleteTopics", 6, "manage topic", "DeleteTopic", "topics")
+
+KAFKA = Protocol("kafka", list(BY_NAME), _ROWS)

@@ -2,17 +2,31 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
 from kio.schema.errors import ErrorCode
 
-from holdfast_gateways.kafka.apis import commits, configs, groups, login, offsets, records, topics
+from holdfast_gateways.kafka.apis import (
+    cluster,
+    commits,
+    configs,
+    groups,
+    login,
+    offsets,
+    records,
+    topics,
+)
+from holdfast_gateways.kafka.apis.by_id import with_topic_ids
 from holdfast_gateways.kafka.codec import API_VERSIONS, Request, Response
+from holdfast_gateways.kafka.errors import KafkaError
+from holdfast_gateways.kafka.peers import CLUSTER_ID, node_of
 from holdfast_gateways.kafka.session import Call
 
 PRODUCE, SASL_AUTHENTICATE = 0, 36
+_SOFTWARE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,13 +49,19 @@ class Api:
 
 
 async def api_versions(call: Call, request: Request) -> Response:
-    """Like Kafka, it lists Produce from version 0, without which librdkafka does not compress."""
+    """Lists the APIs, unless the client has expected another broker at this address."""
+    software = getattr(request, "client_software_name", None)
+    if software is not None:
+        if not all(map(_SOFTWARE.fullmatch, (software, request.client_software_version))):
+            raise KafkaError(ErrorCode.invalid_request)
+        call.session.client_software = software
+    expected = getattr(request, "cluster_id", None), getattr(request, "node_id", -1)
+    if (expected[0] is None) != (expected[1] == -1):
+        raise KafkaError(ErrorCode.invalid_request)
+    if expected not in ((None, -1), (CLUSTER_ID, node_of(call.broker.peers.address)["node_id"])):
+        raise KafkaError(ErrorCode.rebootstrap_required)
     listed = [
-        {
-            "api_key": api.key,
-            "min_version": 0 if api.key == PRODUCE else api.versions[0],
-            "max_version": api.versions[-1],
-        }
+        {"api_key": api.key, "min_version": api.versions[0], "max_version": api.versions[-1]}
         for api in APIS.values()
     ]
     return {"api_keys": listed}
@@ -54,32 +74,39 @@ _group = partial(_groups, has_error_code=True)
 APIS = {
     api.key: api
     for api in (
-        Api(PRODUCE, "Produce", range(3, 8), records.produce, bytes_max=16 << 20),
-        _partitions(1, "Fetch", range(4, 12), records.fetch, waits=True),
-        _partitions(2, "ListOffsets", range(1, 6), records.list_offsets),
-        Api(3, "Metadata", range(9), topics.metadata, ErrorCode.leader_not_available),
-        Api(8, "OffsetCommit", range(2, 8), commits.commit, ErrorCode.coordinator_load_in_progress),
-        _groups(9, "OffsetFetch", range(1, 6), offsets.fetch),
-        _group(10, "FindCoordinator", range(3), groups.find_coordinator),
-        _group(11, "JoinGroup", range(6), groups.join, waits=True),
-        _group(12, "Heartbeat", range(4), groups.heartbeat),
-        _group(13, "LeaveGroup", range(4), groups.leave),
-        _group(14, "SyncGroup", range(4), groups.sync, bytes_max=4 << 20, waits=True),
-        _groups(15, "DescribeGroups", range(5), groups.describe),
-        _group(16, "ListGroups", range(5), groups.list_groups),
+        Api(PRODUCE, "Produce", range(14), with_topic_ids(records.produce), bytes_max=16 << 20),
+        _partitions(1, "Fetch", range(19), with_topic_ids(records.fetch), waits=True),
+        _partitions(2, "ListOffsets", range(12), records.list_offsets),
+        Api(3, "Metadata", range(14), cluster.metadata, ErrorCode.leader_not_available),
+        Api(
+            8,
+            "OffsetCommit",
+            range(11),
+            with_topic_ids(commits.commit),
+            ErrorCode.coordinator_load_in_progress,
+        ),
+        _groups(9, "OffsetFetch", range(11), offsets.fetch),
+        _group(10, "FindCoordinator", range(7), groups.find_coordinator),
+        _group(11, "JoinGroup", range(10), groups.join, waits=True),
+        _group(12, "Heartbeat", range(5), groups.heartbeat),
+        _group(13, "LeaveGroup", range(6), groups.leave),
+        _group(14, "SyncGroup", range(6), groups.sync, bytes_max=4 << 20, waits=True),
+        _groups(15, "DescribeGroups", range(7), groups.describe),
+        _group(16, "ListGroups", range(6), groups.list_groups),
         _open(17, "SaslHandshake", range(2), login.handshake),
-        _open(API_VERSIONS, "ApiVersions", range(5), api_versions),
-        Api(19, "CreateTopics", range(2, 5), topics.create),
-        Api(20, "DeleteTopics", range(1, 4), topics.delete),
-        _partitions(21, "DeleteRecords", range(2), records.delete),
-        _group(22, "InitProducerId", range(2), records.init_producer_id),
-        Api(32, "DescribeConfigs", range(1, 3), configs.describe),
-        Api(33, "AlterConfigs", range(2), configs.replace),
-        _open(SASL_AUTHENTICATE, "SaslAuthenticate", range(2), login.authenticate),
-        Api(37, "CreatePartitions", range(2), topics.create_partitions),
-        _groups(42, "DeleteGroups", range(2), groups.delete),
-        Api(44, "IncrementalAlterConfigs", range(1), configs.alter),
+        _open(API_VERSIONS, "ApiVersions", range(6), api_versions),
+        Api(19, "CreateTopics", range(8), topics.create),
+        Api(20, "DeleteTopics", range(7), topics.delete),
+        _partitions(21, "DeleteRecords", range(3), records.delete),
+        _group(22, "InitProducerId", range(6), records.init_producer_id),
+        Api(32, "DescribeConfigs", range(5), configs.describe),
+        Api(33, "AlterConfigs", range(3), configs.replace),
+        Api(35, "DescribeLogDirs", range(6), cluster.describe_log_dirs),
+        _open(SASL_AUTHENTICATE, "SaslAuthenticate", range(3), login.authenticate),
+        Api(37, "CreatePartitions", range(4), topics.create_partitions),
+        _groups(42, "DeleteGroups", range(4), groups.delete),
+        Api(44, "IncrementalAlterConfigs", range(2), configs.alter),
         _group(47, "OffsetDelete", range(1), offsets.delete),
-        Api(60, "DescribeCluster", range(1), topics.describe_cluster),
+        Api(60, "DescribeCluster", range(3), cluster.describe, has_error_code=True),
     )
 }

@@ -1,101 +1,120 @@
-"""The settings of topics, under Kafka's names."""
+"""Describing and altering the settings of topics, and describing those of brokers."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import Any
+from collections import Counter
+from collections.abc import Callable, Mapping
 
 from kio.schema.errors import ErrorCode
 
 from holdfast import Cluster
+from holdfast_gateways.kafka.apis import topic_settings as settings
+from holdfast_gateways.kafka.apis.groups import SESSION_MS
+from holdfast_gateways.kafka.apis.topic_settings import BOOLEAN, DEFAULTS, DEFINITIONS, INT, LIST
 from holdfast_gateways.kafka.codec import Request, Response
 from holdfast_gateways.kafka.errors import KafkaError
 from holdfast_gateways.kafka.session import Call
+from holdfast_kvstore.streams.limits import METADATA_BYTES_MAX
 
-_TOPIC = 2
-_SET, _DELETE = 0, 1
+_TOPIC, _BROKER = 2, 4
+_WITHOUT_SETTINGS = (8, 16, 32)
+"""Loggers, subscriptions to clients' metrics, and groups."""
+_SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 _FROM_TOPIC, _FROM_DEFAULT = 1, 5
-_NUMBERS = {
-    "retention.ms": ("retention_ms", 7 * 86_400_000),
-    "retention.bytes": ("retention_bytes", -1),
-    "max.message.bytes": ("max_batch_bytes", (1 << 20) + 12),
+_OF_BROKERS = {
+    "auto.create.topics.enable": (BOOLEAN, "true"),
+    "default.replication.factor": (INT, 1),
+    "delete.topic.enable": (BOOLEAN, "true"),
+    "group.max.session.timeout.ms": (INT, SESSION_MS[-1]),
+    "group.min.session.timeout.ms": (INT, SESSION_MS[0]),
+    "log.cleaner.enable": (BOOLEAN, "true"),
+    "num.partitions": (INT, 1),
+    "offset.metadata.max.bytes": (INT, METADATA_BYTES_MAX),
+    **{
+        name: DEFINITIONS[of_topics][:2]
+        for name, of_topics in {
+            "compression.type": "compression.type",
+            "log.cleaner.delete.retention.ms": "delete.retention.ms",
+            "log.cleaner.max.compaction.lag.ms": "max.compaction.lag.ms",
+            "log.cleaner.min.cleanable.ratio": "min.cleanable.dirty.ratio",
+            "log.cleaner.min.compaction.lag.ms": "min.compaction.lag.ms",
+            "log.cleanup.policy": "cleanup.policy",
+            "log.message.timestamp.type": "message.timestamp.type",
+            "log.retention.bytes": "retention.bytes",
+            "log.retention.ms": "retention.ms",
+            "log.segment.bytes": "segment.bytes",
+            "message.max.bytes": "max.message.bytes",
+            "min.insync.replicas": "min.insync.replicas",
+        }.items()
+    },
 }
-"""The topic's own name for a setting, and its default."""
-_FIXED = {
-    "cleanup.policy": "delete",
-    "message.timestamp.type": "CreateTime",
-    "compression.type": "producer",
-}
-_WITHOUT_EFFECT = re.compile(
-    r"(segment|flush|index|file|delete|min|max\.compaction|unclean|preallocate)(\.[a-z]+)*"
-)
-"""Settings of Kafka's own log files, replicas and cleaner. They are stored and returned."""
+"""The type and the value of the settings from which clients learn a cluster's defaults."""
 
 
-def settings_of(configs: Mapping[str, str | None]) -> dict[str, Any]:
-    """Returns the arguments of `Topic.configure`. None resets a setting. Raises KafkaError."""
-    settings: dict[str, Any] = {"properties": {}}
-    for name, value in configs.items():
-        if name in _NUMBERS:
-            if value is not None and not re.fullmatch(
-                r"-1|[0-9]{1,18}|9223372036854775807", value.strip()
-            ):
-                raise _invalid(f"{name} is {value!r}, it must be a whole number")
-            argument, default = _NUMBERS[name]
-            settings[argument] = default if value is None else int(value)
-        elif name in _FIXED:
-            if value not in (None, _FIXED[name]):
-                raise _invalid(f"Holdfast supports only {name}={_FIXED[name]}")
-        elif _WITHOUT_EFFECT.fullmatch(name):
-            settings["properties"][name] = value or ""
-        else:
-            raise _invalid(f"Holdfast does not know the topic setting {name!r}")
-    return settings
+def entries_of(given: Mapping[str, str]) -> list[Response]:
+    """Describes all settings of a topic that has been given these."""
+    return [
+        _entry(name, DEFINITIONS[name].kind, value, _FROM_TOPIC if name in given else _FROM_DEFAULT)
+        for name, value in {**DEFAULTS, **given}.items()
+    ]
+
+
+def _entry(name: str, kind: int, value: object, source: int) -> dict[str, object]:
+    return {
+        "name": name,
+        "value": str(value),
+        "config_type": kind,
+        "config_source": source,
+        "source": source,
+        "is_default": source == _FROM_DEFAULT,
+    }
 
 
 async def describe(call: Call, request: Request) -> Response:
-    """Returns the settings of topics. Brokers have none."""
+    """Returns the settings of topics and of brokers."""
 
     def describe_one(cluster: Cluster, resource: Request) -> Response:
-        if resource.resource_type != _TOPIC:
-            return {}
-        topic = cluster.streams.describe(resource.resource_name)
-        defaults = _FIXED | {name: str(default) for name, (_, default) in _NUMBERS.items()}
-        values = {**topic.properties, **_FIXED}
-        values |= {name: str(getattr(topic, it)) for name, (it, _) in _NUMBERS.items()}
-        configs = [
-            {
-                "name": name,
-                "value": value,
-                "config_source": _FROM_DEFAULT if defaults.get(name) == value else _FROM_TOPIC,
-            }
-            for name, value in values.items()
-            if not resource.configuration_keys or name in resource.configuration_keys
-        ]
-        return {"configs": configs}
+        kind, name = resource.resource_type, resource.resource_name
+        entries: list[Response] = []
+        if kind == _TOPIC:
+            topic = cluster.streams.describe(name)
+            pending = settings.pending_of(topic) if topic.cleanup_policy == "delete" else {}
+            entries = entries_of(settings.values_of(topic) | pending)
+        elif kind == _BROKER and re.fullmatch(r"[0-9]+", name):
+            entries = [
+                _entry(key, *it, _FROM_DEFAULT) | {"read_only": True}
+                for key, it in _OF_BROKERS.items()
+            ]
+        elif kind not in _WITHOUT_SETTINGS and (kind, name) != (_BROKER, ""):
+            raise KafkaError(ErrorCode.invalid_request, f"{name!r} is not a topic or a broker")
+        keys = resource.configuration_keys
+        entries = [it for it in entries if not keys or it["name"] in keys]
+        if getattr(request, "include_synonyms", False):
+            entries = [{**it, "synonyms": [it]} for it in entries]
+        return {"configs": entries}
 
     return {"results": await _for_each(call, request, describe_one)}
 
 
 async def alter(call: Call, request: Request, *, resets: bool = False) -> Response:
-    """Sets and resets the settings that are named."""
+    """Changes the settings that are named. With `resets`, the others get their defaults."""
+    counts = Counter((it.resource_type, it.resource_name) for it in request.resources)
 
     def alter_one(cluster: Cluster, resource: Request) -> None:
         if resource.resource_type != _TOPIC:
-            raise KafkaError(ErrorCode.invalid_request, "only topics have settings")
-        topic = cluster.topic(resource.resource_name)
-        configs: dict[str, str | None] = {}
-        if resets:
-            stored = filter(_WITHOUT_EFFECT.fullmatch, topic.describe().properties)
-            configs = dict.fromkeys([*_NUMBERS, *stored])
-        for config in resource.configs:
-            if (operation := getattr(config, "config_operation", _SET)) not in (_SET, _DELETE):
-                raise _invalid(f"{config.name} can only be set or deleted")
-            configs[config.name] = config.value if operation == _SET else None
-        settings = settings_of(configs)
+            raise KafkaError(ErrorCode.invalid_request, "only topics' settings can be changed")
+        names = {it.name for it in resource.configs}
+        if counts[_TOPIC, resource.resource_name] > 1 or len(names) < len(resource.configs):
+            raise KafkaError(ErrorCode.invalid_request, "a topic or a setting is named twice")
+        topic = cluster.streams.describe(resource.resource_name)
+        present = settings.values_of(topic)
+        changes: dict[str, str | None] = {}
+        changes |= dict.fromkeys(present) if resets else settings.pending_of(topic)
+        changes |= {it.name: _altered(it, DEFAULTS | present) for it in resource.configs}
+        arguments = settings.arguments_of(changes, topic)
         if not request.validate_only:
-            topic.configure(**settings)
+            cluster.streams.configure(topic.name, **arguments)
 
     return {"responses": await _for_each(call, request, alter_one)}
 
@@ -105,14 +124,26 @@ async def replace(call: Call, request: Request) -> Response:
     return await alter(call, request, resets=True)
 
 
-async def _for_each(call: Call, request: Request, action: Any) -> list[Response]:
+def _altered(change: Request, present: Mapping[str, str]) -> str | None:
+    name, operation = change.name, getattr(change, "config_operation", _SET)
+    if operation == _DELETE:
+        return None
+    if change.value is None or operation not in (_SET, _APPEND, _SUBTRACT):
+        raise KafkaError(ErrorCode.invalid_request, f"{name} has no value, or no known operation")
+    if operation == _SET:
+        return str(change.value)
+    if name not in DEFINITIONS or DEFINITIONS[name].kind != LIST:
+        raise KafkaError(ErrorCode.invalid_config, f"{name} is not a list")
+    held, given = ({it.strip() for it in text.split(",")} for text in (present[name], change.value))
+    return ",".join((held | given if operation == _APPEND else held - given) - {""})
+
+
+async def _for_each(
+    call: Call, request: Request, action: Callable[[Cluster, Request], Response | None]
+) -> list[Response]:
     unique = {(it.resource_type, it.resource_name): (it,) for it in request.resources}
     results = await call.attempt_each(action, list(unique.values()))
     return [
         {"resource_type": kind, "resource_name": name, **result}
         for (kind, name), result in zip(unique, results, strict=True)
     ]
-
-
-def _invalid(message: str) -> KafkaError:
-    return KafkaError(ErrorCode.invalid_config, message)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from contextlib import suppress
 from time import monotonic
 
@@ -12,16 +13,19 @@ from holdfast.errors import PermissionDenied
 from holdfast_gateways.kafka import membership
 from holdfast_gateways.kafka.codec import Request, Response
 from holdfast_gateways.kafka.errors import FAILURES, NO_TRANSACTIONS, KafkaError
-from holdfast_gateways.kafka.group import EMPTY, PREPARING, Client, Group, covers, size_of
+from holdfast_gateways.kafka.group import EMPTY, PREPARING, STABLE, Client, Group, covers, size_of
 from holdfast_gateways.kafka.peers import node_of
 from holdfast_gateways.kafka.session import Call
 from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_kvstore.objects.access import split_token
 from holdfast_kvstore.streams.subscriptions import CONSUMER
 
-_SESSION_MS = range(1000, 1_800_001)
+SESSION_MS = range(1000, 1_800_001)
 _NAME_MAX = 255
 _PROTOCOLS_MAX = 16
+_GROUP, _TRANSACTION = 0, 1
+_CLASSIC = "classic"
+_UNASSIGNED = {"member_metadata": b"", "member_assignment": b""}
 
 
 async def open_groups(call: Call, name: str, *, waits: bool = True) -> list[Group]:
@@ -52,15 +56,34 @@ def group_of(call: Call, groups: list[Group], request: Request) -> Group:
 
 async def find_coordinator(call: Call, request: Request) -> Response:
     """Every gateway gives the same answer."""
-    if getattr(request, "key_type", 0) != 0:
-        raise KafkaError(ErrorCode.transactional_id_authorization_failed, NO_TRANSACTIONS)
-    return node_of(call.broker.peers.coordinator_of(call.tenant, request.key))
+
+    def find(key: str) -> Response:
+        if (kind := getattr(request, "key_type", _GROUP)) == _GROUP:
+            return node_of(call.broker.peers.coordinator_of(call.tenant, key))
+        error = KafkaError(ErrorCode.invalid_request, "only groups have coordinators")
+        if kind == _TRANSACTION:
+            # librdkafka retries any other code. The Java client hides the message of this one.
+            code = ErrorCode.transactional_id_authorization_failed
+            is_java = call.session.client_software == "apache-kafka-java"
+            error = KafkaError(ErrorCode.unsupported_version if is_java else code, NO_TRANSACTIONS)
+        return {**call.failed(error), "node_id": -1, "port": -1}
+
+    if call.version < 4:
+        return find(request.key)
+    return {"coordinators": [{"key": key, **find(key)} for key in request.coordinator_keys]}
 
 
 async def join(call: Call, request: Request) -> Response:
     """Responds when all members have joined."""
+    try:
+        return await _join(call, request)
+    except FAILURES as error:
+        return {**call.failed(error), "member_id": request.member_id}
+
+
+async def _join(call: Call, request: Request) -> Response:
     await open_groups(call, request.group_id)
-    if request.session_timeout not in _SESSION_MS:
+    if request.session_timeout not in SESSION_MS:
         raise KafkaError(ErrorCode.invalid_session_timeout)
     names = [request.protocol_type, getattr(request, "group_instance_id", None) or ""]
     is_valid = request.protocol_type and len(request.protocols) <= _PROTOCOLS_MAX
@@ -68,6 +91,10 @@ async def join(call: Call, request: Request) -> Response:
         raise KafkaError(ErrorCode.inconsistent_group_protocol)
     size = 1 + size_of({it.name: it.metadata for it in request.protocols})
     coordinator, session = call.broker.coordinator, call.session
+    new_id = f"{call.client_id[:64]}-{uuid.uuid4()}"
+    is_offered = coordinator.take_offer(call.tenant, request.group_id, request.member_id)
+    if is_offered:
+        new_id, request.member_id = request.member_id, ""
     try:
         group, arriving = coordinator.place(call.tenant, request, session.scope)
     except KafkaError as error:  # The cluster does not learn of this refusal.
@@ -76,19 +103,33 @@ async def join(call: Call, request: Request) -> Response:
         refusal = Refusal(session.caller.host, key_id, call.tenant, True, "JoinGroup", reason)
         call.broker.refusals.add(refusal)
         raise
+    if call.version >= 4 and not (request.member_id or is_offered or names[1]):
+        group.check_protocols(request, None)
+        coordinator.offer(call.tenant, request.group_id, new_id)
+        return {"error_code": ErrorCode.member_id_required, "member_id": new_id}
     with coordinator.change(call.tenant, request.group_id, group, size):
-        client = Client(call.client_id, session.caller.host, session.scope)
+        client = Client(
+            call.client_id, session.caller.host, session.scope, new_id, call.version >= 9
+        )
         joined = group.join(request, client, monotonic(), arriving)
     return await joined
 
 
 async def sync(call: Call, request: Request) -> Response:
     """Responds when the leader has sent the assignment, and it is stored."""
+    if call.version >= 5 and None in (request.protocol_type, request.protocol_name):
+        raise KafkaError(ErrorCode.inconsistent_group_protocol)
     group = group_of(call, await open_groups(call, request.group_id), request)
     size = sum(len(it.assignment) for it in request.assignments)
     with call.broker.coordinator.change(call.tenant, request.group_id, group, size):
         synced = group.sync(request, monotonic())
     response = await synced
+    if "error_code" not in response:
+        response = {
+            **response,
+            "protocol_type": group.protocol_type,
+            "protocol_name": group.protocol,
+        }
     await membership.store(call, request.group_id, group)
     return response
 
@@ -123,13 +164,19 @@ async def describe(call: Call, request: Request) -> Response:
     async def describe_one(name: str) -> Response:
         groups = await open_groups(call, name, waits=False)
         if not groups or not (group := groups[0]).members:
-            exists = await call.run(lambda cluster: cluster.streams.committed(name))
-            return {"group_state": EMPTY if exists else "Dead", "protocol_type": CONSUMER}
+            if await call.run(lambda cluster: cluster.streams.committed(name)):
+                return {"group_state": EMPTY, "protocol_type": CONSUMER}
+            missing = KafkaError(ErrorCode.group_id_not_found, f"group {name!r} does not exist")
+            return {"group_state": "Dead", **(call.failed(missing) if call.version >= 6 else {})}
         return {
             "group_state": group.state,
             "protocol_type": group.protocol_type,
-            "protocol_data": group.protocol,
-            "members": [one.describe(it.protocol) for it in groups for one in it.members.values()],
+            "protocol_data": group.protocol if group.state == STABLE else "",
+            "members": [
+                one.describe(it.protocol) | ({} if it.state == STABLE else _UNASSIGNED)
+                for it in groups
+                for one in it.members.values()
+            ],
         }
 
     results = []
@@ -158,11 +205,14 @@ async def list_groups(call: Call, request: Request) -> Response:
         return found
 
     states = {state.lower() for state in getattr(request, "states_filter", ())}
+    if _CLASSIC not in map(str.lower, getattr(request, "types_filter", ()) or [_CLASSIC]):
+        return {}
     groups = [
         {
             "group_id": name,
             "protocol_type": group.protocol_type or CONSUMER,
             "group_state": group.state,
+            "group_type": _CLASSIC,
         }
         for name, group in sorted((await call.run(visible)).items())
         if call.broker.peers.is_mine(call.tenant, name)

@@ -3,45 +3,47 @@
 from __future__ import annotations
 
 import asyncio
+import math
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import cache
 from typing import Any
 
 from kio.schema.errors import ErrorCode
 
-from holdfast import Appended, Cluster, Fetched
+from holdfast import Appended, Cluster, Fetched, TopicInfo
+from holdfast_gateways.kafka import message_sets
 from holdfast_gateways.kafka.codec import MalformedError, Request, Response
-from holdfast_gateways.kafka.errors import NO_TRANSACTIONS, KafkaError
+from holdfast_gateways.kafka.errors import FAILURES, NO_TRANSACTIONS, KafkaError
 from holdfast_gateways.kafka.session import Call
+from holdfast_gateways.kafka.topic_ids import uuid_of
+from holdfast_kvstore.runtime.waiting import off_loop
+from holdfast_kvstore.streams.batches import CODEC_MASK
 from holdfast_kvstore.streams.limits import BATCH_BYTES_MAX
+from holdfast_kvstore.streams.records import CODECS
 
-_LATEST, _EARLIEST = -1, -2
+_LATEST, _EARLIEST, _LARGEST_TIME, _EARLIEST_LOCAL = -1, -2, -3, -4
+_FIRST_VERSIONS = {_LATEST: 0, _EARLIEST: 0, _LARGEST_TIME: 7, _EARLIEST_LOCAL: 8, -5: 9, -6: 11}
+"""Of ListOffsets, for each special timestamp. The last two ask about tiered storage."""
 _WAIT_S_MAX = 2.0
+_CONVERTED_BYTES_MAX = 1 << 20
+"""Of the batches that are read for one response with message sets."""
+_ATTRIBUTES_END, _ZSTD = 23, CODECS.index("zstd")
 
 
 async def produce(call: Call, request: Request) -> Response | None:
     """Responds when the batches are durable and have their offsets, whatever `acks` asks for."""
-    items = [
+    items: list[Any] = [
         (topic.name, partition.index, partition.records or memoryview(b""))
         for topic in request.topic_data
         for partition in topic.partition_data
     ]
-    outcomes: Sequence[Appended | Exception]
-    if request.transactional_id is not None:
-        outcomes = [KafkaError(ErrorCode.transactional_id_authorization_failed)] * len(items)
-    elif request.acks not in (-1, 0, 1):
-        outcomes = [KafkaError(ErrorCode.invalid_required_acks)] * len(items)
-    else:
-        refused = [_refusal(batch) for _, _, batch in items]
-        accepted = [item for item, error in zip(items, refused, strict=True) if not error]
-        appended = iter(await _finished(call.session.flusher.append(accepted)))
-        outcomes = [error or next(appended) for error in refused]
-    results = [
-        {"base_offset": outcome.offset, "log_start_offset": outcome.start_offset}
-        if isinstance(outcome, Appended)
-        else {**call.failed(outcome), "base_offset": -1}
-        for outcome in outcomes
-    ]
+    refused = [_refusal(call, request, batch) for _, _, batch in items]
+    if call.version < 3:
+        await _convert_sets(call, items, refused)
+    accepted = [item for item, refusal in zip(items, refused, strict=True) if not refusal]
+    outcomes = iter(await _finished(call.session.flusher.append(accepted)) if accepted else ())
+    results = [{"base_offset": -1, **(it or _appended(call, next(outcomes)))} for it in refused]
     call.session.failed_batches.revise(items, results)
     if request.acks != 0:
         return {"responses": by_topic(items, results)}
@@ -50,14 +52,53 @@ async def produce(call: Call, request: Request) -> Response | None:
     return None
 
 
-def _refusal(batch: memoryview | int) -> KafkaError | None:
+def _refusal(call: Call, request: Request, batch: memoryview | int) -> Response | None:
     """A number is the length of a batch that was not kept, because its request was too large."""
-    if not isinstance(batch, int):
-        return None
-    if batch > BATCH_BYTES_MAX:
+    if getattr(request, "transactional_id", None) is not None:
+        error = KafkaError(ErrorCode.transactional_id_authorization_failed, NO_TRANSACTIONS)
+    elif request.acks not in (-1, 0, 1):
+        error = KafkaError(ErrorCode.invalid_required_acks)
+    elif isinstance(batch, int) and batch > BATCH_BYTES_MAX:
         message = f"a record batch has {batch} bytes, and no topic takes over {BATCH_BYTES_MAX}"
-        return KafkaError(ErrorCode.message_too_large, message)
-    return KafkaError(ErrorCode.request_timed_out, "the request is too large: send the batch again")
+        error = KafkaError(ErrorCode.message_too_large, message)
+    elif isinstance(batch, int):
+        error = KafkaError(ErrorCode.request_timed_out, "the request is too large: send it again")
+    elif not batch:
+        error = KafkaError(ErrorCode.invalid_record, "there is no record batch")
+    elif 3 <= call.version < 7 and _codec_of(batch) == _ZSTD:
+        error = KafkaError(ErrorCode.unsupported_compression_type)
+    else:
+        return None
+    return call.failed(error)
+
+
+def _codec_of(batch: memoryview) -> int:
+    return batch[_ATTRIBUTES_END - 1] & CODEC_MASK if len(batch) >= _ATTRIBUTES_END else 0
+
+
+async def _convert_sets(call: Call, items: list[Any], refused: list[Response | None]) -> None:
+    """Replaces each item's message set with a batch, or else refuses the item."""
+
+    def convert(_: Cluster, index: int) -> None:
+        topic, partition, data = items[index]
+        items[index] = topic, partition, off_loop(lambda: message_sets.to_batch(data))
+
+    indexes = [(index,) for index, refusal in enumerate(refused) if not refusal]
+    async with call.session.converting:
+        for (index,), result in zip(
+            indexes, await call.attempt_each(convert, indexes), strict=True
+        ):
+            refused[index] = result
+
+
+def _appended(call: Call, outcome: Appended | Exception) -> Response:
+    if not isinstance(outcome, Appended):
+        return call.failed(outcome)
+    return {
+        "base_offset": outcome.offset,
+        "log_start_offset": outcome.start_offset,
+        "log_append_time": outcome.append_time_ms if outcome.is_log_append_time else -1,
+    }
 
 
 async def _finished(future: asyncio.Future[Any]) -> Any:
@@ -70,7 +111,9 @@ async def _finished(future: asyncio.Future[Any]) -> Any:
 
 
 async def fetch(call: Call, request: Request) -> Response:
-    """Responds as soon as there is any record. Fetch sessions are declined."""
+    """Responds when there are `min_bytes` of records. Fetch sessions are declined."""
+    if getattr(request, "session_epoch", 0) not in (-1, 0):
+        return call.failed(KafkaError(ErrorCode.fetch_session_id_not_found))
     positions = {
         (topic.topic, it.partition): (it.fetch_offset, max(it.partition_max_bytes, 1))
         for topic in request.topics
@@ -78,44 +121,92 @@ async def fetch(call: Call, request: Request) -> Response:
     }
     wanted = [(*place, *position) for place, position in positions.items()]
     wait_s = min(max(request.max_wait, 0) / 1000, _WAIT_S_MAX) if request.min_bytes > 0 else 0
-    outcomes = await call.session.fetcher.fetch(wanted, request.max_bytes, wait_s, call.memory)
-    results = [
-        {
-            "high_watermark": it.end_offset,
-            "last_stable_offset": it.end_offset,
-            "log_start_offset": it.start_offset,
-            "records": [it.data] if it.data else None,
-        }
-        if isinstance(it, Fetched)
-        else {**call.failed(it), "high_watermark": -1}
-        for it in outcomes
-    ]
+    max_bytes = getattr(request, "max_bytes", message_sets.EXPANDED_BYTES_MAX)
+    outcomes = await call.session.fetcher.fetch(
+        wanted,
+        min(max_bytes, _CONVERTED_BYTES_MAX) if call.version < 4 else max_bytes,
+        wait_s,
+        call.memory,
+        min_bytes=request.min_bytes,
+    )
+    ids = {it.topic: it.topic_id for it in request.topics} if call.version >= 13 else {}
+    results = [_fetched(call, it, ids.get(at[0])) for at, it in zip(wanted, outcomes, strict=True)]
+    if call.version < 4:
+        await _convert_batches(call, wanted, results, max_bytes)
     return {"responses": by_topic(wanted, results)}
 
 
+def _fetched(call: Call, outcome: Fetched | Exception, uuid: bytes | None) -> dict[str, Any]:
+    if isinstance(outcome, Fetched) and uuid not in (None, uuid_of(outcome.topic_id)):
+        outcome = KafkaError(ErrorCode.unknown_topic_or_partition)
+    if not isinstance(outcome, Fetched):
+        return {**call.failed(outcome), "high_watermark": -1}
+    return {
+        "high_watermark": outcome.end_offset,
+        "last_stable_offset": outcome.end_offset,
+        "log_start_offset": outcome.start_offset,
+        "records": [outcome.data] if outcome.data else None,
+    }
+
+
+async def _convert_batches(
+    call: Call, wanted: list[tuple[str, int, int, int]], results: list[dict[str, Any]], room: int
+) -> None:
+    """Replaces the batches of results with message sets, of which only the first exceeds `room`."""
+    room = whole = max(1, min(room, message_sets.EXPANDED_BYTES_MAX))
+
+    def convert(_: Cluster, at: tuple[str, int, int, int], batches: memoryview) -> Response:
+        nonlocal room
+        arguments = batches, at[2], int(call.version >= 2), min(at[3], room)
+        if room > 0:
+            messages = off_loop(lambda: message_sets.from_batches(*arguments))
+            if room == whole or len(messages) <= room:
+                room -= len(messages)
+                return {"records": [messages]}
+        return {}
+
+    found = [(at, it) for at, it in zip(wanted, results, strict=True) if it.get("records")]
+    if items := [(at, it.pop("records")[0]) for at, it in found]:
+        await call.memory.take(message_sets.EXPANDED_BYTES_MAX)
+    for (_, result), converted in zip(found, await call.attempt_each(convert, items), strict=True):
+        result.update(converted)
+
+
 async def list_offsets(call: Call, request: Request) -> Response:
-    """Finds the first offset, the end, or the first offset at or after a time."""
-    wanted = [
-        (topic.name, it.partition_index, it.timestamp)
-        for topic in request.topics
-        for it in topic.partitions
-    ]
+    """Finds the first offset, the end, the newest record, or the first at or after a time."""
+    asked = [(topic.name, it) for topic in request.topics for it in topic.partitions]
+    wanted = [(name, it.partition_index, it) for name, it in asked]
+    counts = Counter(item[:2] for item in wanted)
 
-    @cache
-    def ranges_of(cluster: Cluster, topic: str) -> dict[int, Any]:
-        return {it.partition: it for it in cluster.streams.describe(topic).ranges}
+    info_of = cache(_describe)
 
-    def find(cluster: Cluster, topic: str, partition: int, timestamp: int) -> Response:
-        if timestamp >= 0:
-            found = cluster.streams.offset_for_time(topic, partition, timestamp)
-            return {"offset": found[0], "timestamp": found[1]} if found else {}
-        if timestamp not in (_LATEST, _EARLIEST):
+    def locate(cluster: Cluster, topic: str, index: int, time_ms: int) -> tuple[int, int] | None:
+        if time_ms >= 0:
+            return cluster.streams.offset_for_time(topic, index, time_ms)
+        if call.version < _FIRST_VERSIONS.get(time_ms, math.inf):
             raise KafkaError(ErrorCode.unsupported_version)
-        if (held := ranges_of(cluster, topic).get(partition)) is None:
+        if time_ms == _LARGEST_TIME:
+            return cluster.streams.offset_of_max_timestamp(topic, index)
+        if index not in range(len(ranges := info_of(cluster, topic).ranges)):
             raise KafkaError(ErrorCode.unknown_topic_or_partition)
-        return {"offset": held.end_offset if timestamp == _LATEST else held.start_offset}
+        if time_ms in (_EARLIEST, _EARLIEST_LOCAL):
+            return ranges[index].start_offset, -1
+        return (ranges[index].end_offset, -1) if time_ms == _LATEST else None
+
+    def find(cluster: Cluster, topic: str, index: int, item: Request) -> Response:
+        if counts[topic, index] > 1:
+            raise KafkaError(ErrorCode.invalid_request)
+        found = locate(cluster, topic, index, item.timestamp)
+        if call.version == 0:  # It has no way to say that no record is new enough.
+            found = found or locate(cluster, topic, index, _LATEST)
+            return {"old_style_offsets": [found[0]] if found and item.max_num_offsets > 0 else []}
+        return {"offset": found[0], "timestamp": found[1]} if found else {}
 
     return {"topics": by_topic(wanted, await call.attempt_each(find, wanted))}
+
+
+def _describe(cluster: Cluster, topic: str) -> TopicInfo:
+    return cluster.streams.describe(topic)
 
 
 async def delete(call: Call, request: Request) -> Response:
@@ -126,7 +217,13 @@ async def delete(call: Call, request: Request) -> Response:
         for it in topic.partitions
     ]
 
+    info_of = cache(_describe)
+
     def trim(cluster: Cluster, topic: str, partition: int, offset: int) -> Response:
+        if info_of(cluster, topic).cleanup_policy == "compact":
+            raise KafkaError(ErrorCode.policy_violation)
+        if offset < _LATEST:
+            raise KafkaError(ErrorCode.offset_out_of_range)
         before = None if offset == _LATEST else offset
         return {"low_watermark": cluster.streams.delete_records(topic, partition, before)}
 
@@ -135,10 +232,16 @@ async def delete(call: Call, request: Request) -> Response:
 
 
 async def init_producer_id(call: Call, request: Request) -> Response:
-    """Gives an idempotent producer its id."""
-    if request.transactional_id is not None:
-        raise KafkaError(ErrorCode.transactional_id_authorization_failed, NO_TRANSACTIONS)
-    return {"producer_id": await call.run(lambda cluster: cluster.streams.new_producer_id())}
+    """Gives an idempotent producer a new id, also if it asks for a new epoch of its old one."""
+    try:
+        if request.transactional_id:
+            raise KafkaError(ErrorCode.transactional_id_authorization_failed)
+        former = getattr(request, "producer_id", -1), getattr(request, "producer_epoch", -1)
+        if request.transactional_id is not None or former.count(-1) == 1:
+            raise KafkaError(ErrorCode.invalid_request)
+        return {"producer_id": await call.run(lambda cluster: cluster.streams.new_producer_id())}
+    except FAILURES as error:
+        return {**call.failed(error), "producer_epoch": -1}
 
 
 def by_topic(items: Iterable[Sequence[Any]], results: Iterable[Response]) -> list[Response]:
@@ -146,6 +249,8 @@ def by_topic(items: Iterable[Sequence[Any]], results: Iterable[Response]) -> lis
     topics: dict[str, list[Response]] = {}
     for (topic, partition, *_), result in zip(items, results, strict=True):
         entry = {"index": partition, "partition_index": partition, **result}
+        if result.get("error_code") == ErrorCode.invalid_topic_exception:  # as in Kafka
+            entry["error_code"] = ErrorCode.unknown_topic_or_partition
         topics.setdefault(topic, []).append(entry)
     return [
         {"name": name, "topic": name, "partitions": entries, "partition_responses": entries}

@@ -1,96 +1,132 @@
-"""Describing the cluster, and creating, extending and deleting topics."""
+"""Creating, extending and deleting topics."""
 
 from __future__ import annotations
 
-import zlib
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable
+from contextlib import suppress
 from typing import Any
 
 from kio.schema.errors import ErrorCode
 
-from holdfast import Cluster, TopicInfo
-from holdfast_gateways.kafka.apis import configs
+from holdfast import Cluster
+from holdfast.errors import NotFound
+from holdfast_gateways.kafka.apis import configs, topic_settings
 from holdfast_gateways.kafka.codec import Request, Response
 from holdfast_gateways.kafka.errors import KafkaError
-from holdfast_gateways.kafka.peers import node_of
+from holdfast_gateways.kafka.schemas import NO_UUID
 from holdfast_gateways.kafka.session import Call
+from holdfast_gateways.kafka.topic_ids import is_valid_name, uuid_of
 from holdfast_kvstore.streams.limits import PARTITIONS_MAX
-
-_CLUSTER_ID = "holdfast"
-_LISTED_PARTITIONS_MAX = 65_536
-"""In one response. Further topics are listed with an error."""
-
-
-async def describe_cluster(call: Call, request: Request) -> dict[str, Any]:
-    """Lists the gateways as brokers. Any of them can act as the controller."""
-    brokers = [node_of(address) for address in call.broker.peers.addresses()]
-    return {"brokers": brokers, "cluster_id": _CLUSTER_ID, "controller_id": brokers[0]["node_id"]}
-
-
-async def metadata(call: Call, request: Request) -> Response:
-    """Never creates a topic. Leaders only spread the load: any gateway serves any partition."""
-    response = await describe_cluster(call, request)
-    nodes = [broker["node_id"] for broker in response["brokers"]]
-    listed = 0
-
-    def describe(topic: TopicInfo) -> Response:
-        nonlocal listed
-        if (listed := listed + topic.partitions) > _LISTED_PARTITIONS_MAX:
-            return {"name": topic.name, "error_code": ErrorCode.policy_violation}
-        first = zlib.crc32(topic.name.encode())
-        leaders = [[nodes[(first + index) % len(nodes)]] for index in range(topic.partitions)]
-        partitions = [
-            {"partition_index": index, "leader_id": ids[0], "replica_nodes": ids, "isr_nodes": ids}
-            for index, ids in enumerate(leaders)
-        ]
-        return {"name": topic.name, "partitions": partitions}
-
-    if request.topics is None or (call.version == 0 and not request.topics):
-        topics = await call.run(lambda cluster: cluster.streams.describe_all())
-        return response | {"topics": [describe(topic) for topic in topics]}
-    names = list(dict.fromkeys((topic.name,) for topic in request.topics))
-    found = await call.attempt_each(lambda it, name: describe(it.streams.describe(name)), names)
-    return response | {"topics": named(names, found)}
 
 
 async def create(call: Call, request: Request) -> Response:
-    """Ignores the replication factor and assignments: the cluster chooses the redundancy."""
+    """Ignores the number and the places of replicas: the cluster chooses the redundancy."""
 
-    def create_one(cluster: Cluster, name: str, topic: Request) -> None:
-        partitions = len(topic.assignments) or topic.num_partitions
-        partitions = 1 if partitions == -1 else partitions
-        _check_partitions(partitions, 0)
-        settings = configs.settings_of({it.name: it.value for it in topic.configs})
-        if not request.validate_only:
-            cluster.topic(name, create=True, exist_ok=False, partitions=partitions, **settings)
-        elif name in cluster.topics():
-            raise KafkaError(ErrorCode.topic_already_exists, f"topic {name!r} exists")
+    def create_one(cluster: Cluster, topic: Request) -> Response:
+        with suppress(NotFound):
+            if getattr(request, "validate_only", False):
+                cluster.streams.describe(topic.name)
+                raise KafkaError(ErrorCode.topic_already_exists, f"topic {topic.name!r} exists")
+        given = {it.name: it.value for it in topic.configs}
+        if None in given.values():
+            raise KafkaError(ErrorCode.invalid_config, "a setting has no value")
+        arguments, partitions = topic_settings.arguments_of(given), _partitions_of(topic)
+        uuid = NO_UUID
+        if not getattr(request, "validate_only", False):
+            uuid = uuid_of(
+                cluster.streams.create(topic.name, partitions=partitions, **arguments).id
+            )
+        values = {name: str(topic_settings.parse(name, text)) for name, text in given.items()}
+        return {
+            "topic_id": uuid,
+            "num_partitions": partitions,
+            "replication_factor": 1,
+            "configs": configs.entries_of(values),
+        }
 
-    wanted = [(topic.name, topic) for topic in request.topics]
-    return {"topics": named(wanted, await call.attempt_each(create_one, wanted))}
+    results = await _for_each(call, create_one, request.topics, lambda it: it.name)
+    return {"topics": [{"configs": (), **it} for it in results]}
+
+
+def _partitions_of(topic: Request) -> int:
+    if indexes := sorted(it.partition_index for it in topic.assignments):
+        if (topic.num_partitions, topic.replication_factor) != (-1, -1):
+            message = "with assignments, the numbers of partitions and replicas must be -1"
+            raise KafkaError(ErrorCode.invalid_request, message)
+        if indexes != list(range(len(indexes))):
+            message = "the partitions must be numbered from 0"
+            raise KafkaError(ErrorCode.invalid_replica_assignment, message)
+    elif topic.replication_factor == 0 or topic.replication_factor < -1:
+        message = "the replication factor must be positive, or -1"
+        raise KafkaError(ErrorCode.invalid_replication_factor, message)
+    count: int = len(indexes) or (1 if topic.num_partitions == -1 else topic.num_partitions)
+    _check_partitions(count, 0)
+    return count
 
 
 async def create_partitions(call: Call, request: Request) -> Response:
     """Adds partitions."""
 
-    def extend(cluster: Cluster, name: str, count: int) -> None:
-        topic = cluster.topic(name)
-        _check_partitions(count, topic.partitions)
+    def extend(cluster: Cluster, wanted: Request) -> None:
+        topic = cluster.topic(_existing(wanted.name))
+        _check_partitions(wanted.count, topic.partitions)
+        added = wanted.count - topic.partitions
+        if wanted.assignments is not None and len(wanted.assignments) != added:
+            message = f"{added} partitions are added, and each needs one assignment"
+            raise KafkaError(ErrorCode.invalid_replica_assignment, message)
         if not request.validate_only:
-            topic.configure(partitions=count)
+            topic.configure(partitions=wanted.count)
 
-    wanted = [(topic.name, topic.count) for topic in request.topics]
-    return {"results": named(wanted, await call.attempt_each(extend, wanted))}
+    return {"results": await _for_each(call, extend, request.topics, lambda it: it.name)}
 
 
 async def delete(call: Call, request: Request) -> Response:
     """Deletes topics with their records and committed offsets."""
-    names = [(name,) for name in request.topic_names]
-    return {"responses": named(names, await call.attempt_each(Cluster.delete_topic, names))}
+    topics = getattr(request, "topics", None) or [
+        Request(name=name, topic_id=NO_UUID) for name in getattr(request, "topic_names", ())
+    ]
+    ids = {it.topic_id for it in topics} - {NO_UUID}
+    names = await call.session.topic_names.resolve(ids, call.run, is_fresh=True)
+
+    def delete_one(cluster: Cluster, topic: Request) -> Response:
+        if (topic.name is None) == (topic.topic_id == NO_UUID):
+            raise KafkaError(ErrorCode.invalid_request, "give either a topic's name or its id")
+        if (name := names.get(topic.topic_id, topic.name)) is None:
+            raise KafkaError(ErrorCode.unknown_topic_id)
+        cluster.delete_topic(_existing(name))
+        return {"name": name}
+
+    results = await _for_each(call, delete_one, topics, lambda it: (it.name, it.topic_id))
+    return {"responses": results}
 
 
-def named(items: list[Any], results: list[Response]) -> list[Response]:
-    """Adds to each result the name with which its item starts."""
-    return [{"name": item[0], **result} for item, result in zip(items, results, strict=True)]
+async def _for_each(
+    call: Call,
+    action: Callable[[Cluster, Request], Response | None],
+    topics: Iterable[Request],
+    key_of: Callable[[Request], Hashable],
+) -> list[dict[str, Any]]:
+    """Returns a result for each topic. As in Kafka, one that is named twice is refused."""
+    counts = Counter(map(key_of, topics))
+    unique = list({key_of(it): (it,) for it in topics}.values())
+
+    def attempt(cluster: Cluster, topic: Request) -> Response | None:
+        if counts[key_of(topic)] > 1:
+            raise KafkaError(ErrorCode.invalid_request, "the request names the topic twice")
+        return action(cluster, topic)
+
+    return [
+        {"name": it.name, "topic_id": getattr(it, "topic_id", NO_UUID), **result}
+        for (it,), result in zip(unique, await call.attempt_each(attempt, unique), strict=True)
+    ]
+
+
+def _existing(name: str) -> str:
+    """As in Kafka, a name that is not valid is reported as that of a missing topic."""
+    if not is_valid_name(name):
+        raise KafkaError(ErrorCode.unknown_topic_or_partition, "no topic can have this name")
+    return name
 
 
 def _check_partitions(count: int, present: int) -> None:

@@ -143,8 +143,11 @@ class Wire(socket.socket):
         self.sendall(frame(request))
         return self.response(request.__api_key__, request.__version__)
 
+    def receive(self):
+        return self._read(int.from_bytes(self._read(4)))
+
     def response(self, key, version):
-        data = self._read(int.from_bytes(self._read(4)))
+        data = self.receive()
         schema = load_response_schema(key, version)
         _, start = entity_reader(schema.__header_schema__)(data, 0)
         response, size = entity_reader(schema)(data, start)

@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from holdfast_kvstore.objects.access import Action
-from tests.client.gateways.kafka.clients import Clients, running_gateway
+from tests.client.gateways.kafka.clients import Clients, Wire, running_gateway
 
 _numbers = itertools.count()
 
@@ -32,6 +32,12 @@ def clients_of():
 @pytest.fixture
 def kafka(clients_of, gateway, key):
     return clients_of(gateway.address, key.id, key.secret)
+
+
+@pytest.fixture
+def wire(gateway, key):
+    with Wire(gateway.address, key.id, key.secret) as opened:
+        yield opened
 
 
 @pytest.fixture

@@ -1,7 +1,9 @@
 """The requests of a group's member, one at a time, over a `Wire`."""
 
+from dataclasses import replace
 from datetime import timedelta
 
+from kio.schema.errors import ErrorCode
 from kio.schema.heartbeat.v3.request import HeartbeatRequest
 from kio.schema.join_group.v5.request import JoinGroupRequest, JoinGroupRequestProtocol
 from kio.schema.leave_group.v1.request import LeaveGroupRequest
@@ -26,7 +28,14 @@ def join(wire, group, instance=None, session_s=600, protocol="range", topics=())
         protocol_type="consumer",
         protocols=(JoinGroupRequestProtocol(name=protocol, metadata=subscription(topics)),),
     )
-    return until_served(lambda: wire.call(request))
+
+    def attempt():
+        joined = wire.call(request)
+        if joined.error_code == ErrorCode.member_id_required:
+            return wire.call(replace(request, member_id=joined.member_id))
+        return joined
+
+    return until_served(attempt)
 
 
 def sync(wire, group, joined, assignment=None):

@@ -73,7 +73,7 @@ def test_topic_administration(kafka, library, topic):
     result(admin.create_topics([new]))
     assert error_of(admin.create_topics([new])) == "TOPIC_ALREADY_EXISTS"
     assert error_of(admin.create_topics([NewTopic("a/b", 1)])) == "TOPIC_EXCEPTION"
-    for config in ({"cleanup.policy": "compact"}, {"retention.ms": "soon"}, {"colour": "red"}):
+    for config in ({"cleanup.policy": "shred"}, {"retention.ms": "soon"}, {"colour": "red"}):
         assert error_of(admin.create_topics([NewTopic("x", 1, config=config)])) == "INVALID_CONFIG"
     result(admin.create_partitions([NewPartitions(name, 5)]))
     assert error_of(admin.create_partitions([NewPartitions(name, 5)])) == "INVALID_PARTITIONS"
@@ -87,7 +87,7 @@ def test_topic_administration(kafka, library, topic):
     result(admin.incremental_alter_configs([resource]))
     configs = result(admin.describe_configs([ConfigResource("topic", name)]))
     assert (configs["retention.ms"].value, configs["retention.bytes"].value) == ("60000", "4096")
-    assert "segment.bytes" not in configs
+    assert configs["segment.bytes"].is_default
     assert library.topic(name).describe().retention_bytes == 4096
 
     result(admin.delete_topics([name]))

@@ -34,12 +34,6 @@ ALL_TOPICS = MetadataRequest(
 )
 
 
-@pytest.fixture
-def wire(gateway, key):
-    with Wire(gateway.address, key.id, key.secret) as opened:
-        yield opened
-
-
 def batch(value=b"x", **producer):
     return bytes(holdfast.encode_batch([holdfast.Record(value)], **producer))
 
