@@ -1,9 +1,9 @@
 """Installs the outside programs that tests and benchmarks run, and finds them.
 
 `python -m ops.programs test` installs a group, and `python -m ops.programs rclone` one program.
-Packages of conda-forge and PyPI go into `build/programs`, which needs neither root nor a conda
-client. Debian's are installed system-wide, so `make test` must not depend on them. To add a
-program, add a line to `PROGRAMS`, and call `find` in the test.
+Packages of conda-forge and of the languages' registries go into `build/programs`, which needs
+neither root nor a conda client. Debian's are installed system-wide, so `make test` must not depend
+on them. To add a program, add a line to `PROGRAMS`, and call `find` in the test.
 """
 
 from __future__ import annotations
@@ -177,6 +177,69 @@ class Maven:
         (folder / "installed").touch()
 
 
+@dataclass(frozen=True)
+class GoModules:
+    """A module that requires packages of Go. Run `go build FILE` in its folder to import them."""
+
+    package: str
+    """Names the folder."""
+    imports: tuple[str, ...]
+    """Each is `path@version`."""
+
+    def __str__(self) -> str:
+        return f"the Go packages {', '.join(self.imports)}"
+
+    def locate(self, name: str) -> Path | None:
+        """Returns the folder."""
+        folder = FOLDER.resolve() / self.package
+        return folder if (folder / "installed").exists() else None
+
+    def install(self) -> None:
+        """Creates the module and downloads what it requires, with the Go toolchain on PATH."""
+        folder = FOLDER.resolve() / self.package
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        run(("go", "mod", "init", "programs"), INSTALL_LIMIT_S, folder)
+        run(("go", "get", *self.imports), INSTALL_LIMIT_S, folder)
+        (folder / "installed").touch()
+
+
+@dataclass(frozen=True)
+class Npm:
+    """A package of npm with its dependencies, in a folder to put on a child's NODE_PATH."""
+
+    package: str
+    version: str
+
+    def __str__(self) -> str:
+        return f"{self.package} {self.version} from npm"
+
+    def locate(self, name: str) -> Path | None:
+        """Returns the folder."""
+        return self._prefix() / "node_modules" if (self._prefix() / "installed").exists() else None
+
+    def install(self) -> None:
+        """Installs the package with the npm on PATH, without running its scripts."""
+        npm = ("npm", "install", "--ignore-scripts", "--no-audit", "--no-update-notifier")
+        wanted = f"{self.package}@{self.version}"
+        run((*npm, "--prefix", str(self._prefix()), wanted), INSTALL_LIMIT_S)
+        (self._prefix() / "installed").touch()
+
+    def _prefix(self) -> Path:
+        return FOLDER.resolve() / f"{self.package}-{self.version}"
+
+
+Source = CondaForge | Debian | GoModules | Maven | Npm | UnpackedDebian | Wheel
+
+_FRANZ_GO = (
+    "github.com/twmb/franz-go/pkg/kgo@v1.22.3",
+    "github.com/twmb/franz-go/pkg/kadm@v1.20.0",
+)
+_KAFKA_APPLICATIONS = (
+    "org.apache.kafka:kafka-streams:4.4.0",
+    "org.apache.kafka:connect-runtime:4.4.0",
+    "org.slf4j:slf4j-simple:1.7.36",
+)
 _KAFKA = Maven(
     "kafka-4.4.0", ("org.apache.kafka:kafka_2.13:4.4.0", "org.apache.kafka:kafka-tools:4.4.0")
 )
@@ -185,19 +248,26 @@ _SPARK = (
     "org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:1.12.0",
     "org.apache.iceberg:iceberg-aws-bundle:1.12.0",
 )
-PROGRAMS: dict[str, tuple[Group, CondaForge | Debian | Maven | UnpackedDebian | Wheel]] = {
+PROGRAMS: dict[str, tuple[Group, Source]] = {
     "aws": ("test", CondaForge("awscli", "2.36.47")),
     "cargo": ("full", CondaForge("rust", "1.94.0", ("rust-std-aarch64-unknown-linux-gnu",))),
     "chromium": ("full", Debian("chromium")),
+    "confluent-kafka-old": ("full", Wheel("confluent-kafka", "2.0.2")),
     "coreutils": ("test", CondaForge("coreutils", "9.11")),
     "daft": ("full", Wheel("daft", "0.7.26")),
     "docker-compose": ("test", CondaForge("docker-compose", "5.5.1")),
     "fio": ("peers", Debian("fio")),
+    "franz-go": ("full", GoModules("franz-go-1.22.3", _FRANZ_GO)),
     "fusermount3": ("test", Debian("fuse3")),
     "garage": ("peers", CondaForge("garage", "2.2.0")),
     "helm": ("test", CondaForge("kubernetes-helm", "4.2.0")),
+    "kafka-applications": ("full", Maven("kafka-applications-4.4.0", _KAFKA_APPLICATIONS)),
     "kafka-jars": ("full", _KAFKA),
     "kafka-peer": ("peers", _KAFKA),
+    "kafka-python": ("full", Wheel("kafka-python", "3.0.12")),
+    "kafka-python-old": ("full", Wheel("kafka-python", "2.0.2")),
+    "kafkajs": ("full", Npm("kafkajs", "2.2.4")),
+    "kafkajs-old": ("full", Npm("kafkajs", "1.16.0")),
     "kcat": ("test", CondaForge("kafkacat", "1.7.1")),
     "minio": ("peers", CondaForge("minio-server", "2025.01.20.14.49.07")),
     "prometheus": ("test", CondaForge("prometheus", "2.34.0")),
@@ -206,6 +276,8 @@ PROGRAMS: dict[str, tuple[Group, CondaForge | Debian | Maven | UnpackedDebian | 
     "rclone": ("test", CondaForge("rclone", "1.73.3")),
     "rsync": ("test", CondaForge("rsync", "3.4.4")),
     "s5cmd": ("test", CondaForge("s5cmd", "2.3.0")),
+    "sarama": ("full", GoModules("sarama-1.62.0", ("github.com/IBM/sarama@v1.62.0",))),
+    "sarama-old": ("full", GoModules("sarama-1.30.0", ("github.com/Shopify/sarama@v1.30.0",))),
     "flight-jdbc": (
         "full",
         Maven("flight-jdbc-18.3.0", ("org.apache.arrow:flight-sql-jdbc-driver:18.3.0",)),
