@@ -243,7 +243,7 @@ _by_id("Metadata", 13, "any topic")
 _by_id("Produce", 13, "write topic", "AppendRecords lake", "topics")
 _by_id("Fetch", 18, "read topic", "Fetch lake", shows="marked-record")
 _by_id("OffsetCommit", 10, "read topic", changes="topics", needs=_GROUPS)
-_by_id("OffsetFetch", 10, "read topic", shows="marked-offset", needs=_GROUPS)
+_by_id("OffsetFetch", 10, "read topic", shows="marked-offset")
 _by_id("DeleteTopics", 6, "manage topic", "DeleteTopic", "topics")
 
 KAFKA = Protocol("kafka", list(BY_NAME), _ROWS)

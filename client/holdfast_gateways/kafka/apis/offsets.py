@@ -19,6 +19,7 @@ from holdfast_gateways.kafka.topic_ids import is_valid_name, uuid_of
 from holdfast_kvstore.reasons import Reason
 
 _NONE = {"committed_offset": -1, "metadata": ""}
+_DENIED = ErrorCode.topic_authorization_failed
 _UNKNOWN = _NONE | {"error_code": ErrorCode.unknown_topic_or_partition}
 
 
@@ -67,10 +68,8 @@ async def delete(call: Call, request: Request) -> Response:
     name = request.group_id
     groups = await open_groups(call, name)
     subscribed = set().union(*(it.topics for it in groups))
-    if not any(it.members for it in groups) and not await call.run(
-        lambda it: it.streams.committed(name)
-    ):
-        raise KafkaError(ErrorCode.group_id_not_found)
+    has_members = any(it.members for it in groups)
+    exists = has_members or await call.run(lambda it: bool(it.streams.committed(name)))
     describe = cache(Cluster.topic)
 
     def delete_one(cluster: Cluster, topic: str, partition: int) -> None:
@@ -87,4 +86,7 @@ async def delete(call: Call, request: Request) -> Response:
     wanted = [
         (topic.name, it.partition_index) for topic in request.topics for it in topic.partitions
     ]
-    return {"topics": by_topic(wanted, await call.attempt_each(delete_one, wanted))}
+    results = await call.attempt_each(delete_one, wanted)
+    if not exists and all(it.get("error_code") != _DENIED for it in results):
+        raise KafkaError(ErrorCode.group_id_not_found)
+    return {"topics": by_topic(wanted, results)}

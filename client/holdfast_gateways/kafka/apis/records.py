@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import struct
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import cache
@@ -18,7 +19,7 @@ from holdfast_gateways.kafka.errors import FAILURES, NO_TRANSACTIONS, KafkaError
 from holdfast_gateways.kafka.session import Call
 from holdfast_gateways.kafka.topic_ids import uuid_of
 from holdfast_kvstore.runtime.waiting import off_loop
-from holdfast_kvstore.streams.batches import CODEC_MASK
+from holdfast_kvstore.streams.batches import CODEC_MASK, HEADER, LENGTH_END
 from holdfast_kvstore.streams.limits import BATCH_BYTES_MAX
 from holdfast_kvstore.streams.records import CODECS
 
@@ -28,7 +29,8 @@ _FIRST_VERSIONS = {_LATEST: 0, _EARLIEST: 0, _LARGEST_TIME: 7, _EARLIEST_LOCAL: 
 _WAIT_S_MAX = 2.0
 _CONVERTED_BYTES_MAX = 1 << 20
 """Of the batches that are read for one response with message sets."""
-_ATTRIBUTES_END, _ZSTD = 23, CODECS.index("zstd")
+_BATCH_HEAD = struct.Struct(">qi9xh")
+_CONTROL, _ZSTD = 0x20, CODECS.index("zstd")
 
 
 async def produce(call: Call, request: Request) -> Response | None:
@@ -63,17 +65,20 @@ def _refusal(call: Call, request: Request, batch: memoryview | int) -> Response 
         error = KafkaError(ErrorCode.message_too_large, message)
     elif isinstance(batch, int):
         error = KafkaError(ErrorCode.request_timed_out, "the request is too large: send it again")
-    elif not batch:
-        error = KafkaError(ErrorCode.invalid_record, "there is no record batch")
-    elif 3 <= call.version < 7 and _codec_of(batch) == _ZSTD:
-        error = KafkaError(ErrorCode.unsupported_compression_type)
-    else:
+    elif call.version < 3:
         return None
+    elif len(batch) < HEADER.size:
+        error = KafkaError(ErrorCode.invalid_record, "there is no whole record batch")
+    else:
+        offset, length, attributes = _BATCH_HEAD.unpack_from(batch)
+        if offset or attributes & _CONTROL or LENGTH_END + length > len(batch):
+            message = "the record batch is cut short, has an offset, or is a control batch"
+            error = KafkaError(ErrorCode.invalid_record, message)
+        elif call.version < 7 and attributes & CODEC_MASK == _ZSTD:
+            error = KafkaError(ErrorCode.unsupported_compression_type)
+        else:
+            return None
     return call.failed(error)
-
-
-def _codec_of(batch: memoryview) -> int:
-    return batch[_ATTRIBUTES_END - 1] & CODEC_MASK if len(batch) >= _ATTRIBUTES_END else 0
 
 
 async def _convert_sets(call: Call, items: list[Any], refused: list[Response | None]) -> None:

@@ -69,6 +69,8 @@ def test_retries_are_deduplicated_and_bad_batches_refused(wire, library, topic):
     assert produce(wire, topic, third).error_code == ErrorCode.out_of_order_sequence_number
     assert produce(wire, topic, first[:-1] + b"?").error_code == ErrorCode.corrupt_message
     assert produce(wire, topic, None).error_code
+    for invalid in (first[:-1], (1).to_bytes(8) + batch()[8:]):
+        assert produce(wire, topic, invalid).error_code == ErrorCode.invalid_record
     for partition in (-1, 4):
         refused = produce(wire, topic, batch(), partition)
         assert refused.error_code == ErrorCode.unknown_topic_or_partition
