@@ -29,6 +29,14 @@ class MalformedError(Exception):
     """The client broke the protocol, so its connection is closed."""
 
 
+class Constant(dict[str, Any]):
+    """A structure without records that responses share. It is encoded once for each schema."""
+
+    def __init__(self, **values: Any) -> None:
+        super().__init__(values)
+        self.encoded: dict[int, bytes] = {}
+
+
 class Reader:
     """Reads one frame, which may hold `items_max` array items. Raises MalformedError."""
 
@@ -200,7 +208,10 @@ def _write(pieces: list[Any], kind: Any, value: Any, is_flexible: bool) -> None:
                 continue
             pieces[-1] += _length(_INT32, -1 if item is None else len(item), is_flexible)
             for each in item or ():
-                _write(pieces, inner, each, is_flexible)
+                if isinstance(each, Constant):
+                    pieces[-1] += _encoded(inner, each, is_flexible)
+                else:
+                    _write(pieces, inner, each, is_flexible)
         if is_flexible:
             pieces[-1].append(0)
     elif number := NUMBERS.get(kind):
@@ -215,6 +226,13 @@ def _write(pieces: list[Any], kind: Any, value: Any, is_flexible: bool) -> None:
         pieces[-1] += _length(number, -1 if data is None else len(data), is_flexible) + (
             data or b""
         )
+
+
+def _encoded(kind: tuple[Field, ...], value: Constant, is_flexible: bool) -> bytes:
+    if id(kind) not in value.encoded:  # Schemas are kept for ever.
+        _write(pieces := [bytearray()], kind, value, is_flexible)
+        value.encoded[id(kind)] = bytes(pieces[0])
+    return value.encoded[id(kind)]
 
 
 def _length(number: struct.Struct, length: int, is_flexible: bool) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 
 from kio.schema.errors import ErrorCode
 
@@ -12,7 +13,7 @@ from holdfast import Cluster
 from holdfast_gateways.kafka.apis import topic_settings as settings
 from holdfast_gateways.kafka.apis.groups import SESSION_MS
 from holdfast_gateways.kafka.apis.topic_settings import BOOLEAN, DEFAULTS, DEFINITIONS, INT, LIST
-from holdfast_gateways.kafka.codec import Request, Response
+from holdfast_gateways.kafka.codec import Constant, Request, Response
 from holdfast_gateways.kafka.errors import KafkaError
 from holdfast_gateways.kafka.session import Call
 from holdfast_kvstore.streams.limits import METADATA_BYTES_MAX
@@ -52,27 +53,34 @@ _OF_BROKERS = {
 """The type and the value of the settings from which clients learn a cluster's defaults."""
 
 
-def entries_of(given: Mapping[str, str]) -> list[Response]:
+def entries_of(given: Mapping[str, str], has_synonyms: bool = False) -> list[Response]:
     """Describes all settings of a topic that has been given these."""
     return [
-        _entry(name, DEFINITIONS[name].kind, value, _FROM_TOPIC if name in given else _FROM_DEFAULT)
+        _entry(name, DEFINITIONS[name].kind, value, name not in given, has_synonyms)
         for name, value in {**DEFAULTS, **given}.items()
     ]
 
 
-def _entry(name: str, kind: int, value: object, source: int) -> dict[str, object]:
-    return {
-        "name": name,
-        "value": str(value),
-        "config_type": kind,
-        "config_source": source,
-        "source": source,
-        "is_default": source == _FROM_DEFAULT,
-    }
+@lru_cache(maxsize=256)
+def _entry(
+    name: str, kind: int, value: str, is_default: bool, has_synonyms: bool, read_only: bool = False
+) -> Response:
+    """Tools describe thousands of topics at once, and most of their entries are the same."""
+    source = _FROM_DEFAULT if is_default else _FROM_TOPIC
+    return Constant(
+        name=name,
+        value=value,
+        config_type=kind,
+        config_source=source,
+        is_default=is_default,
+        read_only=read_only,
+        synonyms=[{"name": name, "value": value, "source": source}] if has_synonyms else [],
+    )
 
 
 async def describe(call: Call, request: Request) -> Response:
     """Returns the settings of topics and of brokers."""
+    has_synonyms = getattr(request, "include_synonyms", False)
 
     def describe_one(cluster: Cluster, resource: Request) -> Response:
         kind, name = resource.resource_type, resource.resource_name
@@ -80,19 +88,16 @@ async def describe(call: Call, request: Request) -> Response:
         if kind == _TOPIC:
             topic = cluster.streams.describe(name)
             pending = settings.pending_of(topic) if topic.cleanup_policy == "delete" else {}
-            entries = entries_of(settings.values_of(topic) | pending)
+            entries = entries_of(settings.values_of(topic) | pending, has_synonyms)
         elif kind == _BROKER and re.fullmatch(r"[0-9]+", name):
             entries = [
-                _entry(key, *it, _FROM_DEFAULT) | {"read_only": True}
+                _entry(key, it[0], str(it[1]), True, has_synonyms, read_only=True)
                 for key, it in _OF_BROKERS.items()
             ]
         elif kind not in _WITHOUT_SETTINGS and (kind, name) != (_BROKER, ""):
             raise KafkaError(ErrorCode.invalid_request, f"{name!r} is not a topic or a broker")
         keys = resource.configuration_keys
-        entries = [it for it in entries if not keys or it["name"] in keys]
-        if getattr(request, "include_synonyms", False):
-            entries = [{**it, "synonyms": [it]} for it in entries]
-        return {"configs": entries}
+        return {"configs": [it for it in entries if not keys or it["name"] in keys]}
 
     return {"results": await _for_each(call, request, describe_one)}
 

@@ -18,6 +18,8 @@ from holdfast_gateways.kafka.session import Call
 from holdfast_gateways.kafka.topic_ids import is_valid_name, uuid_of
 from holdfast_kvstore.reasons import Reason
 
+_LISTED_MAX = 65_536
+"""Once a response has this many offsets, the client has to ask again for the other groups."""
 _NONE = {"committed_offset": -1, "metadata": ""}
 _DENIED = ErrorCode.topic_authorization_failed
 _UNKNOWN = _NONE | {"error_code": ErrorCode.unknown_topic_or_partition}
@@ -27,10 +29,15 @@ async def fetch(call: Call, request: Request) -> Response:
     """Returns the offsets of one group, or from version 8 on of several."""
     if call.version < 8:
         return await _fetch_group(call, request)
-    groups = {it.group_id: it for it in request.groups}
-    return {
-        "groups": [{"group_id": at, **await _fetch_group(call, it)} for at, it in groups.items()]
-    }
+    results, listed = [], 0
+    for name, group in {it.group_id: it for it in request.groups}.items():
+        if listed < _LISTED_MAX:
+            result = await _fetch_group(call, group)
+        else:
+            result = call.failed(KafkaError(ErrorCode.coordinator_load_in_progress))
+        listed += sum(len(it["partitions"]) for it in result.get("topics", ()))
+        results.append({"group_id": name, **result})
+    return {"groups": results}
 
 
 @with_topic_ids

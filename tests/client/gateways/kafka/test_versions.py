@@ -183,6 +183,15 @@ def test_a_new_member_first_gets_its_id(wire, topic):
     assert (joined.leader, joined.protocol_type) == (offered.member_id, "consumer")
 
 
+def test_groups_beyond_the_limit_of_a_response_are_asked_for_again(wire, topic, monkeypatch):
+    monkeypatch.setattr("holdfast_gateways.kafka.apis.offsets._LISTED_MAX", 2)
+    topics = [{"name": topic, "partition_indexes": [0, 1]}]
+    groups = [{"group_id": it, "topics": topics} for it in "ab"]
+    first, second = ask(wire, "OffsetFetch", 8, groups=groups).groups
+    assert [it.committed_offset for it in first.topics[0].partitions] == [-1, -1]
+    assert second.error_code.retriable
+
+
 def test_transactions_are_refused_with_a_code_whose_message_the_client_shows(wire):
     for software, code in (
         ("librdkafka", ErrorCode.transactional_id_authorization_failed),
