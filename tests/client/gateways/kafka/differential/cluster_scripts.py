@@ -17,8 +17,6 @@ _CHOICES = {
 
 def api_versions(t):
     software = {"ClientSoftwareName": "script", "ClientSoftwareVersion": "1.0"}
-    ours = {it["ApiKey"] for it in t.call("ApiVersions", 0)["ApiKeys"]}
-    t.note("has", sorted(ours & {0, 1, 2, 3, 35, 60}))
     for label, fields in {
         "plain": {},
         "invalid software": {"ClientSoftwareName": "not valid"},
@@ -208,7 +206,7 @@ def describe_configs(t):
 
 
 def _alter(t, steps):
-    """Each step has the settings that it sends. The last one of a step is a marker for waiting."""
+    """Each step also sets `flush.ms`, which shows when the broker has applied it."""
     name = t.topic(settings={"retention.ms": "5000", "segment.ms": "60000"})
     for number, (label, configs) in enumerate(steps.items(), 1):
         marker = {"Name": "flush.ms", "Value": str(number)}

@@ -6,6 +6,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+import holdfast
 from bench.peers.servers import free_port, is_listening, start_server
 from holdfast_gateways.kafka.apis import APIS
 from ops.programs import PROGRAMS, find
@@ -13,6 +14,7 @@ from tests.client.gateways.kafka.clients import WAIT_S
 from tests.client.gateways.kafka.differential import cluster_scripts, group_scripts, record_scripts
 from tests.client.gateways.kafka.differential.messages import Messages
 from tests.client.gateways.kafka.differential.transcript import Transcript
+from tests.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.full]
 _SCRIPTS = vars(cluster_scripts) | vars(group_scripts) | vars(record_scripts)
@@ -106,7 +108,12 @@ def reference(request, tmp_path_factory):
 @pytest.fixture(scope="module")
 def login(served):
     """A tenant of its own, which has only the scripts' topics and groups."""
-    return "differential", served.admin.create_tenant("differential").api_key
+    key = served.admin.create_tenant(name := "differential").api_key
+    yield name, key
+    with holdfast.connect(served.address, tenant=name, key=key, timeouts=PATIENT) as cluster:
+        for topic in cluster.topics():
+            cluster.delete_topic(topic)
+    served.admin.delete_tenant(name)
 
 
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
