@@ -32,7 +32,7 @@ def _impostors(member):
         "wrong generation": member | {"GenerationId": 9, "GenerationIdOrMemberEpoch": 9},
         "wrong member": member | {"MemberId": "nobody"},
         "no member": member | {"MemberId": ""},
-        "missing group": member | {"GroupId": "missing"},
+        "missing group": member | {"GroupId": member["GroupId"] + "-missing"},
         "empty group name": member | {"GroupId": ""},
     }
 
