@@ -19,6 +19,7 @@ from holdfast._volumes.namespace import Namespace
 from holdfast.errors import Corrupt, HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import extents
+from holdfast_kvstore.runtime.buffers import uncleared
 from holdfast_kvstore.runtime.waiting import interruptible, off_loop
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import place
@@ -157,7 +158,7 @@ def _read(
 
     An item is cut short before a lost segment, so that the records in front of it can be read.
     """
-    view = memoryview(bytearray(sum(each.bytes for item in items for each in item.segments)))
+    view = uncleared(sum(each.bytes for item in items for each in item.segments))
     ranges: dict[tuple[int, ...], list[Range]] = defaultdict(list)
     found: list[memoryview | HoldfastError] = []
     at = 0

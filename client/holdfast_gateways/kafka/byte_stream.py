@@ -31,8 +31,11 @@ class Stream(asyncio.BufferedProtocol):
 
     async def read(self, size: int) -> bytearray:
         """Returns exactly `size` bytes. Raises EOFError once all that has arrived is read."""
-        frame = bytearray(size)
-        missing = memoryview(frame)
+        await self.fill(memoryview(frame := bytearray(size)))
+        return frame
+
+    async def fill(self, missing: memoryview) -> None:
+        """As `read`, into the caller's buffer."""
         while missing:
             count = min(len(missing), self._end - self._start)
             missing[:count] = self._ahead[self._start : self._start + count]
@@ -53,7 +56,6 @@ class Stream(asyncio.BufferedProtocol):
                 await self._arrived.wait()
                 if self._missing:  # The connection has ended in the middle of the frame.
                     raise EOFError
-        return frame
 
     def peek(self) -> memoryview:
         """Returns the bytes that have arrived and are not read. They are valid until `read`."""

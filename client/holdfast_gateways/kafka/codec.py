@@ -57,14 +57,22 @@ class Reader:
         self._skip_tags()
         return client_id, fields
 
+    def _structure_of(self, fields: tuple[Field, ...]) -> Request:
+        request = Request()
+        values = vars(request)
+        for name, kind, is_array, is_nullable, _ in fields:
+            if is_array:
+                values[name] = self._array(kind, is_nullable)
+            elif type(kind) is str and (number := NUMBERS.get(kind)):
+                values[name] = self._number(number)
+            else:
+                values[name] = self._value(kind, is_nullable)
+        self._skip_tags()
+        return request
+
     def _value(self, kind: Any, is_nullable: bool) -> Any:
         if isinstance(kind, tuple):
-            values = {
-                name: self._array(inner, nullable) if is_array else self._value(inner, nullable)
-                for name, inner, is_array, nullable, _ in kind
-            }
-            self._skip_tags()
-            return Request(**values)
+            return self._structure_of(kind)
         if number := NUMBERS.get(kind):
             return self._number(number)
         length = self._length(_INT16 if kind == "string" else _INT32, is_nullable)
@@ -104,6 +112,9 @@ class Reader:
         return value
 
     def _varint(self) -> int:
+        if self._at < len(self._view) and (value := self._view[self._at]) < 0x80:
+            self._at += 1
+            return value
         value = 0
         for shift in range(0, 35, 7):
             byte = self._take(1)[0]
@@ -119,9 +130,10 @@ class Reader:
         return self._view[self._at - length : self._at]
 
     def _skip_tags(self) -> None:
-        for _ in self._spend(self._varint() if self._is_flexible else 0):
-            self._varint()
-            self._take(self._varint())
+        if self._is_flexible and (count := self._varint()):
+            for _ in self._spend(count):
+                self._varint()
+                self._take(self._varint())
 
 
 class StreamingReader(Reader):
@@ -238,6 +250,8 @@ def _encoded(kind: tuple[Field, ...], value: Constant, is_flexible: bool) -> byt
 def _length(number: struct.Struct, length: int, is_flexible: bool) -> bytes:
     if not is_flexible:
         return number.pack(length)
+    if length < 0x7F:
+        return (length + 1).to_bytes()
     encoded, length = bytearray(), length + 1
     while length >= 0x80:
         encoded.append(length & 0x7F | 0x80)

@@ -23,6 +23,7 @@ from holdfast_gateways.kafka.errors import FAILURES
 from holdfast_gateways.kafka.session import Broker, Call, Session
 from holdfast_gateways.runtime.call_slots import Reservation
 from holdfast_gateways.runtime.refusals import Refusal
+from holdfast_kvstore.runtime.buffers import uncleared
 from holdfast_kvstore.runtime.request_metrics import OK
 
 _HEAD = struct.Struct(">ihhi")
@@ -194,7 +195,8 @@ class Connection(Stream):
             reader = codec.StreamingReader(self.read, unread, size, items_max)
             client_id, request = await reader.receive(api.key, exchange.version)
         else:
-            reader = codec.Reader(await self.read(unread), items_max)
+            await self.fill(frame := uncleared(unread))
+            reader = codec.Reader(frame, items_max)
             if exchange.version in api.versions:
                 client_id, request = reader.read(api.key, exchange.version)
             else:  # The client then asks again in a version that is listed.

@@ -33,7 +33,7 @@ Item = tuple[str, int, memoryview]
 Outcomes = list[Appended | HoldfastError]
 _FLUSHES_MAX = 3
 """In flight. Their bytes are written in parallel, and they are committed in order."""
-_EAGER_BYTES = 1 << 20
+_EAGER_BYTES = 2 << 20
 """With this much waiting, a flush starts although another is in flight."""
 _FLUSH_BYTES = 8 << 20
 _FLUSH_ITEMS = 512

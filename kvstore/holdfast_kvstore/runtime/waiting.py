@@ -19,11 +19,12 @@ from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import copy_context
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 Result = TypeVar("Result")
 Loop = asyncio.AbstractEventLoop
 _TICK_S = 0.1
+_IDLE_RUNNERS_MAX = 64
 
 
 class _Stalls:
@@ -64,6 +65,15 @@ class _Task:
 class _Running(threading.local):
     task: _Task | None = None
 
+    def __init__(self) -> None:
+        self.runners: list[Any] = []
+        """Idle greenlets. A new one has to map memory for its frames, which is slow."""
+
+
+class _Ended(NamedTuple):
+    result: Any = None
+    error: BaseException | None = None
+
 
 _running = _Running()
 _stalls: weakref.WeakKeyDictionary[Loop, _Stalls] = weakref.WeakKeyDictionary()
@@ -90,8 +100,9 @@ async def on_loop(call: Callable[[], Result]) -> Result:
 
     stalls = _stalls.get(loop := asyncio.get_running_loop()) or _stalls.setdefault(loop, _Stalls())
     stalls.begin_call()
-    task, runner = _Task(loop, getcurrent().switch, stalls, stalls.total_s), greenlet(call)
-    runner.gr_context = copy_context()
+    task, runners = _Task(loop, getcurrent().switch, stalls, stalls.total_s), _running.runners
+    runner, calls = runners.pop() if runners else greenlet(_run_calls), [call]
+    runner.parent, runner.gr_context = getcurrent(), copy_context()
     cancelled: asyncio.CancelledError | None = None
     try:
         while True:
@@ -100,11 +111,14 @@ async def on_loop(call: Callable[[], Result]) -> Result:
                 if cancelled is not None and task.is_interruptible:
                     outcome = runner.throw(asyncio.CancelledError)
                 else:
-                    outcome = runner.switch()
+                    outcome = runner.switch(calls)
             finally:
                 _running.task = None
-            if runner.dead:
-                return outcome  # type: ignore[no-any-return]
+            if isinstance(outcome, list):
+                runner.gr_context = None
+                if len(runners) < _IDLE_RUNNERS_MAX:
+                    runners.append(runner)
+                return _result_of(outcome)  # type: ignore[no-any-return]
             while not outcome.is_set and not (cancelled and task.is_interruptible):
                 try:
                     await outcome._new_future()
@@ -116,6 +130,33 @@ async def on_loop(call: Callable[[], Result]) -> Result:
             held.close()
         if cancelled is not None:
             raise cancelled from None
+
+
+def _run_calls(calls: list[Any]) -> None:
+    """Replaces the call in the list by how it has ended, and waits for the next list.
+
+    The caller empties the list, so an idle greenlet keeps nothing alive.
+    """
+    from greenlet import GreenletExit, getcurrent
+
+    while True:
+        try:
+            calls.append(_Ended(calls.pop()()))
+        except GreenletExit:  # Its task was dropped with a closed loop.
+            raise
+        except BaseException as error:
+            calls.append(_Ended(error=error))
+        calls = getcurrent().parent.switch(calls)
+
+
+def _result_of(ended: list[_Ended]) -> Any:
+    result, error = ended.pop()
+    if error is None:
+        return result
+    try:
+        raise error
+    finally:
+        del error  # Its traceback holds this frame.
 
 
 @contextmanager

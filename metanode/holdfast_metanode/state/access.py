@@ -176,7 +176,9 @@ class Caller:
 
     def covers_topic(self, name: str, action: Action | None = None) -> bool:
         """Returns whether the key is valid for a topic, and permits `action` on it."""
-        return not self.site and any(
+        if self.site or self.key is None:
+            return not self.site
+        return any(
             matches(name, rule.topics) or covers_everything(rule) for rule in self._granting(action)
         )
 

@@ -20,6 +20,7 @@ from holdfast_kvstore.objects.access import link_destination
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.names import shortened
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key
+from holdfast_kvstore.runtime.buffers import uncleared
 from holdfast_proto import namespace_pb2 as ns
 
 _SYMLINKS_MAX = 16
@@ -242,7 +243,7 @@ class _Staging:
 
     def flush(self) -> None:
         """Finishes the transfer, and makes the copies."""
-        staged, offset = Memory(bytearray(self._nbytes)), 0
+        staged, offset = Memory(uncleared(self._nbytes)), 0
         for size_class, chunks in self._wanted.items():
             self._transfer.add(size_class, list(chunks), staged.region, offset)
             offset += len(chunks) * CHUNK_BYTES[size_class]

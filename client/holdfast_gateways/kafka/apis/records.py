@@ -26,7 +26,6 @@ from holdfast_kvstore.streams.records import CODECS
 _LATEST, _EARLIEST, _LARGEST_TIME, _EARLIEST_LOCAL = -1, -2, -3, -4
 _FIRST_VERSIONS = {_LATEST: 0, _EARLIEST: 0, _LARGEST_TIME: 7, _EARLIEST_LOCAL: 8, -5: 9, -6: 11}
 """Of ListOffsets, for each special timestamp. The last two ask about tiered storage."""
-_WAIT_S_MAX = 2.0
 _CONVERTED_BYTES_MAX = 1 << 20
 """Of the batches that are read for one response with message sets."""
 _BATCH_HEAD = struct.Struct(">qi9xh")
@@ -125,7 +124,7 @@ async def fetch(call: Call, request: Request) -> Response:
         for it in topic.partitions
     }
     wanted = [(*place, *position) for place, position in positions.items()]
-    wait_s = min(max(request.max_wait, 0) / 1000, _WAIT_S_MAX) if request.min_bytes > 0 else 0
+    wait_s = max(request.max_wait, 0) / 1000 if request.min_bytes > 0 else 0
     max_bytes = getattr(request, "max_bytes", message_sets.EXPANDED_BYTES_MAX)
     outcomes = await call.session.fetcher.fetch(
         wanted,

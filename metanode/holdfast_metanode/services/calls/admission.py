@@ -9,7 +9,7 @@ from typing import Any
 
 from google.protobuf.descriptor import ServiceDescriptor
 
-from holdfast_kvstore.errors import Busy, HoldfastError, NotLeader, QuotaExceeded
+from holdfast_kvstore.errors import Busy, HoldfastError, InvalidArgument, NotLeader, QuotaExceeded
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX
 from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.security.audit import Category
@@ -119,18 +119,24 @@ def _operations(request: Any) -> int:
 
 
 def is_known_unaudited(member: MemberContext, request: Any) -> bool:
-    """Returns whether a batch concerns only volumes without an audit level. It may miss that.
+    """Returns whether a request concerns only volumes or topics without an audit level. It may miss
+    that.
 
     The present call must be authenticated. A change of a level ends its connection's `Identity`.
     """
     identity, is_write = CALL.get().connection.identity, isinstance(request, ns.WriteBatch)
-    if not isinstance(identity, Identity) or not (is_write or isinstance(request, ns.ReadBatch)):
+    if not isinstance(identity, Identity) or SITE_CALLER.get() is not None:
         return False
-    if SITE_CALLER.get() is not None:
+    if isinstance(request, streams_pb2.FetchRequest):
+        return all(_is_unaudited_topic(member, identity, it.topic) for it in request.items)
+    if not (is_write or isinstance(request, ns.ReadBatch)):
         return False
     known = identity.unaudited
     for operation in request.operations:
-        if is_write and (operation.source_volume or operation.kind == _APPEND_RECORDS):
+        if is_write and operation.source_volume:
+            return False
+        is_append = is_write and operation.kind == _APPEND_RECORDS
+        if is_append and not _is_unaudited_topic(member, identity, operation.path):
             return False
         if (volume_id := operation.volume) not in known:
             reader = member.machine.current().reader
@@ -139,6 +145,20 @@ def is_known_unaudited(member: MemberContext, request: Any) -> bool:
             if len(known) >= _VOLUMES_KNOWN_MAX:
                 known.clear()
             known.add(volume_id)
+    return True
+
+
+def _is_unaudited_topic(member: MemberContext, identity: Identity, name: str) -> bool:
+    if name not in (known := identity.unaudited):
+        try:
+            topic = topics.find_topic(member.machine.current().reader, identity.tenant.number, name)
+        except InvalidArgument:
+            return False
+        if topic is None or topic.audit:
+            return False
+        if len(known) >= _VOLUMES_KNOWN_MAX:
+            known.clear()
+        known.add(name)
     return True
 
 

@@ -38,8 +38,8 @@ class Identity:
     key_id: str
     basis: tuple[tuple[str, str], int] | None = None
     """The credential and the `StateMachine.cluster_changes` for which it holds."""
-    unaudited: set[int] = field(default_factory=set)
-    """The ids of some volumes that have no audit level."""
+    unaudited: set[int | str] = field(default_factory=set)
+    """The ids of some volumes, and the names of some topics, that have no audit level."""
 
 
 def authenticate(
