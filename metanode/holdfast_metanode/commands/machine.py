@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any
@@ -72,6 +72,7 @@ class StateMachine:
         self._writing = MapCache()
         self._reading = MapCache()
         self._workspace: Workspace | None = None
+        self._prepared: tuple[tuple[int, int], Generator[list[bytes], None, None]] | None = None
         self._current: tuple[OpenView, StateView] | None = None
         self.memo: dict[object, Any] = {}
         """What callers have derived from the `current` view. It is emptied with that."""
@@ -119,11 +120,40 @@ class StateMachine:
 
     # ------------------------------------------------------------------------ writes
 
+    def prepare(self, entry: Applied) -> None:
+        """Applies the next entry before it is committed, in a transaction that stays open.
+
+        Nothing of it is visible until `apply` gets the same entry. It must only write files.
+        """
+        self.discard()
+        next(transaction := self._transaction([entry]))
+        self._prepared = (entry.index, entry.term), transaction
+
+    def discard(self) -> None:
+        """Undoes what is prepared."""
+        if (prepared := self._prepared) is not None:
+            self._prepared = None
+            prepared[1].close()
+
     def apply(self, entries: Sequence[Applied]) -> list[bytes]:
-        """Applies entries in order in one transaction; one serialised `Result` an entry."""
-        if not entries:
-            return []
+        """Applies entries in order, and returns one serialised `Result` for each.
+
+        They share one transaction, apart from one that was prepared.
+        """
+        results: list[bytes] = []
+        if entries and self._prepared and self._prepared[0] == (entries[0].index, entries[0].term):
+            (_, transaction), self._prepared = self._prepared, None
+            results, entries = next(transaction), entries[1:]
+        if entries:
+            self.discard()
+            next(transaction := self._transaction(entries))
+            results += next(transaction)
+        return results
+
+    def _transaction(self, entries: Sequence[Applied]) -> Generator[list[bytes], None, None]:
+        """Yields nothing before its commit, and the results after it."""
         self.release()
+        earlier, self.appended_to = self.appended_to, set()
         try:
             with self._store.write() as writer:
                 position = read_applied(writer)
@@ -139,12 +169,16 @@ class StateMachine:
                     if entry is entries[-1]:
                         writer.put(APPLIED, position.SerializeToString())
                     fingerprints.append((entry.index, writer.fingerprint))
-            self.fingerprints.extend(fingerprints)
-            return results
+                appended_to, self.appended_to = self.appended_to, earlier
+                yield []
+                self.release()
         except BaseException:
             self._writing.clear()
             self._workspace = None
             raise
+        self.fingerprints.extend(fingerprints)
+        self.appended_to |= appended_to
+        yield results
 
     def start_at(self, index: int, term: int, configuration: bytes) -> None:
         """Gives an empty store the position at which the log begins."""
@@ -154,6 +188,7 @@ class StateMachine:
 
     def install(self, checkpoint: Checkpoint) -> None:
         """Replaces the state by a staged checkpoint."""
+        self.discard()
         self.release()
         self._store.install(checkpoint.index)
         self._writing.clear()

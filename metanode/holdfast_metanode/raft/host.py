@@ -211,12 +211,11 @@ class RaftHost:
                     yield
             else:
                 self._take(item)
-        for proposal in grouped(writes):
-            self._propose(proposal)
+        proposed = [self._propose(proposal) for proposal in grouped(writes)]
         self._pass_time()
         self._ask_reads()
         while (effects := self._core.ready()) is not None:
-            yield from self._carry_out(effects)
+            yield from self._carry_out(effects, proposed[0] if proposed else None)
         yield from self._apply_if_due()
         self._snapshots.settle()
         self._outcomes.extend(self._reads.take(self._applied))
@@ -242,6 +241,7 @@ class RaftHost:
         unknown."""
         self._role_status = self._role_status._replace(role="follower", leader=None)
         self._lease.forfeit(self._core.term)
+        self._machine.discard()
         self._outcomes.extend(self._entries.end())
         self._outcomes.extend(self._reads.end())
         self._report()
@@ -292,13 +292,14 @@ class RaftHost:
         except RaftMessageError as error:
             _LOG.warning("raft message refused", error=str(error))
 
-    def _propose(self, item: Proposal) -> None:
+    def _propose(self, item: Proposal) -> Applied | None:
         try:
             index, term = self._core.propose(b"", item.data)
         except RaftError as error:
             self._outcomes.append((item.done, self._refusal(error)))
-        else:
-            self._outcomes.extend(self._entries.add(index, term, item.deadline_ms, item.done))
+            return None
+        self._outcomes.extend(self._entries.add(index, term, item.deadline_ms, item.done))
+        return Applied(index, term, item.data)
 
     def _change_members(self, item: MemberChange) -> None:
         learners = self._core.configuration().learners
@@ -373,7 +374,7 @@ class RaftHost:
 
     # ------------------------------------------------------------------------ effects
 
-    def _carry_out(self, effects: RaftEffects) -> Iterator[None]:
+    def _carry_out(self, effects: RaftEffects, write: Applied | None) -> Iterator[None]:
         now_ms, committed = self._clock.monotonic_ms(), effects.committed
         if self._core.is_leader:
             self._commit = self._core.status().commit  # Before any follower can learn it.
@@ -395,6 +396,8 @@ class RaftHost:
             if self._core.is_leader and self._unapplied and self._apply_at_ms:
                 self._apply_some()
                 self._report()
+            if write is not None and write.index == self._applied + 1:
+                self._machine.prepare(write)  # This overlaps with the sync and the round trip.
             yield
         else:
             self._log.persist(effects)

@@ -92,6 +92,7 @@ class Store(Protocol):
     def write(self) -> AbstractContextManager[Writer]:
         """The next transaction; an exception in its context undoes it.
 
+        Views of the same thread do not see it while it is open.
         The writer is the same object each time, until a checkpoint is installed.
         """
 

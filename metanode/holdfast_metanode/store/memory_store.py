@@ -7,6 +7,7 @@ import threading
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from copy import copy
 from pathlib import Path
 
 import msgpack
@@ -124,7 +125,17 @@ class MemoryStore:
     def read(self) -> Iterator[Reader]:
         """See `Store.read`."""
         with self._lock:
-            yield _View(self._table)
+            yield _View(self._committed())
+
+    def _committed(self) -> _Table:
+        """Returns the rows without the changes of a transaction that is open."""
+        if not self._writer.undo:
+            return self._table
+        table = copy(self._table)
+        table.values, table.keys = dict(table.values), list(table.keys)
+        for change in reversed(self._writer.undo):
+            table.replace(*change)
+        return table
 
     @contextmanager
     def write(self) -> Iterator[Writer]:
@@ -140,8 +151,8 @@ class MemoryStore:
     def take_checkpoint(self) -> Checkpoint:
         """See `Store.take_checkpoint`."""
         with self._lock:
-            applied = read_applied(_View(self._table))
-            content: bytes = msgpack.packb(sorted(self._table.values.items()))
+            applied = read_applied(_View(table := self._committed()))
+            content: bytes = msgpack.packb(sorted(table.values.items()))
             checkpoint = _describe(applied.index, applied.term, content)
             self._disk.checkpoint, self._disk.content = checkpoint, content
             return checkpoint
@@ -149,8 +160,8 @@ class MemoryStore:
     def export(self, folder: Path) -> Checkpoint:
         """See `Store.export`."""
         with self._lock:
-            applied = read_applied(_View(self._table))
-            content: bytes = msgpack.packb(sorted(self._table.values.items()))
+            applied = read_applied(_View(table := self._committed()))
+            content: bytes = msgpack.packb(sorted(table.values.items()))
         (folder / EXPORTED).write_bytes(content)
         return _describe(applied.index, applied.term, content)
 

@@ -163,3 +163,26 @@ def test_a_group_is_refused_below_its_level():
     (result,) = results_of(log.raw(group))
     assert "needs cluster level 9" in result.failure.message
     assert rows_of(log.store) == rows
+
+
+@pytest.mark.parametrize("is_lmdb", [False, True])
+def test_a_prepared_entry_leaves_no_trace_until_it_is_committed(log, tmp_path, is_lmdb):
+    draw, commands = random.Random(0), log.commands[:400]
+    writes = [it.SerializeToString() for it in commands if it.HasField("write_files")]
+    with closing(LmdbStore(tmp_path, 1 << 30) if is_lmdb else MemoryStore()) as store:
+        machine, plain = StateMachine(store), StateMachine(plain_store := MemoryStore())
+        for each in (machine, plain):
+            each.start_at(1, 1, b"")
+        for index, command in enumerate(commands, 2):
+            entry = Applied(index, 2, command.SerializeToString())
+            if index > 2 and draw.random() < 0.3:  # The entry of a leader that loses its place.
+                machine.prepare(Applied(index, 1, draw.choice(writes)))
+            if command.HasField("write_files") and draw.random() < 0.7:
+                machine.prepare(entry)
+            assert machine.current().applied().index == index - 1
+            assert machine.appended_to == plain.appended_to
+            assert index % 20 or rows_of(store) == rows_of(plain_store)
+            assert machine.apply([entry]) == plain.apply([entry])
+            assert machine.current().applied().index == index
+            assert machine.fingerprints[-1] == plain.fingerprints[-1]
+        machine.release()
