@@ -261,6 +261,7 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "fusermount3": ("test", Debian("fuse3")),
     "garage": ("peers", CondaForge("garage", "2.2.0")),
     "helm": ("test", CondaForge("kubernetes-helm", "4.2.0")),
+    "kafka-3-jars": ("full", Maven("kafka-3.9.1", ("org.apache.kafka:kafka_2.13:3.9.1",))),
     "kafka-applications": ("full", Maven("kafka-applications-4.4.0", _KAFKA_APPLICATIONS)),
     "kafka-jars": ("full", _KAFKA),
     "kafka-peer": ("peers", _KAFKA),

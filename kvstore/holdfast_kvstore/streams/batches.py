@@ -112,8 +112,14 @@ def is_compressed(batch: object) -> bool:
 def inspect(partition: int, batch: Data) -> tuple[Data, Summary, Contents]:
     """As `summarize`, and validates the records too, unless they expand too far.
 
-    Returns the batch to store. It is a corrected copy if its largest timestamp was wrong or unset.
+    Returns the batch to store. It is a corrected copy if its largest timestamp was wrong or unset,
+    or if it claims to have the time of an append, which only a topic's setting can give it.
     """
+    if len(batch) >= HEADER.size and batch[CRC_END + 1] & LOG_APPEND_TIME:
+        header_of(batch)  # A damaged batch must not get a new checksum.
+        batch = bytearray(batch)
+        batch[CRC_END + 1] ^= LOG_APPEND_TIME
+        seal(batch)
     summary, limit = summarize(partition, batch), 0
     if is_compressed(batch):
         limit = min(_INSPECTED_BYTES_MAX, _INSPECTED_EXPANSION_MAX * len(batch))

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from holdfast import Cluster
+from holdfast.errors import HoldfastError
 from holdfast_gateways.kafka import membership
 from holdfast_gateways.kafka.apis.groups import group_of, open_groups
 from holdfast_gateways.kafka.apis.records import by_topic
@@ -13,6 +16,7 @@ from holdfast_gateways.kafka.codec import Request, Response
 from holdfast_gateways.kafka.errors import FAILURES, KafkaError
 from holdfast_gateways.kafka.group import COMPLETING
 from holdfast_gateways.kafka.session import Call
+from holdfast_kvstore.reasons import Reason
 
 OFFSET_COMMIT = 8
 _Places = tuple[tuple[object, tuple[int, ...]], ...]
@@ -31,11 +35,30 @@ async def commit(call: Call, request: Request) -> Response:
         request.generation_id_or_member_epoch, request.member_id = -1, ""
     try:
         await _check_member(call, request)
-        errors = await call.run(lambda cluster: cluster.streams.commit_offsets(name, offsets))
+        errors = await call.run(lambda cluster: _store(cluster, name, offsets))
         results = [call.failed(errors[key]) if key in errors else {} for key in offsets]
     except FAILURES as error:
         results = [call.failed(error)] * len(offsets)
     return {"topics": by_topic(offsets, results)}
+
+
+def _store(
+    cluster: Cluster, group: str, offsets: dict[tuple[str, int], tuple[int, str]]
+) -> dict[tuple[str, int], HoldfastError]:
+    """Returns the failures. A negative offset stands for none, so it deletes the stored one."""
+    cleared: dict[str, list[int]] = defaultdict(list)
+    for (topic, partition), (offset, _) in offsets.items():
+        if offset < 0:
+            cleared[topic].append(partition)
+    kept = {place: it for place, it in offsets.items() if it[0] >= 0}
+    failed = cluster.streams.commit_offsets(group, kept)
+    for topic, partitions in cleared.items():
+        try:
+            cluster.streams.delete_group(group, topic, partitions)
+        except HoldfastError as error:
+            if error.reason is not Reason.NO_GROUP:
+                failed |= {(topic, partition): error for partition in partitions}
+    return failed
 
 
 async def _check_member(call: Call, request: Request) -> None:

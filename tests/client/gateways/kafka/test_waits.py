@@ -92,9 +92,14 @@ def test_queued_commits_are_merged_and_each_gets_its_own_outcome(
         return OffsetCommitRequest(group_id=group, member_id="", topics=topics)
 
     requests = [commit(number % 5, number) for number in range(500)]
-    requests += commit(0, 7), commit(0, 8, "x" * 5000), commit(1, 9, group=f"{topic}-other")
+    requests += (
+        commit(3, -1),
+        commit(0, 7),
+        commit(0, 8, "x" * 5000),
+        commit(1, 9, group=f"{topic}-other"),
+    )
     expected = [(number % 5, 3 if number % 5 == 4 else 0) for number in range(500)]
-    expected += (0, 0), (0, ErrorCode.offset_metadata_too_large), (1, 0)
+    expected += (3, 0), (0, 0), (0, ErrorCode.offset_metadata_too_large), (1, 0)
     with Wire(gateway.address, key.id, key.secret) as wire:
 
         def outcome(response):
@@ -109,5 +114,5 @@ def test_queued_commits_are_merged_and_each_gets_its_own_outcome(
             assert wire.recv(8, socket.MSG_PEEK | socket.MSG_WAITALL)[4:] == number.to_bytes(4)
             assert outcome(wire.response(8, 7)) == wanted
     assert len(calls) < 50
-    assert [it.offset for it in library.streams.committed(topic)] == [7, 496, 497, 498]
+    assert [it.offset for it in library.streams.committed(topic)] == [7, 496, 497]
     assert [it.offset for it in library.streams.committed(f"{topic}-other")] == [9]

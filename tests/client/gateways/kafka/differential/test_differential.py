@@ -9,7 +9,7 @@ import pytest
 import holdfast
 from bench.peers.servers import free_port, is_listening, start_server
 from holdfast_gateways.kafka.apis import APIS
-from ops.programs import PROGRAMS, find
+from ops.programs import find
 from tests.client.gateways.kafka.clients import WAIT_S
 from tests.client.gateways.kafka.differential import cluster_scripts, group_scripts, record_scripts
 from tests.client.gateways.kafka.differential.messages import Messages
@@ -41,10 +41,8 @@ DIFFERENCES = {
     r"(unknown operation|codec)/.*ErrorCode: -1 != ": "Kafka fails with an internal error.",
     r"^Produce .*/RecordErrors": "The message says what is wrong with the batch.",
     r"^Produce repeated/.*/LogAppendTimeMs": "Kafka reports a time that the record does not have.",
-    r"^Produce time of a broker/": "Only the topic's setting marks a time as the broker's.",
     r"empty group name/.*(!= 24|'Dead' != '')": "A group needs a name.",
     r"^OffsetCommit missing group/.* != 25": "It is what Kafka says of a group that has emptied.",
-    r"^OffsetCommit offset -1": "An offset is not negative.",
     r"only offsets.*/ProtocolType": "A group without members has no stored type.",
     r"^Offset(Commit|Fetch) .* in 0$": "Kafka serves these only with ZooKeeper.",
     r"^Fetch partition limit .*: \[\] != .* in [012]$": "The first message is not cut short.",
@@ -93,8 +91,6 @@ def _start_kafka(stack, jars, folder):
 @pytest.fixture(scope="module", params=[_CURRENT, _FORMER])
 def reference(request, tmp_path_factory):
     """The name of a release, its definitions of messages, and the address of its broker."""
-    if request.param not in PROGRAMS:
-        pytest.skip(f"ops.programs does not declare {request.param}")
     messages = Messages(jars := find(request.param))
     with ExitStack() as stack:
         address = _start_kafka(stack, jars, tmp_path_factory.mktemp("kafka"))
