@@ -14,11 +14,14 @@ from holdfast._streams.appending import check_partition
 from holdfast._streams.values import Fetched, error_of
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.reading import Layout, Range, Reader
+from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import Lease, now_s
 from holdfast._volumes.namespace import Namespace
 from holdfast.errors import Corrupt, HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import extents
+from holdfast_kvstore.objects.extents import Extent
+from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key, chunks_for
 from holdfast_kvstore.runtime.buffers import uncleared
 from holdfast_kvstore.runtime.waiting import interruptible, off_loop
 from holdfast_kvstore.streams import limits
@@ -29,6 +32,7 @@ from holdfast_proto import streams_pb2 as pb
 
 Wanted = tuple[str, int, int, int]
 _BYTES_MAX = 256 << 20
+_LARGE_BYTES = 512 << 10
 _EARLY_S = 0.01
 """A wait that ends this much before its time is not continued."""
 _NO_FILE = ns.NamedInode()
@@ -57,7 +61,7 @@ def fetch(
         # With more partitions than one call takes, only the last call waits.
         is_waiting = part[-1] == indices[-1] and not has_data and len(results) == first
         reply, lease = _ask(namespace, request, wait_s * len(part) / len(indices) * is_waiting)
-        found = _read(namespace, reply.items, lease)
+        found = _read_large(namespace, reply.items, lease) or _read(namespace, reply.items, lease)
         for index, item, data in zip(part, reply.items, found, strict=True):
             limit = min(left, items[index].max_bytes)
             result = results[index] = _cut(items[index], item, data, limit, has_data)
@@ -145,6 +149,49 @@ def _ask(
             namespace.leases.grace_s = reply.grace_ms / 1000
             # Segments that are dropped or merged meanwhile stay readable for the grace period.
             return reply, Lease(namespace.leases, (), began_s)
+
+
+def _read_large(
+    namespace: Namespace, items: Sequence[pb.FetchReply.Item], lease: Lease
+) -> list[memoryview | HoldfastError]:
+    """As `_read`, without a copy and in few gets, if each item has one large segment or none.
+
+    Returns nothing otherwise, and if a chunk is lost.
+    """
+    wanted: dict[tuple[tuple[int, ...], int], list[tuple[int, Extent]]] = defaultdict(list)
+    for index, item in enumerate(items):
+        for segment in item.segments:
+            if len(item.segments) > 1 or segment.bytes < _LARGE_BYTES:
+                return []
+            (extent,) = extents.unpack(segment.extent)
+            if extent.length < 2 * CHUNK_BYTES[extent.size_class]:  # Its view keeps whole chunks.
+                return []
+            wanted[tuple(item.spaces), extent.size_class].append((index, extent))
+    found: list[memoryview | HoldfastError] = [
+        error_of(item.error) if item.HasField("error") else memoryview(b"") for item in items
+    ]
+    for (spaces, size_class), parts in wanted.items():
+        chunk_bytes, keys, starts = CHUNK_BYTES[size_class], [], []
+        for _, extent in parts:
+            first, skipped = divmod(extent.slice_offset, chunk_bytes)
+            starts.append(len(keys) * chunk_bytes + skipped)
+            numbers = range(first, chunks_for(extent.slice_offset + extent.length, size_class))
+            keys += [chunk_key(extent.slice_id, number) for number in numbers]
+        view = uncleared(len(keys) * chunk_bytes)
+        try:
+            with (
+                Memory(view) as memory,
+                Transfer(namespace, spaces, lease, is_put=False) as transfer,
+            ):
+                transfer.add(size_class, keys, memory.region, 0)
+                transfer.finish()
+        except Corrupt:
+            return []
+        except HoldfastError as error:
+            return [error if item.segments else it for item, it in zip(items, found, strict=True)]
+        for (index, extent), start in zip(parts, starts, strict=True):
+            found[index] = view[start : start + extent.length]
+    return found
 
 
 def _read(

@@ -174,3 +174,14 @@ def test_the_python_of_the_guide(client, monkeypatch, capsys):
     exec("\n".join(re.findall(r"```python\n(.*?)```", guide, re.DOTALL)), {})  # noqa: S102
     *records, lag, first, last = capsys.readouterr().out.splitlines()
     assert (len(records), lag, first) == (1001, "0", "b'home'") and "b'once'" in last
+
+
+def test_large_batches_that_share_chunks_are_fetched_whole(client, new_topic):
+    topic = new_topic(partitions=4)
+    written = [random.Random(number).randbytes(700_001) for number in range(3)]
+    client.streams.append([(topic.name, at, batch(it)) for at, it in enumerate(written)])
+    *found, empty, missing = client.streams.fetch([(topic.name, at, 0, 1) for at in (2, 3, 4)])
+    assert not empty.data and isinstance(missing, holdfast.NotFound)
+    found += client.streams.fetch([(topic.name, at, 0, 1 << 20) for at in range(3)])
+    read = [value for it in found for value in values(holdfast.decode_batches(it.data))]
+    assert read == [written[2], *written]
