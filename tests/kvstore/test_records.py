@@ -1,8 +1,10 @@
 """The record codec, against aiokafka's as an independent implementation."""
 
+import random
 import struct
 from contextlib import suppress
 
+import cramjam
 import pytest
 from aiokafka.partitioner import murmur2
 from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
@@ -18,7 +20,7 @@ from holdfast_kvstore.streams.records import (
     encode_batch,
     partition_for,
 )
-from holdfast_native import KeyMap, crc32c
+from holdfast_native import KeyMap, RecordsError, crc32c
 
 RECORDS = [
     Record(b"x" * 100_000, b"key", (("näme", b"1"), ("none", None)), 1_700_000_000_123, None, 0),
@@ -82,6 +84,21 @@ def test_what_an_append_accepts_can_be_decoded_and_compacted(codec, at, noise):
     assert {it.offset for it in decode_batches(keys.clean(stored, 0)[0])} == {
         it.offset for it in newest.values()
     }
+
+
+def test_compaction_refuses_to_grow_a_batch_or_to_expand_without_bound():
+    value = random.Random(0).randbytes(60_000)
+    plain = encode_batch([Record(value, b"%d" % max(1, number)) for number in range(20)])
+    compressor = cramjam.lz4.Compressor(block_linked=True)
+    compressor.compress(plain[61:])
+    linked = plain[:61] + bytes(compressor.finish())
+    linked = resealed(resealed(linked, 8, (len(linked) - 12).to_bytes(4)), 22, b"\x03")
+    keys = KeyMap(100, 2 << 20)
+    assert keys.add(linked)
+    with pytest.raises(RecordsError, match="grows by more than half"):
+        keys.clean(linked, 0)
+    with pytest.raises(RecordsError, match="expands to more than 16 MiB"):
+        keys.add(linked * 20)
 
 
 def test_a_full_key_map_says_so_and_keeps_the_other_keys():

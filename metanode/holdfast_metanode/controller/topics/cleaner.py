@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from time import monotonic
 
 import structlog
 
-from holdfast_kvstore.streams.limits import BATCH_BYTES_MAX, EXPANDED_BYTES_MAX, SEGMENT_BYTES
+from holdfast_kvstore.streams.limits import EXPANDED_BYTES_MAX, SEGMENT_BYTES
 from holdfast_kvstore.streams.settings import UNLIMITED_MS, settings_of
 from holdfast_metanode.state.streams.merge_plan import SPANS_PER_RETENTION, span_ms
 from holdfast_native import KeyMap, RecordsError
@@ -17,6 +18,8 @@ _LOG = structlog.get_logger("controller")
 KEYS_PER_PASS = 3_000_000
 """A pass takes no further segments once it has this many keys. Their table then has 100 MiB."""
 _KEYS_MAX = 3_600_000
+STEP_S = 0.25
+"""After this long, a call takes no further segments. Their size says little about their work."""
 
 
 @dataclass(slots=True)
@@ -47,6 +50,7 @@ class Cleaner:
         self._has_missed = False
         """Whether a record may have escaped the pass. Its new tombstones then stay for ever."""
         self.indexed_offset = partition.compacted_offset
+        self.cleaned_offset = 0
 
     @property
     def is_full(self) -> bool:
@@ -54,8 +58,8 @@ class Cleaner:
         return len(self._keys) >= KEYS_PER_PASS
 
     def index(self, segments: Sequence[pb.Segment], found: Mapping[int, bytearray]) -> None:
-        """Notes the keys of the next dirty segments, until it is full."""
-        for segment in segments:
+        """Notes the keys of the next dirty segments, until it is full or its time is up."""
+        for segment in _in_time(segments):
             if self.is_full:
                 return
             try:
@@ -65,15 +69,16 @@ class Cleaner:
             self.indexed_offset = segment.end_offset
 
     def clean(self, segments: Sequence[pb.Segment], found: Mapping[int, bytearray]) -> list[Run]:
-        """Returns the runs of the next segments that have to be rewritten."""
-        return [run for run in self._runs(segments, found) if run.is_changed]
+        """Returns the next runs that have to be rewritten, and notes how far it got."""
+        return [run for run in self._runs(_in_time(segments), found) if run.is_changed]
 
     def _runs(
-        self, segments: Sequence[pb.Segment], found: Mapping[int, bytearray]
+        self, segments: Iterable[pb.Segment], found: Mapping[int, bytearray]
     ) -> Iterator[Run]:
         run = None
         for segment in segments:
             part = self._clean_one(segment, found.get(segment.start_offset))
+            self.cleaned_offset = segment.end_offset
             if run is not None and part is not None and self._may_join(run, part):
                 _join(run, part)
                 continue
@@ -96,8 +101,6 @@ class Cleaner:
             data, start, end, newest, has_tombstones, removed = self._keys.clean(
                 stored, tombstones_from
             )
-            if len(data) > 2 * BATCH_BYTES_MAX:
-                raise RecordsError("the records grow too much when they are compressed again")
         except RecordsError as error:
             offsets = f"{segment.start_offset}-{segment.end_offset - 1}"
             _LOG.warning(
@@ -136,6 +139,14 @@ class Cleaner:
                 or max(times) - min(times) <= self._retention_ms // SPANS_PER_RETENTION
             )
         )
+
+
+def _in_time(segments: Sequence[pb.Segment]) -> Iterator[pb.Segment]:
+    end_s = monotonic() + STEP_S
+    for segment in segments:
+        yield segment
+        if monotonic() >= end_s:
+            return
 
 
 def _join(run: Run, part: Run) -> None:

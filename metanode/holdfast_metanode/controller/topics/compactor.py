@@ -1,4 +1,4 @@
-"""Compacts the partitions that are due, one at a time and in short steps."""
+"""Compacts the partitions that are due, in short steps."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import TypeVar
 
 import structlog
@@ -37,6 +38,10 @@ from holdfast_proto import streams_pb2 as pb
 
 _LOG = structlog.get_logger("controller")
 _Result = TypeVar("_Result")
+_PASSES_MAX, _TENANT_PASSES_MAX = 4, 2
+"""They take turns, so that a large partition does not hold up the others."""
+_SEARCHED_MAX = 4096
+_SEARCH_PAUSE_MS = 500
 _PAUSE_MS_MIN = 10
 _ATTEMPTS_MAX = 4
 """Of one step. Merges and retention may change its segments while it works."""
@@ -48,29 +53,42 @@ class Compactor:
     def __init__(self, member: MemberContext, counts: Counter[str]) -> None:
         self._member = member
         self._counts = counts
-        self._steps: AsyncIterator[bool] | None = None
+        self._passes: dict[tuple[int, int], tuple[int, AsyncIterator[bool]]] = {}
+        """By topic and partition: the tenant and the steps. The first has the next turn."""
+        self._search_at_ms = 0
 
     async def step(self) -> float | None:
         """Returns a pause as long as the step took, or None if no partition is due."""
         began_ms = self._member.clock.monotonic_ms()
-        # A pass that raises is dropped. Its partition stays in the queue.
-        steps, self._steps = self._steps or self._next_pass(), None
-        if steps is None:
+        may_search = not self._passes or began_ms >= self._search_at_ms
+        if may_search and len(self._passes) < _PASSES_MAX and not self._begin_pass():
+            self._search_at_ms = began_ms + _SEARCH_PAUSE_MS
+        if not self._passes:
             return None
+        # A pass that raises is dropped. Its partition stays in the queue.
+        tenant_number, steps = self._passes.pop(place := next(iter(self._passes)))
         if await anext(steps, False):
-            self._steps = steps
+            self._passes[place] = tenant_number, steps
         return max(_PAUSE_MS_MIN, self._member.clock.monotonic_ms() - began_ms) / 1000
 
-    def _next_pass(self) -> AsyncIterator[bool] | None:
-        now_ms = self._member.clock.unix_ms()
+    def _begin_pass(self) -> bool:
+        """Returns False if no further partition is due, or may have its turn."""
+        busy = Counter(tenant_number for tenant_number, _ in self._passes.values())
+        now_ms, passed_over = self._member.clock.unix_ms(), set()
         with self._member.machine.view() as view:
-            for _, topic_id, number in topics.due_entries(
-                view.reader, tables.COMPACTION_QUEUE, now_ms
-            ):
-                if (topic := topics.topic_of_id(view.reader, topic_id)) is not None:
-                    partition = topics.partition_of(view.reader, topic, number)
-                    return _Pass(self._member, self._counts, topic, number, partition).steps()
-        return None
+            due = topics.due_entries(view.reader, tables.COMPACTION_QUEUE, now_ms)
+            for _, topic_id, number in islice(due, _SEARCHED_MAX):
+                if topic_id in passed_over or (topic_id, number) in self._passes:
+                    continue
+                topic = topics.topic_of_id(view.reader, topic_id)
+                if topic is None or busy[topic.tenant_number] >= _TENANT_PASSES_MAX:
+                    passed_over.add(topic_id)
+                    continue
+                partition = topics.partition_of(view.reader, topic, number)
+                steps = _Pass(self._member, self._counts, topic, number, partition).steps()
+                self._passes[topic_id, number] = topic.tenant_number, steps
+                return True
+        return False
 
 
 class _Pass:
@@ -130,7 +148,7 @@ class _Pass:
         while page := self._page(offset, cleaner.indexed_offset):
             try:
                 await self._rewrite(page, cleaner)
-                offset, failures = page[-1].end_offset, 0
+                offset, failures = cleaner.cleaned_offset, 0
             except Expired:
                 if (failures := failures + 1) == _ATTEMPTS_MAX:
                     raise

@@ -1,11 +1,15 @@
 //! Removes the records that a later one with the same key has replaced.
 
+use std::borrow::Cow;
 use std::hash::{BuildHasher, RandomState};
 
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::Error;
 use crate::batch::{self, Batch, Record};
+
+/// What the batches of one call may expand to, as a multiple of the limit for one batch.
+const BATCHES_EXPANDED_MAX: usize = 8;
 
 /// The newest offset of each key, by a hash of 128 bits.
 pub struct KeyMap {
@@ -50,11 +54,10 @@ impl KeyMap {
 
     /// Notes the keys of batches that have their offsets. Returns false if some did not fit.
     pub fn add(&mut self, mut data: &[u8]) -> Result<bool, Error> {
-        let mut is_complete = true;
+        let (mut is_complete, mut expanded) = (true, 0);
         while !data.is_empty() {
             let batch = Batch::first_of(data)?;
-            batch.verify()?;
-            let body = batch.body(self.expanded_bytes_max)?;
+            let body = self.open(batch, &mut expanded)?;
             // A record that consumers cannot read must not replace another.
             batch.each_record(&body, drop)?;
             batch.each_record(&body, |record| {
@@ -79,9 +82,11 @@ impl KeyMap {
             timestamp_max: -1,
             ..Cleaned::default()
         };
+        let mut expanded = 0;
         while !data.is_empty() {
             let batch = Batch::first_of(data)?;
-            self.clean_batch(batch, tombstones_from, &mut cleaned)?;
+            let body = self.open(batch, &mut expanded)?;
+            self.clean_batch(batch, &body, tombstones_from, &mut cleaned)?;
             data = &data[batch.0.len()..];
         }
         Ok(cleaned)
@@ -90,12 +95,12 @@ impl KeyMap {
     fn clean_batch(
         &self,
         batch: Batch<'_>,
+        body: &[u8],
         tombstones_from: u64,
         cleaned: &mut Cleaned,
     ) -> Result<(), Error> {
-        batch.verify()?;
         let (mut kept, mut count, mut last_delta, mut timestamp_max) = (Vec::new(), 0i32, 0, -1);
-        batch.each_record(&batch.body(self.expanded_bytes_max)?, |record| {
+        batch.each_record(body, |record| {
             let offset = offset_of(batch, &record);
             let newest = self.hash(&record).and_then(|hash| self.offsets.get(&hash));
             let is_tombstone = record.key.is_some() && !record.has_value;
@@ -115,8 +120,13 @@ impl KeyMap {
         if count == batch.count() {
             cleaned.data.extend(batch.0);
         } else {
+            // A producer may compress better than we do, but must not gain much quota by that.
+            let compressed = batch.codec()?.compress(&kept)?;
+            if compressed.len() > batch.0.len() + batch.0.len() / 2 {
+                return Err(Error::Grows);
+            }
             cleaned.data.extend(&batch.0[..batch::HEADER_BYTES]);
-            cleaned.data.extend(&*batch.codec()?.compress(&kept)?);
+            cleaned.data.extend(&*compressed);
         }
         let bytes = &mut cleaned.data[start..];
         let length = (bytes.len() - batch::LENGTH_END) as u32;
@@ -131,6 +141,18 @@ impl KeyMap {
         cleaned.end_offset = batch.offset() + last_delta as u64 + 1;
         cleaned.timestamp_max = cleaned.timestamp_max.max(timestamp_max);
         Ok(())
+    }
+
+    /// Returns the records of an intact batch, and adds their size to `expanded`.
+    fn open<'a>(&self, batch: Batch<'a>, expanded: &mut usize) -> Result<Cow<'a, [u8]>, Error> {
+        let limit = self.expanded_bytes_max.saturating_mul(BATCHES_EXPANDED_MAX);
+        if *expanded > limit {
+            return Err(Error::TooLarge(limit));
+        }
+        batch.verify()?;
+        let body = batch.body(self.expanded_bytes_max)?;
+        *expanded += body.len();
+        Ok(body)
     }
 
     fn hash(&self, record: &Record<'_>) -> Option<[u64; 2]> {

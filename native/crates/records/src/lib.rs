@@ -29,6 +29,9 @@ pub enum Error {
     #[error("the compressed records are damaged: {0}")]
     Codec(#[from] std::io::Error),
     /// The records take more than this many bytes once they are decompressed.
-    #[error("the batch expands to more than {} MiB", .0 >> 20)]
+    #[error("it expands to more than {} MiB", .0 >> 20)]
     TooLarge(usize),
+    /// What compaction has kept of a batch takes much more room than all of it did.
+    #[error("a batch grows by more than half when it is compressed again")]
+    Grows,
 }

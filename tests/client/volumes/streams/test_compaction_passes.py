@@ -27,7 +27,9 @@ class Leader(WithTopics):
         super().__init__()
         self._runner = runner
         self.counts, self.hidden, self.is_down = Counter(), set(), False
-        clock = SimpleNamespace(unix_ms=lambda: self.rig.now_ms, monotonic_ms=lambda: 0)
+        clock = SimpleNamespace(
+            unix_ms=lambda: self.rig.now_ms, monotonic_ms=lambda: self.rig.now_ms
+        )
         config = SimpleNamespace(volumes=SimpleNamespace(gc_grace_s=GRACE_MS // 1000))
         self.member = SimpleNamespace(
             clock=clock, config=config, machine=self.rig.machine, proposer=self, node_ca=bytes
@@ -142,6 +144,17 @@ def test_a_value_that_was_unreadable_during_a_pass_does_not_outlive_its_tombston
     assert table_of(topic.read(0)) == {b"b": b"1"}
 
 
+def test_a_long_pass_does_not_hold_up_another_partition(leader, monkeypatch):
+    monkeypatch.setattr(cleaner, "STEP_S", 0)
+    topic = leader.topic(cleanup_policy="compact", partitions=2)
+    for partition in [0] * 50 + [1] * 2:
+        topic.produce("value", key="key", partition=partition)
+    leader.wait(60_000)
+    for _ in range(20):
+        leader.step()
+    assert [len(list(topic.read(partition))) for partition in (0, 1)] == [50, 1]
+
+
 def test_the_table_of_a_topic_survives_every_interruption(leader, monkeypatch):
     print(f"seed {(seed := draw_seed())}")
     draw = random.Random(seed)
@@ -161,6 +174,7 @@ def test_the_table_of_a_topic_survives_every_interruption(leader, monkeypatch):
         produce: 10,
         leader.step: 60,
         leader.elect: 1,
+        lambda: monkeypatch.setattr(cleaner, "STEP_S", draw.choice((0, 60))): 2,
         leader.merge: 5,
         lambda: leader.wait(draw.randrange(90_000)): 8,
         lambda: setattr(leader, "is_down", draw.random() < 0.2): 3,
