@@ -171,7 +171,8 @@ def _read_large(
         error_of(item.error) if item.HasField("error") else memoryview(b"") for item in items
     ]
     for (spaces, size_class), parts in wanted.items():
-        chunk_bytes, keys, starts = CHUNK_BYTES[size_class], [], []
+        chunk_bytes, starts = CHUNK_BYTES[size_class], []
+        keys: list[bytes] = []
         for _, extent in parts:
             first, skipped = divmod(extent.slice_offset, chunk_bytes)
             starts.append(len(keys) * chunk_bytes + skipped)

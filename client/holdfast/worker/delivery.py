@@ -58,14 +58,19 @@ class Delivery:
         cluster: Cluster,
         settings: dict[str, str],
     ) -> None:
-        self._spec, self._process, self._cluster = spec, process, cluster
+        self._spec, self._process, self._cluster, self._settings = spec, process, cluster, settings
         self._waiting: dict[tuple[str, int], _Pending] = {}
         self._has_polled = False
         self._quiet_until_s = 0.0
-        group = resource_name(spec.name)
+        self._source_id = 0
+        self._check_source_at_s = 0.0
+        self._join()
+
+    def _join(self) -> None:
+        spec, group = self._spec, resource_name(self._spec.name)
         self.consumer = Consumer(
             {
-                **settings,
+                **self._settings,
                 "group.id": group,
                 "partition.assignment.strategy": "cooperative-sticky",
                 "auto.offset.reset": "earliest",
@@ -83,12 +88,14 @@ class Delivery:
                 "error_cb": self._warn,
             }
         )
-        self._losses = LossCounter(spec, cluster, self.consumer)
+        self._losses = LossCounter(spec, self._cluster, self.consumer)
         topics = [group, spec.topic] if spec.topic else [group]
         self.consumer.subscribe(topics, on_revoke=self._forget, on_lost=self._forget)
 
     def step(self) -> None:
         """Makes one call, if a retry is due or an event arrives soon. Raises NotLoadedError."""
+        if self._spec.topic and monotonic() >= self._check_source_at_s:
+            self._check_source()
         first = min(self._waiting.values(), key=lambda it: it.due_s, default=None)
         wait_s = _POLL_S if first is None else min(_POLL_S, first.due_s - monotonic())
         # Retries alternate with polls, which keep this member in its group.
@@ -101,6 +108,8 @@ class Delivery:
             return
         error, is_source = message.error(), message.topic() == self._spec.topic
         is_paused = (message.topic(), message.partition()) in self._waiting
+        if is_source and self._losses.has_passed(message) and self._check_source():
+            return
         if error is None:
             assert not is_paused, "a paused partition yields no record"
             self._deliver(_Pending(_position(message, 1), _event(message), not is_source))
@@ -114,6 +123,28 @@ class Delivery:
         closing = Thread(target=self.consumer.close, name="holdfast-close", daemon=True)
         closing.start()
         closing.join(_CLOSE_S)
+
+    def _check_source(self) -> bool:
+        """Starts over, and returns True, if the topic was created again.
+
+        The consumer would keep its positions in the former one.
+        """
+        self._check_source_at_s = monotonic() + _CLUSTER_RETRY_S
+        with contextlib.suppress(HoldfastError):
+            former, self._source_id = (
+                self._source_id,
+                self._cluster.streams.describe(self._spec.topic).id,
+            )
+            if former not in (0, self._source_id):
+                _LOG.warning("the function's topic was created again", function=self._spec.name)
+                self.close()
+                self._waiting.clear()
+                try:
+                    self._losses.delete_stale_offsets()
+                finally:
+                    self._join()
+                return True
+        return False
 
     def _deliver(self, pending: _Pending) -> None:
         wait_s = self._count_losses(pending)

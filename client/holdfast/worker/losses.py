@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 
 import structlog
-from confluent_kafka import Consumer, KafkaException, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 
 from holdfast import Cluster, NotFound
 from holdfast._functions.declaration import FunctionSpec
@@ -21,6 +21,8 @@ class LossCounter:
     def __init__(self, spec: FunctionSpec, cluster: Cluster, consumer: Consumer) -> None:
         self._spec, self._streams, self._consumer = spec, cluster.streams, consumer
         self._progress: dict[int, Progress] = {}
+        self._newest: dict[int, int] = {}
+        """The last offset to commit in each partition, also in those that were given up."""
 
     def advance(self, partition: int, offset: int, next_offset: int) -> TopicPartition:
         """Notes that the consumer has got nothing before `offset` since the last call.
@@ -41,8 +43,23 @@ class LossCounter:
                 partition=partition,
                 events=lost - before.lost,
             )
+        self._newest[partition] = next_offset
         after = self._progress[partition] = Progress(next_offset, lost)
         return TopicPartition(self._spec.topic, partition, next_offset, after.metadata)
+
+    def has_passed(self, message: Message) -> bool:
+        """Returns whether a record or an end lies before what was noted in its partition."""
+        return (message.offset() or 0) < self._newest.get(message.partition() or 0, 0)
+
+    def delete_stale_offsets(self) -> None:
+        """Deletes the former topic's offsets that the closed consumer has committed to a new one.
+
+        It commits them again whenever it gives up a partition. Raises HoldfastError.
+        """
+        group, topic = resource_name(self._spec.name), self._spec.topic
+        committed = self._streams.committed(group, [topic])
+        stale = [it.partition for it in committed if self._newest.get(it.partition) == it.offset]
+        self._streams.delete_group(group, topic, stale)
 
     def forget(self, partition: int) -> None:
         """Call it when another member may take over the partition."""

@@ -27,7 +27,7 @@ _WAIT_S_MAX = 2.0
 """For the first record. A client whose wait is longer asks again."""
 _GATHER_S_MAX = 30.0
 """For `min_bytes`."""
-_GATHER_READS = 8
+_GATHER_PAUSE_S = 0.1
 _AHEAD_S = 1.0
 """How long records that were read ahead are kept."""
 _PAUSE_FETCHES = 8
@@ -72,14 +72,13 @@ class Fetcher:
         if first_wait_s and (idle := await self._wait_with_others(wanted, first_wait_s)):
             return idle
         outcomes = await self._fetch(wanted, max_bytes, tail_bytes, first_wait_s, memory)
-        pause_s = (end_s - monotonic()) / _GATHER_READS
-        for _ in range(_GATHER_READS if pause_s > 0 else 0):
+        while (left_s := end_s - monotonic()) > 0:
             has_failed = not all(isinstance(it, Fetched) for it in outcomes)
             if has_failed or self._is_behind or not 0 < _bytes_of(outcomes) < min_bytes:
                 break
             outcomes.clear()
             memory.resize(0)
-            await asyncio.sleep(min(pause_s, end_s - monotonic()))
+            await asyncio.sleep(min(left_s, _GATHER_PAUSE_S))
             outcomes = await self._fetch(wanted, max_bytes, tail_bytes, 0, memory)
         pairs = zip(wanted, outcomes, strict=True)
         self._empty = {item: it for item, it in pairs if isinstance(it, Fetched) and not it.data}

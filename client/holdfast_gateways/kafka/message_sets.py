@@ -15,7 +15,7 @@ from kio.schema.errors import ErrorCode
 from holdfast import Record, decode_batches, encode_batch
 from holdfast.errors import Corrupt
 from holdfast_gateways.kafka.errors import KafkaError
-from holdfast_kvstore.streams.batches import CODEC_MASK
+from holdfast_kvstore.streams.batches import CODEC_MASK, CRC_END, LOG_APPEND_TIME, frames
 from holdfast_kvstore.streams.limits import BATCH_BYTES_MAX
 from holdfast_kvstore.streams.records import CODECS
 from holdfast_native import RecordsError, RecordsTooLargeError, decompress_records
@@ -92,13 +92,22 @@ def _take(data: memoryview) -> tuple[bytes | None, memoryview]:
 def from_batches(batches: memoryview, offset_min: int, magic: int, bytes_max: int) -> memoryview:
     """Returns uncompressed messages from an offset on, and at least one. Raises Corrupt."""
     messages = bytearray()
-    for record in decode_batches(batches, expanded_bytes_max=EXPANDED_BYTES_MAX):
+    for time_type, record in _with_time_types(batches):
         if (record.offset or 0) < offset_min:
             continue
-        body = bytes([magic, 0]) + (struct.pack(">q", record.timestamp_ms) if magic else b"")
+        body = bytes([magic, time_type * magic]) + (
+            struct.pack(">q", record.timestamp_ms) if magic else b""
+        )
         for it in (record.key, record.value):
             body += struct.pack(">i", -1 if it is None else len(it)) + (it or b"")
         if messages and len(messages) + _CRC_END + len(body) > bytes_max:
             break
         messages += struct.pack(">qiI", record.offset, 4 + len(body), zlib.crc32(body)) + body
     return memoryview(messages)
+
+
+def _with_time_types(batches: memoryview) -> Iterator[tuple[int, Record]]:
+    """The bit for the time of the append is the same in a message as in a batch."""
+    for start, end, _ in frames(batches):
+        for record in decode_batches(batches[start:end], expanded_bytes_max=EXPANDED_BYTES_MAX):
+            yield batches[start + CRC_END + 1] & LOG_APPEND_TIME, record

@@ -8,7 +8,7 @@ from time import monotonic
 from typing import Any
 
 from holdfast import Cluster
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, NotFound
 from holdfast_gateways.kafka import membership
 from holdfast_gateways.kafka.apis.groups import group_of, open_groups
 from holdfast_gateways.kafka.apis.records import by_topic
@@ -54,7 +54,10 @@ def _store(
     failed = cluster.streams.commit_offsets(group, kept)
     for topic, partitions in cleared.items():
         try:
-            cluster.streams.delete_group(group, topic, partitions)
+            count = cluster.streams.describe(topic).partitions
+            for partition in (it for it in partitions if not 0 <= it < count):
+                failed[topic, partition] = NotFound(f"topic {topic!r} has no partition {partition}")
+            cluster.streams.delete_group(group, topic, [it for it in partitions if 0 <= it < count])
         except HoldfastError as error:
             if error.reason is not Reason.NO_GROUP:
                 failed |= {(topic, partition): error for partition in partitions}
@@ -132,7 +135,7 @@ class MergedCommits:
                 "topics": [
                     {**topics[key], "partitions": [results[key, it] for it in partitions]}
                     for key, partitions in places
-                    if partitions
+                    if partitions and key in topics  # Of two ids for one name, it has only one.
                 ]
             }
             for places in set(self._places)

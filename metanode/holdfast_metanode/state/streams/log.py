@@ -209,6 +209,8 @@ class TopicLog:
         self._exchange(number, run, kept if extent else None)
         partition = self.partition(number)
         partition.merged_offset = max(partition.merged_offset, step.end_offset)
+        if step.start_offset < partition.start_offset:  # Only deleted records may remain.
+            self.trim_by(number, self._change.now_ms)
         return True
 
     def end_compaction(self, number: int, end: pb.CompactSegments.End) -> None:

@@ -64,6 +64,15 @@ def test_the_count_outlasts_workers(served, library, name, gateway, workers, run
     listed = User(served, served.key)("GET functions")["functions"]
     assert [it["lost"] for it in listed if it["name"] == name] == [5]
 
+    library.delete_topic(name)
+    produce(library.topic(name, create=True), 1)
+
+    def offsets():
+        return [it.offset for it in library.streams.committed(f"fn.{name}", [name])]
+
+    until("the worker to start over", lambda: offsets() == [1])
+    assert state() == (0, 0, False) and [f"{name}/0/0"] in workers.calls()
+
 
 @pytest.mark.process
 @pytest.mark.full

@@ -219,3 +219,11 @@ def test_the_time_of_the_append_and_the_largest_timestamp(wire, kafka, library, 
     wire.sendall(frame(request_of("Produce", 3, acks=-1, topic_data=topics)))
     appended_ms = int.from_bytes(wire.receive()[-12:-4])
     assert take(kafka.consumer(topic, [topic]), 4)[-1].timestamp() == (2, appended_ms)
+
+
+def test_old_consumers_learn_that_a_time_is_that_of_the_append(wire, library, topic):
+    library.topic(topic).configure(timestamp_type="LogAppendTime")
+    library.topic(topic).produce(b"value", partition=0)
+    request = struct.pack(">iii", -1, 0, 0) + one(topic, struct.pack(">qi", 0, 300))
+    start = len(bytes(4) + one(topic, struct.pack(">hqi", 0, 1, 0)))
+    assert ask_old(wire, 1, 2, request)[start + 16 : start + 18] == b"\x01\x08"

@@ -94,12 +94,13 @@ def test_queued_commits_are_merged_and_each_gets_its_own_outcome(
     requests = [commit(number % 5, number) for number in range(500)]
     requests += (
         commit(3, -1),
+        commit(4, -1),
         commit(0, 7),
         commit(0, 8, "x" * 5000),
         commit(1, 9, group=f"{topic}-other"),
     )
     expected = [(number % 5, 3 if number % 5 == 4 else 0) for number in range(500)]
-    expected += (3, 0), (0, 0), (0, ErrorCode.offset_metadata_too_large), (1, 0)
+    expected += (3, 0), (4, 3), (0, 0), (0, ErrorCode.offset_metadata_too_large), (1, 0)
     with Wire(gateway.address, key.id, key.secret) as wire:
 
         def outcome(response):

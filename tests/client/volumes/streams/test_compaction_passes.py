@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from holdfast import Record
-from holdfast._streams import appending
+from holdfast._streams import appending, fetching
 from holdfast_kvstore.errors import Unavailable
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_metanode.controller.topics import cleaner, compactor, merger, segment_data
@@ -81,7 +81,8 @@ class Leader(WithTopics):
 
 @pytest.fixture
 def leader(dict_transfers, monkeypatch):
-    monkeypatch.setattr(appending, "Transfer", DictTransfer)
+    for module in (appending, fetching):
+        monkeypatch.setattr(module, "Transfer", DictTransfer)
     with asyncio.Runner() as runner:
         yield Leader(monkeypatch, runner)
 
@@ -142,6 +143,16 @@ def test_a_value_that_was_unreadable_during_a_pass_does_not_outlive_its_tombston
         leader.settle()
         leader.hidden = set()
     assert table_of(topic.read(0)) == {b"b": b"1"}
+
+
+def test_deleted_records_do_not_outlast_the_segment_that_kept_them(leader):
+    topic = leader.topic(cleanup_policy="compact")
+    topic.produce_many([Record(bytes(250_000), b"deleted"), Record(b"old", b"key")])
+    topic.delete_records(0, 1)
+    topic.produce(bytes(900_000), key="key")
+    leader.settle()
+    leader.wait(0)
+    assert offsets(topic) == [2] and topic.describe().used_bytes < 901_000
 
 
 def test_a_long_pass_does_not_hold_up_another_partition(leader, monkeypatch):
