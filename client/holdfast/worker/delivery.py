@@ -130,21 +130,18 @@ class Delivery:
         The consumer would keep its positions in the former one.
         """
         self._check_source_at_s = monotonic() + _CLUSTER_RETRY_S
+        former = self._source_id
         with contextlib.suppress(HoldfastError):
-            former, self._source_id = (
-                self._source_id,
-                self._cluster.streams.describe(self._spec.topic).id,
-            )
-            if former not in (0, self._source_id):
-                _LOG.warning("the function's topic was created again", function=self._spec.name)
-                self.close()
-                self._waiting.clear()
-                try:
-                    self._losses.delete_stale_offsets()
-                finally:
-                    self._join()
-                return True
-        return False
+            self._source_id = self._cluster.streams.describe(self._spec.topic).id
+        if former in (0, self._source_id):
+            return False
+        _LOG.warning("the function's topic was created again", function=self._spec.name)
+        self.close()
+        self._waiting.clear()
+        with contextlib.suppress(HoldfastError):
+            self._losses.delete_stale_offsets()
+        self._join()
+        return True
 
     def _deliver(self, pending: _Pending) -> None:
         wait_s = self._count_losses(pending)

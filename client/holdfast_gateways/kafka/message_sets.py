@@ -26,14 +26,14 @@ _LENGTH_END, _CRC_END = 12, 16
 _MESSAGES_MAX = 65_536
 _GROWTH_MAX = 4
 """A batch has the memory that was reserved for its message set, so it must be about as small."""
-EXPANDED_BYTES_MAX = 2 * BATCH_BYTES_MAX
+SET_BYTES_MAX = 2 * BATCH_BYTES_MAX
 _LZ4_DESCRIPTOR = b"\x60\x70\x73"
 """Independent blocks of any size. In format 0, clients give this part a wrong checksum."""
 
 
 def to_batch(message_set: memoryview) -> memoryview:
     """Returns the messages as one batch, with the codec that they had. Raises KafkaError."""
-    codec, room = None, EXPANDED_BYTES_MAX
+    codec, room = None, SET_BYTES_MAX
 
     def records() -> Iterator[Record]:
         nonlocal codec, room
@@ -109,5 +109,5 @@ def from_batches(batches: memoryview, offset_min: int, magic: int, bytes_max: in
 def _with_time_types(batches: memoryview) -> Iterator[tuple[int, Record]]:
     """The bit for the time of the append is the same in a message as in a batch."""
     for start, end, _ in frames(batches):
-        for record in decode_batches(batches[start:end], expanded_bytes_max=EXPANDED_BYTES_MAX):
+        for record in decode_batches(batches[start:end], expanded_bytes_max=SET_BYTES_MAX):
             yield batches[start + CRC_END + 1] & LOG_APPEND_TIME, record

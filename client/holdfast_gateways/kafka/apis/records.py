@@ -125,7 +125,7 @@ async def fetch(call: Call, request: Request) -> Response:
     }
     wanted = [(*place, *position) for place, position in positions.items()]
     wait_s = max(request.max_wait, 0) / 1000 if request.min_bytes > 0 else 0
-    max_bytes = getattr(request, "max_bytes", message_sets.EXPANDED_BYTES_MAX)
+    max_bytes = getattr(request, "max_bytes", message_sets.SET_BYTES_MAX)
     outcomes = await call.session.fetcher.fetch(
         wanted,
         min(max_bytes, _CONVERTED_BYTES_MAX) if call.version < 4 else max_bytes,
@@ -157,7 +157,7 @@ async def _convert_batches(
     call: Call, wanted: list[tuple[str, int, int, int]], results: list[dict[str, Any]], room: int
 ) -> None:
     """Replaces the batches of results with message sets, of which only the first exceeds `room`."""
-    room = whole = max(1, min(room, message_sets.EXPANDED_BYTES_MAX))
+    room = whole = max(1, min(room, message_sets.SET_BYTES_MAX))
 
     def convert(_: Cluster, at: tuple[str, int, int, int], batches: memoryview) -> Response:
         nonlocal room
@@ -171,7 +171,7 @@ async def _convert_batches(
 
     found = [(at, it) for at, it in zip(wanted, results, strict=True) if it.get("records")]
     if items := [(at, it.pop("records")[0]) for at, it in found]:
-        await call.memory.take(message_sets.EXPANDED_BYTES_MAX)
+        await call.memory.take(message_sets.SET_BYTES_MAX)
     for (_, result), converted in zip(found, await call.attempt_each(convert, items), strict=True):
         result.update(converted)
 

@@ -17,7 +17,7 @@ from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import CONTENTS, SUMMARY, Contents, Summary, holds_records
-from holdfast_kvstore.streams.settings import LOG_APPEND_TIME, is_compacted, settings_of
+from holdfast_kvstore.streams.settings import LOG_APPEND_TIME, is_compacted
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.leases import check_shapes, lease_slices
@@ -180,14 +180,14 @@ def _check_records(topic: pb.TopicRecord, batch: Summary, contents: Contents, no
             f"topic {topic.name!r} is compacted, so each record needs a key",
             reason=Reason.INVALID_BATCH,
         )
-    settings = settings_of(topic)
+    settings = topic.settings
     if settings.timestamp_type == LOG_APPEND_TIME:
         return
     for name, time_ms, distance_ms in (
         ("timestamp_before_max_ms", contents.timestamp_min, now_ms - contents.timestamp_min),
         ("timestamp_after_max_ms", batch.timestamp_max, batch.timestamp_max - now_ms),
     ):
-        if topic.settings.HasField(name) and distance_ms > (limit_ms := getattr(settings, name)):  # type: ignore[arg-type]
+        if settings.HasField(name) and distance_ms > (limit_ms := getattr(settings, name)):  # type: ignore[arg-type]
             raise InvalidArgument(
                 f"the timestamp {time_ms} is {distance_ms} ms from the present, and topic "
                 f"{topic.name!r} allows {limit_ms} ({name})",

@@ -46,7 +46,7 @@ _LOGS_OF_REQUEST: dict[type, tuple[Category, ...]] = {
     streams_pb2.FetchRequest: (Category.READ,),
     audit.AuditStatement: (Category.QUERY,),
 }
-_VOLUMES_KNOWN_MAX = 64
+_UNAUDITED_KNOWN_MAX = 64
 _APPEND_RECORDS = ns.WriteOperation.APPEND_RECORDS
 _NEVER_REFUSED = ("RevokeAccessKey", "DeleteVolume", "DeleteTopic", "DeleteSpace")
 """They end a flood or free flash, and each needs an earlier call that can be refused."""
@@ -142,7 +142,7 @@ def is_known_unaudited(member: MemberContext, request: Any) -> bool:
             reader = member.machine.current().reader
             if (volume := catalog.volume_of_id(reader, volume_id)) and audit_level(reader, volume):
                 return False
-            if len(known) >= _VOLUMES_KNOWN_MAX:
+            if len(known) >= _UNAUDITED_KNOWN_MAX:
                 known.clear()
             known.add(volume_id)
     return True
@@ -156,7 +156,7 @@ def _is_unaudited_topic(member: MemberContext, identity: Identity, name: str) ->
             return False
         if topic is None or topic.audit:
             return False
-        if len(known) >= _VOLUMES_KNOWN_MAX:
+        if len(known) >= _UNAUDITED_KNOWN_MAX:
             known.clear()
         known.add(name)
     return True
