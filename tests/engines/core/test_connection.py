@@ -118,11 +118,11 @@ def test_a_cluster_that_comes_later_is_found(
     assert handle.exists([b"any"]).outcome().reasons == {"not_open": 1}
     with holdfast.local(directory=tmp_path / "cluster", arena_mib=32):
         wait_for_handle(handle)
-        assert usable(handle)
+        assert sum("is not responding" in line for line in caplog.messages) == 1
+        assert sum("reachable again" in line for line in caplog.messages) == 1
+        # The space can open before the data node is up, and the client learns of that by its watch.
+        wait_for("a stored block", lambda: usable(handle), WAIT_S)
         connection.close()
-    warnings = [line for line in caplog.messages if "is not responding" in line]
-    assert len(warnings) == 1
-    assert sum("reachable again" in line for line in caplog.messages) == 1
 
 
 def wait_for_pause(handle: SpaceHandle) -> None:
