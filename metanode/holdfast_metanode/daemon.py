@@ -35,6 +35,7 @@ from holdfast_metanode.cluster.comparison import Comparison, report_damage
 from holdfast_metanode.cluster.context import MemberContext, tenant_share_bytes
 from holdfast_metanode.cluster.demand_exchange import DemandExchange
 from holdfast_metanode.cluster.failure_detector import FailureDetector
+from holdfast_metanode.cluster.flash_marks import log_flash_marks
 from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.cluster.notifiers import AppendNotifier, WatchNotifier
@@ -46,7 +47,6 @@ from holdfast_metanode.controller.audit_writer import AuditWriter
 from holdfast_metanode.controller.backup_schedule import BackupSchedule
 from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.controller.event_publisher import EventPublisher
-from holdfast_metanode.controller.flash_marks import log_flash_marks
 from holdfast_metanode.controller.recalls import RecallTimer
 from holdfast_metanode.controller.reconciler import Reconciler
 from holdfast_metanode.controller.scan.scanner import Scanner

@@ -25,16 +25,21 @@ def copy(source, target):
     subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
 
 
+def reported_mark(local):
+    return local.admin.list_nodes().nodes[0].load.flash_mark
+
+
 def take_old_image(local, image):
     """Copies the first node's flash, lets its mark rise, and returns the path of the flash."""
     node = local.data_nodes[0]
     flash = node.config_path.parent / "flash"
-    wait_for("the mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark, 30)
+    wait_for("the mark", lambda: reported_mark(local), 30)
     node.stop()
+    mark = reported_mark(local)
     copy(flash, image)
     node.start()
     local.wait_for_nodes(len(local.data_nodes))
-    wait_for("a new mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark > 1, 30)
+    wait_for("a new mark", lambda: reported_mark(local) > mark, 30)
     return flash
 
 
@@ -64,10 +69,7 @@ def test_deleted_blocks_stay_deleted_although_their_tombstones_are_gone(tmp_path
         copy(flash, tmp_path / "image")
         node.resume()
         if was_replaced:
-            wait_for("the mark", lambda: local.admin.list_nodes().nodes[0].load.flash_mark, 30)
-            commands = local.admin.status().commands_applied
-            assert mirror.put(LATER[:1], region.blocks(4096, [0])).all_kept
-            wait_for("its command", lambda: local.admin.status().commands_applied > commands, 30)
+            wait_for("the mark", lambda: reported_mark(local), 30)
             lose_disks(local, [node])
         wait_for("a later put", lambda: mirror.put(LATER, region.blocks()).all_kept, 60)
         mirror.delete(DELETED)

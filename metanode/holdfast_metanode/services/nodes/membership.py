@@ -14,6 +14,7 @@ from holdfast_kvstore.security.secret import CLOCK_HEADER, SIGNATURE_HEADER, sig
 from holdfast_kvstore.settings.addresses import TLS_SCHEME
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.flash_marks import log_reported_marks
 from holdfast_metanode.cluster.updates import NodeUpdates
 from holdfast_metanode.services.calls.refusals import count_reported
 from holdfast_metanode.services.operators.admin import whole_weight
@@ -53,6 +54,8 @@ class MembershipService(MembershipServicer):
         if request.cluster_id and request.cluster_id != cluster_id:
             raise WrongCluster(request.cluster_id.hex(), cluster_id.hex())
         self._check_tls(request.tcp_address)
+        # The reply is made from logged marks, and the join replaces this node's last heartbeat.
+        await log_reported_marks(member)
         command = records.Command(
             join_node=records.JoinNode(
                 id=request.id,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.flash_marks import is_news
@@ -14,13 +16,15 @@ _INTERVAL_S = 2.0
 
 async def log_flash_marks(member: MemberContext) -> None:
     """Runs until it is cancelled."""
-
-    async def step() -> None:
-        if member.has_level(levels.RECOVERY) and (marks := _changed_marks(member)):
-            command = RecoveryCommand(note_marks=FlashMarks(marks=marks))
-            await member.proposer.propose(records.Command(recovery=command))
-
+    step = partial(log_reported_marks, member)
     await member.jobs.repeat("log_flash_marks", step, _INTERVAL_S, when=member.leads)
+
+
+async def log_reported_marks(member: MemberContext) -> None:
+    """Logs the reports that are only in the leader's memory so far, if there are any."""
+    if member.has_level(levels.RECOVERY) and (marks := _changed_marks(member)):
+        command = RecoveryCommand(note_marks=FlashMarks(marks=marks))
+        await member.proposer.propose(records.Command(recovery=command))
 
 
 def _changed_marks(member: MemberContext) -> list[FlashMark]:
