@@ -21,7 +21,7 @@ from holdfast.errors import Corrupt, HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.extents import Extent
-from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key, chunks_for
+from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_kvstore.runtime.buffers import uncleared
 from holdfast_kvstore.runtime.waiting import interruptible, off_loop
 from holdfast_kvstore.streams import limits
@@ -174,10 +174,8 @@ def _read_large(
         chunk_bytes, starts = CHUNK_BYTES[size_class], []
         keys: list[bytes] = []
         for _, extent in parts:
-            first, skipped = divmod(extent.slice_offset, chunk_bytes)
-            starts.append(len(keys) * chunk_bytes + skipped)
-            numbers = range(first, chunks_for(extent.slice_offset + extent.length, size_class))
-            keys += [chunk_key(extent.slice_id, number) for number in numbers]
+            starts.append(len(keys) * chunk_bytes + extent.slice_offset % chunk_bytes)
+            keys += extent.chunk_keys()
         view = uncleared(len(keys) * chunk_bytes)
         try:
             with (

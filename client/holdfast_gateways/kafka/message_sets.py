@@ -15,14 +15,20 @@ from kio.schema.errors import ErrorCode
 from holdfast import Record, decode_batches, encode_batch
 from holdfast.errors import Corrupt
 from holdfast_gateways.kafka.errors import KafkaError
-from holdfast_kvstore.streams.batches import CODEC_MASK, CRC_END, LOG_APPEND_TIME, frames
+from holdfast_kvstore.streams.batches import (
+    CODEC_MASK,
+    CRC_END,
+    LENGTH_END,
+    LOG_APPEND_TIME,
+    frames,
+)
 from holdfast_kvstore.streams.limits import BATCH_BYTES_MAX
 from holdfast_kvstore.streams.records import CODECS
 from holdfast_native import RecordsError, RecordsTooLargeError, decompress_records
 
 _HEAD = struct.Struct(">qiIbb")
 """The offset, the length, the checksum, the format and the attributes."""
-_LENGTH_END, _CRC_END = 12, 16
+_MESSAGE_CRC_END = 16
 _MESSAGES_MAX = 65_536
 _GROWTH_MAX = 4
 """A batch has the memory that was reserved for its message set, so it must be about as small."""
@@ -71,8 +77,8 @@ def _messages(data: memoryview) -> Iterator[tuple[str | None, Record]]:
         _, length, crc, magic, attributes = _HEAD.unpack_from(data)
         if magic not in (0, 1) or attributes & CODEC_MASK >= CODECS.index("zstd"):
             raise KafkaError(ErrorCode.invalid_record, "a message has an unknown format or codec")
-        end = _LENGTH_END + length
-        if not _HEAD.size <= end <= len(data) or zlib.crc32(data[_CRC_END:end]) != crc:
+        end = LENGTH_END + length
+        if not _HEAD.size <= end <= len(data) or zlib.crc32(data[_MESSAGE_CRC_END:end]) != crc:
             raise Corrupt("a message does not match its length or its checksum")
         rest, data = data[_HEAD.size : end], data[end:]
         time_ms = struct.unpack_from(">q", rest)[0] if magic else -1
@@ -100,7 +106,7 @@ def from_batches(batches: memoryview, offset_min: int, magic: int, bytes_max: in
         )
         for it in (record.key, record.value):
             body += struct.pack(">i", -1 if it is None else len(it)) + (it or b"")
-        if messages and len(messages) + _CRC_END + len(body) > bytes_max:
+        if messages and len(messages) + _MESSAGE_CRC_END + len(body) > bytes_max:
             break
         messages += struct.pack(">qiI", record.offset, 4 + len(body), zlib.crc32(body)) + body
     return memoryview(messages)

@@ -8,7 +8,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from holdfast_kvstore.objects.slices import CHUNK_BYTES
+from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key, chunks_for
 
 _RECORD = struct.Struct("<QII16sBH")
 RECORD_BYTES = _RECORD.size
@@ -33,6 +33,12 @@ class Extent(NamedTuple):
     def slice_bytes(self) -> int:
         """The stored size of its slice."""
         return self.slice_chunks * CHUNK_BYTES[self.size_class]
+
+    def chunk_keys(self) -> list[bytes]:
+        """Returns the keys of the chunks that hold its bytes, in order."""
+        first = self.slice_offset // CHUNK_BYTES[self.size_class]
+        end = chunks_for(self.slice_offset + self.length, self.size_class)
+        return [chunk_key(self.slice_id, index) for index in range(first, end)]
 
 
 def pack(extents: Iterable[Extent]) -> bytes:

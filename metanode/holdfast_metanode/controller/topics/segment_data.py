@@ -70,10 +70,7 @@ def read_segments(
     places: dict[int, list[tuple[int, extents.Extent, list[bytes]]]] = defaultdict(list)
     for segment in segments:
         for extent in extents.unpack(segment.extent):
-            first = extent.slice_offset // CHUNK_BYTES[extent.size_class]
-            end = chunks_for(extent.slice_offset + extent.length, extent.size_class)
-            keys = [chunk_key(extent.slice_id, index) for index in range(first, end)]
-            places[extent.size_class].append((segment.start_offset, extent, keys))
+            places[extent.size_class].append((segment.start_offset, extent, extent.chunk_keys()))
     for size_class, wanted in places.items():
         read = chunks.get(spaces[size_class], {key for *_, keys in wanted for key in keys})
         for offset, extent, keys in wanted:
