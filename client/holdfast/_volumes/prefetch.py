@@ -14,7 +14,7 @@ from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.sites.home import Home, home_of
 from holdfast._volumes.values import Entry
 from holdfast.errors import HoldfastError, NotFound
-from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key, chunks_for
+from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_kvstore.reasons import Reason
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
@@ -136,9 +136,8 @@ def _groups(files: Iterable[Layout], nbytes_max: int) -> Iterator[pb.Chunks]:
     gathered: dict[int, dict[bytes, None]] = defaultdict(dict)
     for extent in (extent for file in files for extent in file.extents):
         size_class, keys = extent.size_class, gathered[extent.size_class]
-        end = chunks_for(extent.slice_offset + extent.length, size_class)
-        for index in range(extent.slice_offset // CHUNK_BYTES[size_class], end):
-            keys[chunk_key(extent.slice_id, index)] = None
+        for key in extent.chunk_keys():
+            keys[key] = None
             if len(keys) * CHUNK_BYTES[size_class] >= nbytes_max:
                 yield pb.Chunks(size_class=size_class, keys=list(keys))
                 keys.clear()
