@@ -20,6 +20,7 @@ from bench import (
     metadata,
     rebuild,
     shared_memory,
+    small_files,
     stripes,
     tcp_throughput,
 )
@@ -47,6 +48,7 @@ def suites(quick: bool, plots: Path) -> dict[str, Callable[[], list[Figure]]]:
         "tls": lambda: encryption.measure_tls(pairs),
         "encryption": lambda: encryption.measure_flash(pairs),
         "stripes": lambda: stripes.measure(pairs, 2 * GIB // share, 400 // share),
+        "small-files": lambda: small_files.measure(pairs, 1000 // (4 if quick else 1)),
         "rebuild": lambda: rebuild.measure(pairs, GIB, 300 // share),
         "index": lambda: index_size.measure(10_000_000 // share),
         "eviction": lambda: hit_rates.measure(plots),

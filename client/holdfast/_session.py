@@ -79,6 +79,8 @@ class Session:
         self._lock = Lock()
         self._bindings: dict[int, SpaceBinding] = {}
         self._map_places = 0
+        self.level = 0
+        """The cluster's feature level, as of the last map."""
         self.last_map = pb.MapReply()
         """The last map that was installed, as the base of deltas."""
         self._closed = False
@@ -253,7 +255,7 @@ class Session:
             return
         value = decode_map(reply.map)
         install_map(self.native, value)
-        self.last_map = reply
+        self.last_map, self.level = reply, value.level
         self._map_places = int((value.owners != HOLE).sum(axis=1).max())
 
     def observe(self, reasons: Mapping[str, int]) -> None:

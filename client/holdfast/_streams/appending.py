@@ -169,7 +169,7 @@ class Appender:
                 part.error = error
                 continue
             part.operation.topic, part.spaces = topic.id, topic.spaces
-            part.shape = _shape(topic, part)
+            part.shape = _shape(topic, self._namespace.classes_to_write(topic), part)
             if spare := self._namespace.spares.take(part.shape, oldest_s):
                 part.secret, lease.renewed_at_s = spare[0], min(lease.renewed_at_s, spare[1])
         missing = [part for part in parts if part.error is None and not part.secret]
@@ -267,13 +267,11 @@ def _parts(name: str, batches: list[_Batch]) -> Iterator[_Part]:
         part.nbytes += batch.summary.nbytes
 
 
-def _shape(topic: pb.TopicRecord, part: _Part) -> Shape:
+def _shape(topic: pb.TopicRecord, classes: int, part: _Part) -> Shape:
     """Chunks are read whole, so they are no larger than the share of one partition, if that does
     not make too many of them. Their number is rounded up, so that spare slices fit."""
     shares = min(_CHUNKS_WANTED_MAX, len({it.summary.partition for it in part.batches}))
-    size_class = slices.size_class_for(part.nbytes, len(topic.spaces))
-    while size_class and slices.CHUNK_BYTES[size_class] > part.nbytes // shares:
-        size_class -= 1
+    size_class = slices.size_class_for(part.nbytes, classes, topic.redundancy, shares)
     return Shape(
         topic.id, size_class, 1 << (slices.chunks_for(part.nbytes, size_class) - 1).bit_length()
     )

@@ -22,11 +22,14 @@ from holdfast._volumes.sites.router import VOLUME_CALLS, Router
 from holdfast._volumes.spares import Spares
 from holdfast._volumes.values import POLL_S
 from holdfast_kvstore.checks import check_integer
+from holdfast_kvstore.errors import VersionSkew
 from holdfast_kvstore.metadata.calls import Method, Reply
+from holdfast_kvstore.objects.slices import CHUNK_BYTES, FITTED_LEVEL, classes_with_fitted
 from holdfast_kvstore.runtime.waiting import Slots, interruptible, sleep
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.streams_pb2 import TopicRecord
 
 _WAIT_S_MAX = 20.0
 """Of one read that waits. A longer wait takes several, so that a member that hangs is noticed."""
@@ -45,6 +48,8 @@ class Namespace(LocalSite):
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self._spaces: dict[int, Space] = {}
+        self._fitted_numbers: dict[tuple[int, int], int] = {}
+        """By the space of size class 0, and the size class."""
         self.spares = Spares()
         self.router = Router(self)
         self._waiting_reads = BoundedSemaphore(_WAITING_READS_MAX)
@@ -129,6 +134,33 @@ class Namespace(LocalSite):
                     binding = self.session.open_space(pb.OpenSpaceRequest(number=number))
                     self._spaces[number] = Space(self.session, binding)
         return self._spaces[number]
+
+    def chunk_space(self, spaces: Sequence[int], size_class: int) -> Space:
+        """Returns the space of a size class. `spaces` need not list the fitted classes."""
+        if size_class < len(spaces):
+            return self.space(spaces[size_class])
+        if (key := (spaces[0], size_class)) not in self._fitted_numbers:
+            with self._opening.taken():
+                if key not in self._fitted_numbers:
+                    request = pb.OpenSpaceRequest(number=spaces[0], size_class=size_class)
+                    space = Space(self.session, binding := self.session.open_space(request))
+                    if space.block_bytes != CHUNK_BYTES[size_class]:
+                        raise VersionSkew(
+                            "metadata nodes", f"level {FITTED_LEVEL}", "an older build"
+                        )
+                    self._spaces.setdefault(binding.number, space)
+                    self._fitted_numbers[key] = binding.number
+        return self._spaces[self._fitted_numbers[key]]
+
+    def classes_to_write(self, owner: ns.VolumeRecord | TopicRecord) -> int:
+        """Returns how many size classes new slices of a volume or topic may choose from.
+
+        A shared volume keeps to the standard ones, because its other sites may be of any level.
+        """
+        is_shared = isinstance(owner, ns.VolumeRecord) and owner.home
+        if is_shared or self.session.level < FITTED_LEVEL:
+            return len(owner.spaces)
+        return classes_with_fitted(len(owner.spaces))
 
     # ------------------------------------------------------------------------ calls
 

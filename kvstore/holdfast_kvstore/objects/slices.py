@@ -3,9 +3,26 @@
 from __future__ import annotations
 
 import hashlib
+from functools import lru_cache
 
-CHUNK_BYTES = (4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20)
-"""The chunk size of each size class. A volume on very small flash stores lacks the last one."""
+from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.policies import LIMITS
+
+STANDARD_CHUNK_BYTES = (4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20)
+"""The size classes that a volume or topic lists. On very small flash it lacks the last one."""
+STANDARD_CLASSES = len(STANDARD_CHUNK_BYTES)
+_PAGE_BYTES = 4096
+FITTED_CHUNK_BYTES = tuple(4 * pages * _PAGE_BYTES - 512 for pages in (3, 5, 7, 8, 11))
+"""The size classes whose shards end just short of a page of flash, which leaves room for a shard's
+tail and for encryption. A shard of a standard chunk spills into one more page."""
+FITTED_LEVEL = 9
+"""From this feature level on, whatever has all standard classes has the fitted ones too."""
+CHUNK_BYTES = STANDARD_CHUNK_BYTES + FITTED_CHUNK_BYTES
+"""The chunk size of each size class."""
+_FITTED_BYTES_MIN = 32 << 10
+"""A smaller slice would leave too much of a fitted chunk empty."""
+_REPLICATED_BYTES_MAX = 16 << 10
+"""Chunks up to this size are replicated: flash would round each of their shards up to a page."""
 SLICE_CHUNKS_MAX = 256
 SLICE_ID_BYTES = 16
 WRITE_SECRET_BYTES = 15
@@ -32,9 +49,56 @@ def chunks_for(nbytes: int, size_class: int) -> int:
     return -(-nbytes // CHUNK_BYTES[size_class])
 
 
-def size_class_for(nbytes: int, classes: int) -> int:
-    """Returns the largest of the first `classes` that pads `nbytes` by no more than a quarter."""
-    for size_class in range(classes - 1, 0, -1):
-        if chunks_for(nbytes, size_class) * CHUNK_BYTES[size_class] * 4 <= nbytes * 5:
+def chunk_redundancy(redundancy: Redundancy, chunk_bytes: int) -> Redundancy:
+    """Returns how a volume or topic of `redundancy` stores its chunks of one size."""
+    if chunk_bytes > _REPLICATED_BYTES_MAX:
+        return redundancy
+    copies = redundancy.failures + 1
+    return Redundancy(copies) if copies <= LIMITS.copies_max else Redundancy(1, 1, copies - 1)
+
+
+def classes_with_fitted(listed: int) -> int:
+    """Returns the number of size classes, from `FITTED_LEVEL` on, of what lists `listed` spaces."""
+    return len(CHUNK_BYTES) if listed >= STANDARD_CLASSES else listed
+
+
+def size_class_for(nbytes: int, classes: int, redundancy: str = "", readers: int = 0) -> int:
+    """Returns the size class for a slice of `nbytes`, among the first `classes`.
+
+    Small erasure-coded slices get the class that takes the least flash, if `classes` includes the
+    fitted ones. All others get the largest standard class that pads them by at most a quarter.
+    Chunks are read whole, so if `readers` divide the slice, none is larger than one's share, except
+    for a fitted chunk with a single reader.
+    """
+    chunk_bytes_max = nbytes // readers if readers else STANDARD_CHUNK_BYTES[-1]
+    if classes > STANDARD_CLASSES and _FITTED_BYTES_MIN <= nbytes < STANDARD_CHUNK_BYTES[-1]:
+        costs = [
+            (chunks_for(nbytes, size_class) * cost, size_class)
+            for size_class, cost in enumerate(_chunk_costs(redundancy))
+            if CHUNK_BYTES[size_class] <= chunk_bytes_max
+            or (readers == 1 and size_class >= STANDARD_CLASSES)
+        ]
+        if costs:
+            return min(costs)[1]
+    for size_class in range(min(classes, STANDARD_CLASSES) - 1, 0, -1):
+        chunk_bytes = CHUNK_BYTES[size_class]
+        padded_bytes = chunks_for(nbytes, size_class) * chunk_bytes
+        if chunk_bytes <= chunk_bytes_max and padded_bytes * 4 <= nbytes * 5:
             return size_class
     return 0
+
+
+@lru_cache(maxsize=64)
+def _chunk_costs(text: str) -> tuple[int, ...]:
+    """Returns the bytes of flash for a chunk of each class, or nothing without erasure coding.
+
+    Each stored block counts half a page more, so that fewer chunks win a close comparison.
+    """
+    if not text or not (redundancy := Redundancy.parse(text)).is_erasure_coded:
+        return ()
+    costs = []
+    for chunk_bytes in CHUNK_BYTES:
+        scheme = chunk_redundancy(redundancy, chunk_bytes)
+        pages = -(-scheme.chunk_bytes(chunk_bytes) // _PAGE_BYTES)
+        costs.append(scheme.owners * (pages * _PAGE_BYTES + _PAGE_BYTES // 2))
+    return tuple(costs)

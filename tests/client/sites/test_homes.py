@@ -8,10 +8,12 @@ from threading import Event
 import pytest
 
 import holdfast
+from holdfast._volumes.data.slicing import Slicing
 from holdfast.local_cluster.daemon_configs import is_serving
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, RANGES_MAX
+from holdfast_kvstore.objects.slices import CHUNK_BYTES, FITTED_CHUNK_BYTES
 from tests.client.sites.conftest import (
     FENCE_S,
     HASTY,
@@ -42,6 +44,25 @@ def test_a_file_of_more_ranges_than_one_row_can_carry_moves_whole(shared):
         assert (shared.away.info().home, file.content_id()) == ("us", before)
         assert all(file.read(offset, 4) == data for offset, data in ranges[::1000])
     assert shared.away.get("later") == b"row"
+
+
+def test_files_of_the_fitted_size_classes_reach_caches_replicas_and_a_new_home(clients):
+    home = clients["eu"].volume("fitted", create=True)
+    home._writer.slicing = Slicing(len(CHUNK_BYTES), "ec:4+2")  # One node cannot erasure-code.
+    files = {str(size): DATA[size : 2 * size] for size in FITTED_CHUNK_BYTES}
+    home.batch.put(files)
+    sharing = clients["eu"].sharing("fitted")
+    sharing.share("ap")
+    assert clients["ap"].volume("fitted").batch.get(files) == list(files.values())
+    sharing.share("us", replica=True)
+    wait_for_replica(sharing, "us")
+    away = clients["us"].volume("fitted")
+    assert away.batch.get(files) == list(files.values())
+    sharing.move_home("us")
+    home.put("written by an old handle", DATA[:70_000])
+    assert away.get("written by an old handle") == DATA[:70_000]
+    assert away.batch.get(files) == list(files.values())
+    assert away.check().ok
 
 
 def test_a_move_takes_everything_along(shared, clients, run_at):

@@ -40,6 +40,7 @@ class InProcess(Namespace):
         session = SimpleNamespace(
             timeouts=holdfast.Timeouts(), metadata=metadata, check_usable=bool, cluster_id=b""
         )
+        session.level = levels.LEVEL_MAX
         super().__init__(session)
         self.chunks = {}
         self.rig = rig = MachineRig(store)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
@@ -11,6 +12,7 @@ from holdfast._volumes.spares import SPARE_BYTES_MAX, Shape
 from holdfast_kvstore.objects.slices import (
     CHUNK_BYTES,
     SLICE_CHUNKS_MAX,
+    STANDARD_CLASSES,
     chunks_for,
     size_class_for,
     write_key,
@@ -21,9 +23,10 @@ from holdfast_proto import namespace_pb2 as ns
 class Slicing:
     """The rules for a volume that has the first `classes` size classes."""
 
-    def __init__(self, classes: int) -> None:
-        self.classes = classes
-        self.chunk_bytes = CHUNK_BYTES[classes - 1]
+    def __init__(self, classes: int, redundancy: str) -> None:
+        self._size_class = partial(size_class_for, classes=classes, redundancy=redundancy)
+        self.largest_class = min(classes, STANDARD_CLASSES) - 1
+        self.chunk_bytes = CHUNK_BYTES[self.largest_class]
         self.slice_bytes_max = SLICE_CHUNKS_MAX * self.chunk_bytes
 
     def piece_lengths(self, nbytes: int) -> list[int]:
@@ -38,7 +41,7 @@ class Slicing:
         """Returns the shape of a spare slice for data that is small and in one piece, or None."""
         if nbytes > min(SPARE_BYTES_MAX, self.chunk_bytes):
             return None
-        size_class = size_class_for(nbytes, self.classes)
+        size_class = self._size_class(nbytes)
         return Shape(volume, size_class, 1 << (chunks_for(nbytes, size_class) - 1).bit_length())
 
     def allocation(
@@ -52,7 +55,7 @@ class Slicing:
             request.size, request.as_object = size, operation.as_object
             request.if_absent, request.if_match = operation.if_absent, operation.if_match
         for length in lengths:
-            size_class = size_class_for(length, self.classes)
+            size_class = self._size_class(length)
             request.shapes.add(size_class=size_class, chunks=chunks_for(length, size_class))
         return request
 
@@ -67,7 +70,7 @@ class Slicing:
         for secrets, memory in items:
             offset = 0
             for secret, length in zip(secrets, self.piece_lengths(len(memory.view)), strict=True):
-                size_class = size_class_for(length, self.classes)
+                size_class = self._size_class(length)
                 count = chunks_for(length, size_class)
                 keys = [write_key(secret, index) for index in range(count)]
                 if length % self.chunk_bytes:

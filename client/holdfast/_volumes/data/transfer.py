@@ -85,13 +85,18 @@ class Transfer:
         Gets take the keys of the chunks, and puts their write keys.
         """
         spaces = home.location.spaces if (home := home_of(self._lease)) else self._spaces
-        space, chunk_bytes = self._namespace.space(spaces[size_class]), CHUNK_BYTES[size_class]
+        space, chunk_bytes = (
+            self._namespace.chunk_space(spaces, size_class),
+            CHUNK_BYTES[size_class],
+        )
         if len(keys) * chunk_bytes >= _LARGE_BYTES:
             with nullcontext() if self._calls else interruptible():
                 self._namespace.large_transfers.take_until_end()
         step = min(_CALL_CHUNKS_MAX, _CALL_BYTES // chunk_bytes)
         for first in range(0, len(keys), step):
-            if len(self._calls) >= _CALLS_IN_FLIGHT:
+            # A batch of small files has a call for each of many classes, which go out together.
+            has_class = any(call.size_class == size_class for call in self._calls)
+            if has_class and len(self._calls) >= _CALLS_IN_FLIGHT:
                 self._finish_oldest()
             part = keys[first : first + step]
             self._calls.append(

@@ -30,7 +30,7 @@ class Writer:
     def __init__(self, namespace: Namespace, volume: ns.VolumeRecord) -> None:
         self.namespace = namespace
         self.volume = volume
-        self.slicing = Slicing(len(volume.spaces))
+        self.slicing = Slicing(namespace.classes_to_write(volume), volume.redundancy)
 
     @property
     def _uses_spares(self) -> bool:
@@ -222,7 +222,7 @@ class Stream:
         for piece in self._operation.pieces:
             offset = extents[-1].end if extents else 0
             extents.append(
-                Extent(offset, piece.length, 0, piece.slice, self._slicing.classes - 1, 0)
+                Extent(offset, piece.length, 0, piece.slice, self._slicing.largest_class, 0)
             )
         entry = ns.NamedInode(path=self._operation.path, inode=ns.Inode(size=self._sent_bytes))
         return Layout(entry, extents, self._lease), self._buffer
@@ -252,7 +252,7 @@ class Stream:
             pieces.add(slice=slice_id_of(self._secret))
         first = pieces[-1].length // self._slicing.chunk_bytes
         keys = [write_key(self._secret, first + index) for index in range(count)]
-        self._transfer.add(self._slicing.classes - 1, keys, Memory(data).region, 0)
+        self._transfer.add(self._slicing.largest_class, keys, Memory(data).region, 0)
         pieces[-1].length += len(data)
         self._sent_bytes += len(data)
         self._free_chunks -= count

@@ -9,8 +9,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
+from holdfast_kvstore.objects.slices import FITTED_LEVEL
 from holdfast_kvstore.security.tickets import public_key_bytes
 from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.spaces.fitted import add_all_fitted_spaces
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
@@ -70,6 +72,8 @@ def raise_level(change: Change, operation: records.RaiseLevel) -> records.Result
         return records.Result(map=records.MapResult(epoch=before.epoch))
     cluster.level = operation.level
     change.put_cluster(cluster)
+    if operation.level >= FITTED_LEVEL:
+        add_all_fitted_spaces(change)
     after = replace(before, epoch=before.epoch + 1, level=operation.level)
     change.put_map(after)
     return records.Result(map=records.MapResult(epoch=after.epoch))

@@ -33,7 +33,7 @@ def allocate(batch: Batch, operation: ops.Allocate, result: ns.OperationResult) 
     """
     editor = batch.editor(operation.target.volume)
     volume, shapes = editor.volume, operation.shapes
-    check_shapes(volume, shapes, ALLOCATED_MAX)
+    check_shapes(batch, volume, shapes, ALLOCATED_MAX)
     if operation.size or not shapes:
         check_file_size(operation.size)
         _, replaced = find_replaced(editor, operation.target)
@@ -41,11 +41,15 @@ def allocate(batch: Batch, operation: ops.Allocate, result: ns.OperationResult) 
     lease_slices(batch, volume, shapes, result)
 
 
-def check_shapes(owner: SliceOwner, shapes: Sequence[ns.SliceShape], count_max: int) -> None:
+def check_shapes(
+    batch: Batch, owner: SliceOwner, shapes: Sequence[ns.SliceShape], count_max: int
+) -> None:
     """Raises InvalidArgument unless a volume or topic can have such slices."""
+    classes = len(owner.spaces)
+    if any(shape.size_class >= classes for shape in shapes):
+        classes = len(catalog.chunk_spaces(batch.writer, owner))
     if len(shapes) > count_max or not all(
-        shape.size_class < len(owner.spaces) and 0 < shape.chunks <= SLICE_CHUNKS_MAX
-        for shape in shapes
+        shape.size_class < classes and 0 < shape.chunks <= SLICE_CHUNKS_MAX for shape in shapes
     ):
         raise InvalidArgument("too many slices were requested, or one of an impossible size")
 

@@ -74,7 +74,7 @@ class SharingGate:
         if sharing.previous_home != records.local_site(batch.writer).info.name:
             return False
         batch.caller.require_volume(volume.name)
-        check_shapes(volume, operation.shapes, ALLOCATED_MAX)
+        check_shapes(batch, volume, operation.shapes, ALLOCATED_MAX)
         lease_slices(batch, volume, operation.shapes, result)
         return True
 

@@ -41,7 +41,7 @@ _SHAPES_MAX = 16
 def allocate(batch: Batch, operation: ops.AllocateRecords, result: ns.OperationResult) -> None:
     """Leases slices that only this topic can commit, and returns their write secrets."""
     log = _open_log(batch, operation)
-    check_shapes(log.topic, operation.shapes, _SHAPES_MAX)
+    check_shapes(batch, log.topic, operation.shapes, _SHAPES_MAX)
     log.check_room(operation.size, is_inline=False)
     lease_slices(batch, log.topic, operation.shapes, result)
 

@@ -7,7 +7,8 @@ from itertools import islice
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from holdfast_kvstore.objects.names import check_volume_name
-from holdfast_kvstore.objects.slices import CHUNK_BYTES
+from holdfast_kvstore.objects.slices import CHUNK_BYTES, STANDARD_CLASSES
+from holdfast_metanode.commands.spaces.fitted import add_fitted_spaces
 from holdfast_metanode.commands.spaces.manage import add_space, remove_space
 from holdfast_metanode.commands.volumes.pools import (
     default_redundancy,
@@ -37,7 +38,7 @@ def add_volume(change: Change, tenant_number: int, entry: pb.DirectoryEntry) -> 
         raise AlreadyExists(f"a different volume there has the name {entry.name!r}")
     if next(islice(writer.scan(tables.SHARED_VOLUMES), SHARED_MAX - 1, None), None):
         raise FailedPrecondition(f"it has {SHARED_MAX} shared volumes, which is the limit")
-    if not len(CHUNK_BYTES) - 1 <= entry.size_classes <= len(CHUNK_BYTES):
+    if not STANDARD_CLASSES - 1 <= entry.size_classes <= STANDARD_CLASSES:
         raise InvalidArgument(f"a volume cannot have {entry.size_classes} size classes")
     volume = ns.VolumeRecord(
         id=free_id(writer, entry.id),
@@ -94,6 +95,7 @@ def fit_cache(change: Change, volume: ns.VolumeRecord, shared: pb.SharedVolume) 
         space.ttl_s = ttl_s
         add_space(change, tenant, space, hidden=True)
         shared.cache_spaces.append(change.counters().space_last)
+    add_fitted_spaces(change, tenant.number, shared.cache_spaces)
 
 
 def add_pool(

@@ -7,7 +7,13 @@ from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.names import check_volume_name
-from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, SLICE_ID_BYTES
+from holdfast_kvstore.objects.slices import (
+    CHUNK_BYTES,
+    FITTED_LEVEL,
+    SLICE_CHUNKS_MAX,
+    SLICE_ID_BYTES,
+    STANDARD_CLASSES,
+)
 from holdfast_metanode.commands.sites.copies import add_pool, release
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.change import Change
@@ -73,14 +79,19 @@ def lease_slices(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
     """Leases or renews slices of another site. Returns those whose chunks must be copied."""
     writer = change.writer
     volume, _ = records.get_shared(writer, command.volume)
-    reply = pb.SiteReply(spaces=volume.spaces)
+    reply = pb.SiteReply(spaces=catalog.chunk_spaces(writer, volume))
     slices = Slices(writer, change.now_ms, IMPORT_GRACE_MS)
     owner = ns.VolumeRecord(
         id=_COPYING, tenant_number=volume.tenant_number, redundancy=volume.redundancy
     )
     for info in command.lease_slices.slices:
         is_valid = len(info.id) == SLICE_ID_BYTES and 0 < info.chunks <= SLICE_CHUNKS_MAX
-        if not is_valid or info.size_class >= len(volume.spaces):
+        if len(reply.spaces) == STANDARD_CLASSES <= info.size_class < len(CHUNK_BYTES):
+            raise FailedPrecondition(
+                f"the volume has chunks that need feature level {FITTED_LEVEL} at this site too: "
+                "run `holdfast member raise-level` here"
+            )
+        if not is_valid or info.size_class >= len(reply.spaces):
             raise InvalidArgument("a slice of the other site has an impossible id or size")
         if (record := find_slice(writer, info.id)) is None:
             shape = ns.SliceShape(size_class=info.size_class, chunks=info.chunks)

@@ -6,6 +6,7 @@ from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import AlreadyExists, Expired, InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice, strictness
 from holdfast_kvstore.streams import limits, settings
@@ -65,7 +66,7 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
     pool = pools.open_pool(
         change, topic.tenant_number, topic.redundancy, command.chunk_bytes_max, force=request.force
     )
-    topic.spaces.extend(pool.spaces)
+    topic.spaces.extend(pool.spaces[:STANDARD_CLASSES])
     topic.id = next_id(writer)
     topics.put_topic(writer, topic)
     writer.put(topics.name_key(topic.tenant_number, topic.name), topic.id.to_bytes(8))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.names import check_volume_name
+from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
@@ -50,7 +51,7 @@ def create_volume(change: Change, command: records.VolumeCommand) -> records.Res
         command.chunk_bytes_max,
         force=request.force,
     )
-    volume.spaces.extend(pool.spaces)
+    volume.spaces.extend(pool.spaces[:STANDARD_CLASSES])
     volume.inode_last = ROOT
     store_volume(change, volume, parent_layer=0)
     root = new_inode(DIRECTORY, change.now_ms)

@@ -6,11 +6,11 @@ from holdfast_kvstore.cluster.cluster_map import ClusterMap, NodeState
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import DURABLE
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument
-from holdfast_kvstore.objects.slices import CHUNK_BYTES
+from holdfast_kvstore.objects.slices import STANDARD_CHUNK_BYTES, chunk_redundancy
+from holdfast_metanode.commands.spaces.fitted import add_fitted_spaces
 from holdfast_metanode.commands.spaces.manage import add_space, check_places, remove_space
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.slices import chunk_redundancy
 from holdfast_metanode.state.topology.requirements import (
     able_nodes,
     check_owners_have_flash,
@@ -40,8 +40,8 @@ def open_pool(
     redundancy = Redundancy.parse(text)
     _check_cluster(change.map(), redundancy, force=force)
     pool, tenant = records.PoolRecord(), change.tenant_of_number(tenant_number)
-    is_small = 0 < chunk_bytes_max < redundancy.chunk_bytes(CHUNK_BYTES[-1])
-    for chunk_bytes in CHUNK_BYTES[:-1] if is_small else CHUNK_BYTES:
+    is_small = 0 < chunk_bytes_max < redundancy.chunk_bytes(STANDARD_CHUNK_BYTES[-1])
+    for chunk_bytes in STANDARD_CHUNK_BYTES[:-1] if is_small else STANDARD_CHUNK_BYTES:
         scheme = chunk_redundancy(redundancy, chunk_bytes)
         space = records.CreateSpace(
             tenant_number=tenant_number,
@@ -54,6 +54,7 @@ def open_pool(
         )
         add_space(change, tenant, space, hidden=True)
         pool.spaces.append(change.counters().space_last)
+    add_fitted_spaces(change, tenant_number, pool.spaces)
     change.writer.put(catalog.pool_key(tenant_number, text), pool.SerializeToString())
     return pool
 

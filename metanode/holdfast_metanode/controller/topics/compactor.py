@@ -18,6 +18,7 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.topics.cleaner import Cleaner
 from holdfast_metanode.controller.topics.segment_data import (
     Upload,
+    fitted_to,
     read_segments,
     spaces_of,
     write_slices,
@@ -158,7 +159,8 @@ class _Pass:
         if not (runs := await self._with_data(page, cleaner.clean)):
             return
         with self._member.machine.view() as view:
-            upload = Upload(self._topic.id, spaces_of(self._member, view, self._current(view)))
+            topic = self._current(view)
+            upload = Upload(topic.id, spaces_of(self._member, view, topic), fitted_to(topic, page))
         step = pb.CompactSegments()
         for run in runs:
             step.runs.add(

@@ -14,6 +14,7 @@ from holdfast_metanode.cluster.chunks import Chunks
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.topics.segment_data import (
     Upload,
+    fitted_to,
     read_segments,
     spaces_of,
     write_slices,
@@ -85,7 +86,8 @@ class Merger:
                 merge = pb.MergeSegments.Merge(topic=topic_id, partition=partition, more=plan.more)
                 same = (job.upload.spaces for job in jobs if job.plan.topic.spaces == topic.spaces)
                 spaces = next(same, None) or spaces_of(self._member, view, topic)
-                jobs.append(_Job(plan, Upload(topic_id, spaces), merge))
+                upload = Upload(topic_id, spaces, fitted_to(topic, plan.segments))
+                jobs.append(_Job(plan, upload, merge))
                 segments, read_bytes = segments + len(plan.segments), read_bytes + plan.read_bytes
                 if segments >= SEGMENTS_PER_PLAN or read_bytes >= READ_BYTES_PER_PLAN:
                     break

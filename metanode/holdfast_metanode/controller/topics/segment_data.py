@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from holdfast_kvstore.errors import Unavailable
@@ -16,6 +16,7 @@ from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.slices import (
     CHUNK_BYTES,
     SLICE_ID_BYTES,
+    STANDARD_CLASSES,
     chunk_key,
     chunks_for,
     size_class_for,
@@ -23,6 +24,7 @@ from holdfast_kvstore.objects.slices import (
 from holdfast_kvstore.streams.batches import place
 from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state.namespace.catalog import chunk_spaces
 from holdfast_metanode.state.view import StateView
 from holdfast_native import NativeError
 from holdfast_proto import command_pb2 as records
@@ -36,6 +38,8 @@ class Upload:
 
     topic_id: int
     spaces: list[SpaceAccess]
+    fitted_to: str = ""
+    """The redundancy, if the slices may have fitted size classes. See `fitted_to`."""
     data: dict[bytes, bytes] = field(default_factory=dict)
     """By the ids of their slices."""
     error: Exception | None = None
@@ -49,13 +53,24 @@ class Upload:
 
     def shape(self, slice_id: bytes) -> ns.SliceShape:
         """Returns the chunks that one of its slices takes."""
-        size_class = size_class_for(length := len(self.data[slice_id]), len(self.spaces))
+        length = len(self.data[slice_id])
+        size_class = size_class_for(length, len(self.spaces), self.fitted_to)
         return ns.SliceShape(size_class=size_class, chunks=chunks_for(length, size_class))
+
+
+def fitted_to(topic: pb.TopicRecord, sources: Iterable[pb.Segment]) -> str:
+    """Returns the topic's redundancy if a segment that is rewritten has a fitted size class.
+
+    Otherwise its clients may all be of 0.2.0, which reads only the standard classes.
+    """
+    classes = (extent.size_class for it in sources for extent in extents.unpack(it.extent))
+    return topic.redundancy if max(classes, default=0) >= STANDARD_CLASSES else ""
 
 
 def spaces_of(member: MemberContext, view: StateView, topic: pb.TopicRecord) -> list[SpaceAccess]:
     """Issues the tickets for the spaces of a topic, by size class."""
-    return [space_access(member, view, topic.tenant_number, number) for number in topic.spaces]
+    numbers = chunk_spaces(view.reader, topic)
+    return [space_access(member, view, topic.tenant_number, number) for number in numbers]
 
 
 def read_segments(

@@ -17,6 +17,7 @@ from holdfast_metanode.services.sites.admin import check_site
 from holdfast_metanode.services.sites.status import directory_entries
 from holdfast_metanode.services.sites.volume_calls import VolumeCalls, propose
 from holdfast_metanode.state import levels
+from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.editor import has_level
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.sites import diverged, records
@@ -85,7 +86,9 @@ class SiteLinkService(SiteLinkServicer):
                 return pb.SiteReply(
                     replica=_replica_state(view.reader, request.volume),
                     slices=self._member.scans.take_lost(request.volume),
-                    spaces=records.get_shared(view.reader, request.volume)[0].spaces,
+                    spaces=catalog.chunk_spaces(
+                        view.reader, records.get_shared(view.reader, request.volume)[0]
+                    ),
                 )
             needs_pool = kind == "begin_import" and (
                 not records.get_shared(view.reader, request.volume)[0].spaces

@@ -16,7 +16,7 @@ from holdfast_kvstore.errors import (
     Unavailable,
 )
 from holdfast_kvstore.objects.names import check_volume_name
-from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
+from holdfast_kvstore.objects.slices import SLICE_ID_BYTES, STANDARD_CLASSES
 from holdfast_kvstore.reasons import Reason, reason_of
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
@@ -66,7 +66,7 @@ class SitesService(SitesServicer):
             site=volume.home,
             is_local=not volume.is_away,
             epoch=shared.sharing.epoch,
-            spaces=shared.cache_spaces if volume.is_away else volume.spaces,
+            spaces=shared.cache_spaces[:STANDARD_CLASSES] if volume.is_away else volume.spaces,
         )
 
     @not_audited
@@ -108,7 +108,7 @@ class SitesService(SitesServicer):
             call.source = shared.sharing.previous_home if kind == "adopt" else ""
             call.cache_spaces.extend(shared.cache_spaces)
             if kind == "fetch" and volume.spaces:
-                call.replica_spaces.extend(volume.spaces)
+                call.replica_spaces.extend(catalog.chunk_spaces(view.reader, volume))
                 call.replica_slices.extend(_stored_slices(view.reader, volume, call.fetch))
         translate_call(call, lambda number: records.wire_id(local, number))
         reply = await self._ask_gateway(local, call, caller, volume)

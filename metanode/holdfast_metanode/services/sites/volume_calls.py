@@ -7,7 +7,7 @@ from typing import Any
 
 from holdfast_kvstore.cluster.sites import moved
 from holdfast_kvstore.errors import Expired, FailedPrecondition, InvalidArgument, PermissionDenied
-from holdfast_kvstore.objects.slices import chunks_for, slice_id_of
+from holdfast_kvstore.objects.slices import chunks_for, classes_with_fitted, slice_id_of
 from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.audit.rules import rule_of
@@ -19,6 +19,7 @@ from holdfast_metanode.services.calls.callers import SITE_CALLER
 from holdfast_metanode.services.sites import calls
 from holdfast_metanode.services.tenants.namespace import NamespaceService, require_known
 from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.sites import differences, records, residency
 from holdfast_metanode.state.sites.residency import Use
@@ -61,7 +62,7 @@ class VolumeCalls:
             local = records.local_site(view.reader)
             caller = Caller(number, key, site, volume.name)
             caller.require_volume(volume.name)
-            calls.check_transfer(caller, call, shared.size_classes)
+            calls.check_transfer(caller, call, classes_with_fitted(shared.size_classes))
             if (reply := self._from_state(view.reader, call, site, volume, shared)) is not None:
                 return reply
         command = pb.SiteCommand(volume=volume.id, site=site)
@@ -122,7 +123,7 @@ class VolumeCalls:
             for secret in {key[:-1] for key in call.push.keys}:
                 if _leased(reader, volume, slice_id_of(secret), now_ms) is None:
                     raise Expired("the lease on the data ended before it arrived: write it again")
-            return pb.SiteReply(spaces=volume.spaces)
+            return pb.SiteReply(spaces=catalog.chunk_spaces(reader, volume))
         if kind == "staged":
             return pb.SiteReply(slices=_staged(reader, volume, call.staged, now_ms))
         if volume.is_away and kind not in calls.CHANGES:

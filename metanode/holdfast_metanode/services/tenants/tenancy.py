@@ -10,9 +10,11 @@ from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import (
     FailedPrecondition,
     InvalidArgument,
+    NotFound,
     PermissionDenied,
 )
 from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.objects.slices import FITTED_LEVEL
 from holdfast_kvstore.security.tickets import Rights
 from holdfast_metanode.audit.call import CALL, omit_act
 from holdfast_metanode.audit.rules import audited, not_audited
@@ -26,8 +28,11 @@ from holdfast_metanode.services.survivals import survival_info
 from holdfast_metanode.services.tenants.new_space import check_new_space, wait_placed
 from holdfast_metanode.services.usage import add_space_usage, add_usage, described
 from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.namespace.catalog import pool_key
 from holdfast_metanode.state.recovery import check_resumed
+from holdfast_metanode.state.sites.records import shared_volumes
 from holdfast_metanode.state.view import space_info
+from holdfast_metanode.store.interface import Reader
 from holdfast_proto import activity_pb2 as activity
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import gateway_pb2 as gateway
@@ -139,7 +144,9 @@ class TenancyService(TenancyServicer):
         with await self._member.confirmed_view() as view:
             tenant, caller = authenticate(self._member, view)
             if request.number:
-                found = view.space_of_number(tenant, request.number)
+                found = view.space_of_number(
+                    tenant, _selected_number(view.reader, tenant.number, request)
+                )
                 _rights(caller, found, SpaceSpec.decode(found.spec).name)
                 return found
             caller.require_space(request.name)
@@ -254,6 +261,23 @@ class TenancyService(TenancyServicer):
                 await notifier.changed()
             else:
                 notifier.refresh()
+
+
+def _selected_number(reader: Reader, tenant_number: int, request: meta.OpenSpaceRequest) -> int:
+    """Finds the space of a size class in the pool or the site's cache that a request names."""
+    if not request.size_class:
+        return request.number
+    pools = reader.scan(pool_key(tenant_number, ""))
+    families = [records.PoolRecord.FromString(value).spaces for _, value in pools]
+    if not any(request.number in spaces for spaces in families):
+        families = [shared.cache_spaces for _, shared in shared_volumes(reader)]
+    for spaces in families:
+        if request.number in spaces and request.size_class < len(spaces):
+            return spaces[request.size_class]
+    raise NotFound(
+        f"there is no space for chunks of size class {request.size_class}: the volume or topic was "
+        f"deleted, or this site needs feature level {FITTED_LEVEL} (`holdfast member raise-level`)"
+    )
 
 
 def _rights(caller: Caller, space: records.SpaceRecord, name: str) -> Rights:

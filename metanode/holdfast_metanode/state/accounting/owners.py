@@ -9,9 +9,8 @@ from typing import NamedTuple
 
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import SpaceSpec
-from holdfast_kvstore.objects.slices import CHUNK_BYTES
+from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_redundancy
 from holdfast_metanode.state import tables
-from holdfast_metanode.state.namespace.slices import chunk_redundancy
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2, streams_pb2

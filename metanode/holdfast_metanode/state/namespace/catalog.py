@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from holdfast_kvstore.cluster.sites import moved
 from holdfast_kvstore.errors import InvalidArgument, NotFound, QuotaExceeded
 from holdfast_kvstore.objects.limits import LIFECYCLE_RULES_MAX, SETTINGS_BYTES_MAX
 from holdfast_kvstore.objects.names import split_volume_name
+from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.rows import SETTINGS, rows_prefix
@@ -15,6 +16,7 @@ from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.streams_pb2 import TopicRecord
 
 # ---------------------------------------------------------------------------- volumes
 
@@ -105,6 +107,13 @@ def find_pool(reader: Reader, tenant_number: int, redundancy: str) -> records.Po
     """Returns a pool, or None."""
     data = reader.get(pool_key(tenant_number, redundancy))
     return None if data is None else records.PoolRecord.FromString(data)
+
+
+def chunk_spaces(reader: Reader, owner: ns.VolumeRecord | TopicRecord) -> Sequence[int]:
+    """Returns the space of each size class of a volume or topic, the fitted classes included."""
+    is_full = len(owner.spaces) == STANDARD_CLASSES
+    pool = find_pool(reader, owner.tenant_number, owner.redundancy) if is_full else None
+    return owner.spaces if pool is None else pool.spaces
 
 
 def count_in_pool(

@@ -16,13 +16,11 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 from itertools import islice
 
-from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import Expired, InvalidArgument
 from holdfast_kvstore.objects import extents as layout
 from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, chunks_for
-from holdfast_kvstore.policies import LIMITS
 from holdfast_metanode.state import backups, tables
 from holdfast_metanode.state.namespace.extent_pages import Pages, is_paged
 from holdfast_metanode.store.interface import Reader, Writer
@@ -37,16 +35,6 @@ DELETE_TICKET_MS = 90_000
 """At a site, the collector's tickets expire this long after the time of the state that it read."""
 _QUARANTINE_MS = DELETE_TICKET_MS + 90_000
 """The rest allows for data nodes whose clocks are behind."""
-_REPLICATED_BYTES_MAX = 16 << 10
-"""Chunks up to this size are replicated: flash would round each of their shards up to a page."""
-
-
-def chunk_redundancy(redundancy: Redundancy, chunk_bytes: int) -> Redundancy:
-    """Returns how a volume or topic of `redundancy` stores its chunks of one size."""
-    if chunk_bytes > _REPLICATED_BYTES_MAX:
-        return redundancy
-    copies = redundancy.failures + 1
-    return Redundancy(copies) if copies <= LIMITS.copies_max else Redundancy(1, 1, copies - 1)
 
 
 def find_slice(reader: Reader, slice_id: bytes) -> records.SliceRecord | None:
