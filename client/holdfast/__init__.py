@@ -99,6 +99,7 @@ from holdfast._volumes.posix.locks import FileLock, LockSession
 from holdfast._volumes.posix.posix import Posix
 from holdfast._volumes.posix.values import FileRef, FileStat, FileWrite, NameRef, StagedData
 from holdfast._volumes.prefetch import PrefetchReport
+from holdfast._volumes.reencoding import Reencoding
 from holdfast._volumes.sharing import Sharing, SharingStatus, SiteCopy
 from holdfast._volumes.uploads import Upload
 from holdfast._volumes.values import (
@@ -196,6 +197,7 @@ __all__ = [
     "ReadableFile",
     "Reason",
     "Record",
+    "Reencoding",
     "Region",
     "Segments",
     "Sharing",

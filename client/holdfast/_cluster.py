@@ -34,6 +34,7 @@ from holdfast._streams.topic import Topic
 from holdfast._vectors.indexes import VectorIndexes
 from holdfast._volumes.access_keys import AccessKeys
 from holdfast._volumes.namespace import Namespace, set_audit_level, volume_request
+from holdfast._volumes.reencoding import set_redundancy
 from holdfast._volumes.sharing import Sharing
 from holdfast._volumes.values import VolumeInfo, info_of
 from holdfast._volumes.volume import Volume
@@ -45,7 +46,6 @@ from holdfast.errors import (
     InvalidArgument,
 )
 from holdfast_kvstore.checks import check_deadline, check_integer, check_lookup_name, check_text
-from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.objects.names import split_volume_name
 from holdfast_proto import activity_pb2, gateway_pb2
@@ -241,10 +241,8 @@ class Cluster(SqlClient, VectorIndexes):
             name, quota_bytes=quota_bytes, quota_files=quota_files, changes_kept=changes_kept
         )
         set_audit_level(request, audit)
-        if redundancy is not None:
-            check_text("redundancy", redundancy)
-            request.redundancy = str(Redundancy.parse(redundancy))
-        request.exist_ok, request.force = bool(exist_ok), bool(force)
+        set_redundancy(request, redundancy, force)
+        request.exist_ok = bool(exist_ok)
         namespace = self._namespace()
         if create:
             record = namespace.change(CREATE_VOLUME, request)
@@ -253,7 +251,7 @@ class Cluster(SqlClient, VectorIndexes):
         if request.redundancy not in ("", record.redundancy):
             raise FailedPrecondition(
                 f"volume {name!r} has redundancy {record.redundancy}, not {redundancy}: leave the "
-                "redundancy out, or use another name"
+                "redundancy out, use another name, or change it with `holdfast volume update`"
             )
         return Volume(namespace, record)
 

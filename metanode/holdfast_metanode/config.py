@@ -177,10 +177,13 @@ class QosSection(ConfigSection):
 
 
 class VolumesSection(ConfigSection):
-    """Garbage collection of volumes. The leader's values apply."""
+    """Garbage collection and re-encoding of volumes. The leader's values apply."""
 
     gc_grace_s: int = Field(default=TIMES.gc_grace_s, ge=1, le=86_400)
     """Seconds for which unreferenced file data is kept. Open files and uploads renew it."""
+    reencode_mib_per_s: int = Field(default=512, ge=1, le=1 << 20)
+    """Bandwidth limit for changes of the redundancy of volumes and topics: what the leader copies,
+    before redundancy. The default is that of repair."""
 
 
 class BackupSection(ConfigSection):

@@ -21,6 +21,7 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.raft.channels import TlsFiles
 from holdfast_metanode.services.operators.node_info import member_statuses
 from holdfast_metanode.services.survivals import Survivals
+from holdfast_metanode.state.namespace.slice_copies import find_reencoding, queued_owners
 from holdfast_metanode.state.namespace.slices import due_slices
 from holdfast_metanode.state.topology.moving import groups_to_move
 from holdfast_metanode.state.view import StateView
@@ -83,6 +84,10 @@ METRICS = (
     Metric("gc_slices_deleted", "counter", "Unreferenced slices whose chunks were deleted"),
     Metric("gc_slices_postponed", "counter", "Slices put off because a data node did not respond"),
     Metric("gc_slices_due", "gauge", "Slices past their grace period, counted up to 100,000"),
+    Metric("reencoded_bytes", "counter", "Bytes that were copied to another redundancy"),
+    Metric("reencodings", "gauge", "Volumes and topics whose redundancy is being changed"),
+    Metric("reencodings_stalled", "gauge", "Those of them whose last attempt left data behind"),
+    Metric("reencoding_pending_bytes", "gauge", "Bytes that they are known to have left to copy"),
     Metric(
         "topic_merges", "counter", "Runs of small segments of topics that were rewritten as one"
     ),
@@ -165,7 +170,12 @@ class MemberCollector(Collector):
         nodes = [meta.NodeInfo(id=node_id, load=each.load) for node_id, each in heard.items()]
         schemes = {(each.redundancy,): each for each in self._survivals.of(view, nodes)}
         due = due_slices(view.reader, member.clock.unix_ms())
+        changes = (find_reencoding(view.reader, *name) for name in queued_owners(view.reader))
+        running = [change for change in changes if change is not None]
         values: dict[str, object] = {
+            "reencodings": len(running),
+            "reencodings_stalled": sum(bool(change.problem) for change in running),
+            "reencoding_pending_bytes": sum(change.pending_bytes for change in running),
             "host_failures_promised": {key: it.failures for key, it in schemes.items()},
             "host_failures_tolerated": {key: it.hosts_now for key, it in schemes.items()},
             "groups_unreadable": {key: it.groups_lost for key, it in schemes.items()},

@@ -24,7 +24,7 @@ from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.qos import check_qos
 from holdfast_kvstore.security.secret import Secret, load_secret, naming_origin
 from holdfast_kvstore.settings.addresses import split_addresses
-from holdfast_proto import accounts_pb2, activity_pb2, clock_pb2
+from holdfast_proto import accounts_pb2, activity_pb2, clock_pb2, reencoding_pb2
 from holdfast_proto import meta_pb2 as pb
 
 DEADLINE_S = TIMES.metadata_deadline_ms / 1000
@@ -328,6 +328,11 @@ class AdminClient:
     def backups(self) -> BackupAdmin:
         """Backups and recovery mode. These calls need the cluster secret."""
         return BackupAdmin(self._call)
+
+    def weak_data(self) -> reencoding_pb2.WeakData:
+        """Names volumes and topics that tolerate fewer failures than a new one would, and those
+        whose redundancy is being changed."""
+        return self._call(methods.FIND_WEAK_DATA, reencoding_pb2.WeakDataRequest())
 
     def scan(self, timeout_s: float = 86_400, *, accepts_last: bool = False) -> ScanReport:
         """Compares the metadata with the stored chunks, and names the files that are lost.

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from holdfast_kvstore.metadata.calls import Method
 from holdfast_proto import activity_pb2 as activity
-from holdfast_proto import audit_pb2, clock_pb2, gateway_pb2, recovery_pb2, residency_pb2, sites_pb2
+from holdfast_proto import (
+    audit_pb2,
+    clock_pb2,
+    gateway_pb2,
+    recovery_pb2,
+    reencoding_pb2,
+    residency_pb2,
+    sites_pb2,
+)
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as streams
@@ -108,5 +116,6 @@ CREATE_BACKUP = Method(_PREFIX + "Backups/CreateBackup", recovery_pb2.BackupReco
 READ_BACKUP = Method(_PREFIX + "Backups/ReadBackup", recovery_pb2.BackupPiece)
 RELEASE_BACKUP = Method(_PREFIX + "Backups/ReleaseBackup", recovery_pb2.BackupRecord)
 SCAN = Method(_PREFIX + "Backups/Scan", recovery_pb2.ScanReply)
+FIND_WEAK_DATA = Method(_PREFIX + "Backups/FindWeakData", reencoding_pb2.WeakData)
 FINISH_RECOVERY = Method(_PREFIX + "Backups/FinishRecovery", recovery_pb2.RecoveryRecord)
 REVOKE_RESTORED_KEYS = Method(_PREFIX + "Backups/RevokeRestoredKeys", recovery_pb2.RecoveryRecord)

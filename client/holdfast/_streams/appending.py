@@ -140,7 +140,7 @@ class Appender:
             staged.close()
         for part, outcome in zip(refilled, outcomes[len(ready) :], strict=True):
             if part.shape is not None and not isinstance(outcome, HoldfastError):
-                spares.add([part.shape], outcome.slices, asked_s)
+                spares.add([part.shape], outcome, asked_s)
         results: dict[int, Appended | HoldfastError] = dict(staged._failed)
         for part, outcome in zip(ready, outcomes, strict=False):
             if isinstance(outcome, HoldfastError):
@@ -171,14 +171,15 @@ class Appender:
             part.operation.topic, part.spaces = topic.id, topic.spaces
             part.shape = _shape(topic, self._namespace.classes_to_write(topic), part)
             if spare := self._namespace.spares.take(part.shape, oldest_s):
-                part.secret, lease.renewed_at_s = spare[0], min(lease.renewed_at_s, spare[1])
+                part.secret, part.spaces = spare.secret, spare.spaces or part.spaces
+                lease.renewed_at_s = min(lease.renewed_at_s, spare.allocated_at_s)
         missing = [part for part in parts if part.error is None and not part.secret]
         outcomes = self._namespace.write_all(list(map(_allocation, missing)))
         for part, outcome in zip(missing, outcomes, strict=True):
             if isinstance(outcome, HoldfastError):
                 part.error = outcome
             else:
-                part.secret = outcome.slices[0]
+                part.secret, part.spaces = outcome.slices[0], outcome.spaces or part.spaces
         lease.slices = [slices.slice_id_of(part.secret) for part in parts if part.secret]
 
     def _put(self, parts: list[_Part], lease: Lease) -> None:
@@ -285,5 +286,6 @@ def _allocation(part: _Part) -> ns.WriteOperation:
         path=part.operation.path,
         topic=topic_id,
         size=part.nbytes,
+        takes_spaces=True,
         shapes=[ns.SliceShape(size_class=size_class, chunks=chunks)],
     )

@@ -11,9 +11,9 @@ from holdfast._streams import fetching
 from holdfast._streams.appending import Appender, Item, StagedBatches, check_partition
 from holdfast._streams.values import Appended, Fetched, GroupOffset, TopicInfo, info_of
 from holdfast._volumes.namespace import Namespace
+from holdfast._volumes.reencoding import check_redundancy_taken, set_redundancy
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound, VersionSkew
 from holdfast_kvstore.checks import check_integer, check_text
-from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice
@@ -109,10 +109,8 @@ class Streams:
             "timestamp_after_max_ms": timestamp_after_max_ms,
         }
         request = _request(name, properties, settings, audit)
-        request.exist_ok, request.force = bool(exist_ok), bool(force)
-        if redundancy is not None:
-            check_text("redundancy", redundancy)
-            request.redundancy = str(Redundancy.parse(redundancy))
+        request.exist_ok = bool(exist_ok)
+        set_redundancy(request, redundancy, force)
         topic = self._change(methods.CREATE_TOPIC, request)
         return info_of(topic) if exist_ok else _confirmed(topic, request)
 
@@ -122,10 +120,13 @@ class Streams:
         *,
         properties: Mapping[str, str] | None = None,
         audit: str | None = None,
+        redundancy: str | None = None,
+        force: bool = False,
         **settings: float | str | None,
     ) -> TopicInfo:
         """Changes the settings of a topic, as `Topic.configure` does."""
         request = _request(name, properties, settings, audit)
+        set_redundancy(request, redundancy, force)
         return _confirmed(self._change(methods.UPDATE_TOPIC, request), request)
 
     def delete(self, name: str) -> None:
@@ -306,6 +307,7 @@ class Streams:
 def _confirmed(topic: pb.TopicRecord, request: pb.TopicRequest) -> TopicInfo:
     """A metadata node of an earlier release ignores the settings that it does not know."""
     info, asked = info_of(topic), given(request.settings)
+    check_redundancy_taken(request.redundancy, topic)
     if request.HasField("audit") and request.audit != info.audit:
         raise VersionSkew("the audit level of topics on metadata nodes", "level 9", "an older one")
     for name in asked:

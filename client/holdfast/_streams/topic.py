@@ -63,6 +63,8 @@ class Topic:
         max_batch_bytes: int | None = None,
         properties: Mapping[str, str] | None = None,
         audit: str | None = None,
+        redundancy: str | None = None,
+        force: bool = False,
         **settings: float | str | None,
     ) -> TopicInfo:
         """Changes the settings that are given, also those of compaction and timestamps. See
@@ -70,7 +72,7 @@ class Topic:
 
         Partitions can only be added, which changes the partitions of keys. `properties` are merged
         with those that exist, and an empty value removes one. Only the tenant's own API key can
-        lower `audit`.
+        lower `audit`. `redundancy` and `force` are as for `Volume.update`.
         """
         self._info = info = self._streams.configure(
             self.name,
@@ -80,6 +82,8 @@ class Topic:
             max_batch_bytes=max_batch_bytes,
             properties=properties,
             audit=audit,
+            redundancy=redundancy,
+            force=force,
             **settings,
         )
         return info

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from holdfast._volumes.reencoding import Reencoding, reencoding_of
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.errors import from_wire
 from holdfast_kvstore.streams.settings import UNLIMITED_MS, given
@@ -56,6 +57,8 @@ class TopicInfo:
     timestamp_type: str = "CreateTime"
     timestamp_before_max_ms: int = UNLIMITED_MS
     timestamp_after_max_ms: int = UNLIMITED_MS
+    reencoding: Reencoding | None = None
+    """The progress of a change to `redundancy`, or None."""
 
 
 class Position(NamedTuple):
@@ -142,6 +145,7 @@ def info_of(topic: pb.TopicRecord) -> TopicInfo:
             for number, it in enumerate(topic.ranges)
         ),
         topic.audit or "off",
+        reencoding=reencoding_of(topic),
         **given(topic.settings),
     )
 

@@ -35,6 +35,13 @@ class Lease:
         self.renewed_at_s = since_s
         self.renewer = leases
         """It says at which site the slices are."""
+        self.spaces: dict[bytes, Sequence[int]] = {}
+        """By write secret: where a slice must be put, if its allocation has said so."""
+
+    def place(self, secrets: Iterable[bytes], spaces: Sequence[int]) -> None:
+        """Notes the `spaces` of an allocation, which it has only after a change of redundancy."""
+        if spaces:
+            self.spaces.update(dict.fromkeys(secrets, tuple(spaces)))
 
     def release(self) -> None:
         """Leaves the slices that nothing refers to to garbage collection."""

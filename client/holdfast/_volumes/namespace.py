@@ -21,6 +21,7 @@ from holdfast._volumes.sites.local import LocalSite
 from holdfast._volumes.sites.router import VOLUME_CALLS, Router
 from holdfast._volumes.spares import Spares
 from holdfast._volumes.values import POLL_S
+from holdfast.errors import HoldfastError
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.errors import VersionSkew
 from holdfast_kvstore.metadata.calls import Method, Reply
@@ -77,7 +78,13 @@ class Namespace(LocalSite):
     def allocate(self, lease: Lease, operations: Sequence[ns.WriteOperation]) -> list[Outcome]:
         """As `write_all`, for the allocation of slices that `lease` will hold."""
         self.session.check_usable()
-        return self.router.allocate(lease, _with_caller(operations))
+        for operation in operations:
+            operation.takes_spaces = True
+        outcomes = self.router.allocate(lease, _with_caller(operations))
+        for outcome in outcomes:
+            if not isinstance(outcome, HoldfastError):
+                lease.place(outcome.slices, outcome.spaces)
+        return outcomes
 
     def leases_of(self, volume: int) -> Leases:
         """Returns the leases at the site that serves a volume or snapshot."""

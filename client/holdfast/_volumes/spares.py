@@ -28,21 +28,30 @@ class Shape(NamedTuple):
     chunks: int
 
 
+class Spare(NamedTuple):
+    """One slice in stock."""
+
+    secret: bytes
+    allocated_at_s: float
+    spaces: Sequence[int]
+    """See `Lease.place`."""
+
+
 class Spares:
     """The stock of one client. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._stock: dict[Shape, deque[tuple[bytes, float]]] = defaultdict(deque)
-        """Write secrets and the times of their allocation, the oldest first."""
+        self._stock: dict[Shape, deque[Spare]] = defaultdict(deque)
+        """The oldest first."""
         self._used_at_s = float("-inf")
 
-    def take(self, shape: Shape, oldest_s: float) -> tuple[bytes, float] | None:
-        """Returns a write secret that was allocated after `oldest_s`, and when, or None."""
+    def take(self, shape: Shape, oldest_s: float) -> Spare | None:
+        """Returns a slice that was allocated after `oldest_s`, or None."""
         with self._lock:
             stock = self._stock.get(shape)
             while stock:
-                if (spare := stock.popleft())[1] > oldest_s:
+                if (spare := stock.popleft()).allocated_at_s > oldest_s:
                     return spare
         return None
 
@@ -51,14 +60,14 @@ class Spares:
         is_close, self._used_at_s = began_s - self._used_at_s < _RUN_S, now_s
         return is_close
 
-    def add(self, shapes: Sequence[Shape], secrets: Sequence[bytes], since_s: float) -> None:
+    def add(self, shapes: Sequence[Shape], result: ns.OperationResult, since_s: float) -> None:
         """Stocks the slices of a `refill`."""
         with self._lock:
             if len(self._stock) > _STOCK_MAX:
                 self._stock.clear()
-            for shape, secret in zip(shapes, secrets, strict=True):
+            for shape, secret in zip(shapes, result.slices, strict=True):
                 if len(stock := self._stock[shape]) < _STOCK_MAX:
-                    stock.append((secret, since_s))
+                    stock.append(Spare(secret, since_s, tuple(result.spaces)))
 
     def clear(self) -> None:
         """Forgets the stock."""
@@ -71,6 +80,7 @@ def refill(shapes: Sequence[Shape], like: ns.WriteOperation) -> ns.WriteOperatio
     request = ns.WriteOperation(
         kind=ns.WriteOperation.ALLOCATE, volume=like.volume, path=like.path, as_object=True
     )
+    request.takes_spaces = True
     for shape in shapes:
         request.shapes.add(size_class=shape.size_class, chunks=shape.chunks)
     return request

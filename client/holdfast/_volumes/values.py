@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, fields, make_dataclass
 from typing import Literal
 
 from holdfast._volumes.access_rules import AccessRule
+from holdfast._volumes.reencoding import Reencoding, reencoding_of
 from holdfast_proto import namespace_pb2 as ns
 
 POLL_S = 0.1
@@ -179,6 +180,8 @@ class VolumeInfo:
     free_files: int | None = None
     is_versioned: bool = False
     """Whether versioning was ever enabled, so that a change may keep what it replaces."""
+    reencoding: Reencoding | None = None
+    """The progress of a change to `redundancy`, or None. For a snapshot, ask its volume."""
 
 
 def info_of(record: ns.VolumeRecord) -> VolumeInfo:
@@ -202,6 +205,7 @@ def info_of(record: ns.VolumeRecord) -> VolumeInfo:
         _free(record, "free_bytes", record.quota_bytes, record.used_bytes + record.upload_bytes),
         _free(record, "free_files", record.quota_files, record.files),
         bool(record.versioning),
+        reencoding_of(record),
     )
 
 

@@ -21,6 +21,7 @@ from holdfast._volumes.objects.objects import Objects
 from holdfast._volumes.operations import Attributes, write_operation
 from holdfast._volumes.posix.posix import Posix
 from holdfast._volumes.prefetch import Prefetch, PrefetchReport
+from holdfast._volumes.reencoding import check_redundancy_taken, set_redundancy
 from holdfast._volumes.undelete import undelete, unix_ns, wait_for_sweep
 from holdfast._volumes.uploads import Upload, scan_uploads
 from holdfast._volumes.values import (
@@ -34,7 +35,7 @@ from holdfast._volumes.values import (
     entry_of,
     info_of,
 )
-from holdfast.errors import FailedPrecondition, InvalidArgument
+from holdfast.errors import FailedPrecondition, InvalidArgument, NotFound
 from holdfast_kvstore.checks import check_integer, check_text, checked_ms
 from holdfast_kvstore.metadata.calls import Method
 from holdfast_kvstore.objects.limits import PAGE_MAX
@@ -76,7 +77,7 @@ class Volume(Files):
 
     @property
     def redundancy(self) -> str:
-        """ "single", "mirror:N" or "ec:K+M"."""
+        """ "single", "mirror:N" or "ec:K+M", as of the last `info` or `update`."""
         return self._record.redundancy
 
     @property
@@ -129,7 +130,11 @@ class Volume(Files):
         return self._data_space().preregister(region)
 
     def _data_space(self) -> Space:
-        return self._namespace.space(self._record.spaces[-1])
+        try:
+            return self._namespace.space(self._record.spaces[-1])
+        except NotFound:  # The redundancy may have changed since the volume was opened.
+            record = self._namespace.call(methods.DESCRIBE_VOLUME, self._request())
+            return self._namespace.space(record.spaces[-1])
 
     # ------------------------------------------------------------------------ listing
 
@@ -278,7 +283,7 @@ class Volume(Files):
 
     def info(self) -> VolumeInfo:
         """Returns the present settings and usage."""
-        return info_of(self._namespace.call(methods.DESCRIBE_VOLUME, self._request()))
+        return self._noted(self._namespace.call(methods.DESCRIBE_VOLUME, self._request()))
 
     def update(
         self,
@@ -287,13 +292,29 @@ class Volume(Files):
         quota_files: int | None = None,
         changes_kept: int | None = None,
         audit: str | None = None,
+        redundancy: str | None = None,
+        force: bool = False,
     ) -> VolumeInfo:
-        """Changes the settings that are given. They are as for `Cluster.volume`."""
+        """Changes the settings that are given. They are as for `Cluster.volume`.
+
+            volume.update(redundancy="ec:4+2")
+
+        New data takes a new `redundancy` at once. The cluster re-encodes the rest in the
+        background, with snapshots, versions and uploads, until `info().reencoding` is None.
+        Only the tenant's own API key can lower the number of failures that a volume tolerates.
+        """
         request = self._request(
             quota_bytes=quota_bytes, quota_files=quota_files, changes_kept=changes_kept
         )
         set_audit_level(request, audit)
-        return info_of(self._change(methods.UPDATE_VOLUME, request))
+        set_redundancy(request, redundancy, force)
+        record = self._change(methods.UPDATE_VOLUME, request)
+        check_redundancy_taken(request.redundancy, record)
+        return self._noted(record)
+
+    def _noted(self, record: ns.VolumeRecord) -> VolumeInfo:
+        self._record.redundancy = record.redundancy
+        return info_of(record)
 
     def snapshot(self, name: str) -> Volume:
         """Takes a snapshot in constant time, and returns it. Raises AlreadyExists."""

@@ -12,6 +12,7 @@ from holdfast_cli.checks.finding import Finding, Level
 from holdfast_cli.checks.memory import check_huge_pages, check_limits, check_memory
 from holdfast_cli.checks.network import check_ports, check_reachable
 from holdfast_cli.checks.rdma import check_rdma
+from holdfast_cli.checks.weak_data import check_weak_data
 
 __all__ = [
     "Finding",
@@ -30,4 +31,5 @@ __all__ = [
     "check_rdma",
     "check_reachable",
     "check_redundancy",
+    "check_weak_data",
 ]

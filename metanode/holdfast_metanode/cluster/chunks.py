@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import os
 from array import array
-from collections.abc import Collection, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -19,6 +20,8 @@ from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import Unavailable
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state.namespace.catalog import spaces_holding
+from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.view import StateView
 from holdfast_native import Client, KeyStatus, OperationKind, Region, Segments, block_ids
 
@@ -31,7 +34,7 @@ _STORED = bytes([KeyStatus.STORED, KeyStatus.PRESENT])
 _KEYS_PER_CALL = 512
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class SpaceAccess:
     """A space of a pool, and the tickets with which to use it."""
 
@@ -56,9 +59,27 @@ def space_access(
     return SpaceAccess(spec, tenant_ticket, space_ticket)
 
 
+def slice_spaces(
+    member: MemberContext, view: StateView, slice_ids: Iterable[bytes]
+) -> list[tuple[tuple[SpaceAccess, ...], list[bytes]]]:
+    """Groups the slices that exist by the spaces from which to read them, and issues tickets."""
+    groups: dict[tuple[int, tuple[int, ...]], list[bytes]] = defaultdict(list)
+    for slice_id in slice_ids:
+        if (record := find_slice(view.reader, slice_id)) is not None:
+            groups[record.tenant_number, spaces_holding(view.reader, record)].append(slice_id)
+    return [
+        (tuple(space_access(member, view, tenant_number, number) for number in numbers), ids)
+        for (tenant_number, numbers), ids in groups.items()
+    ]
+
+
 def chunk_keys(slice_ids: Sequence[bytes], counts: Sequence[int]) -> npt.NDArray[np.uint8]:
-    """Returns `chunk_key` of the first `counts` chunks of each slice, one key in each row."""
-    ids = np.frombuffer(b"".join(slice_ids), np.uint8).reshape(-1, SLICE_ID_BYTES)
+    """Returns `chunk_key` of the first `counts` chunks of each slice, one key in each row.
+
+    It also takes the keys of retired copies, which start with the id of their slice.
+    """
+    joined = b"".join([key[:SLICE_ID_BYTES] for key in slice_ids])
+    ids = np.frombuffer(joined, np.uint8).reshape(-1, SLICE_ID_BYTES)
     indices = np.arange(sum(counts)) - np.repeat(np.cumsum(counts) - counts, counts)
     suffixes = indices.astype(">u2").view(np.uint8).reshape(-1, 2)
     return np.hstack([np.repeat(ids, counts, axis=0), suffixes])
@@ -109,6 +130,21 @@ class Chunks:
             for index, key in enumerate(part):
                 if statuses[index] == KeyStatus.HIT:
                     found[key] = buffer[index * size : (index + 1) * size]
+        return found
+
+    def get_any(
+        self, spaces: Sequence[SpaceAccess], keys: Collection[bytes]
+    ) -> dict[bytes, memoryview]:
+        """As `get`, and takes each chunk from the first space that serves it."""
+        found: dict[bytes, memoryview] = {}
+        failure = None
+        for space in spaces:
+            try:
+                found |= self.get(space, [key for key in keys if key not in found])
+            except Unavailable as error:
+                failure = error
+        if failure is not None and len(found) < len(keys):
+            raise failure
         return found
 
     def put(self, space: SpaceAccess, keys: Sequence[bytes], data: bytes) -> None:

@@ -17,6 +17,7 @@ _EXEMPT = frozenset(
     (
         # These check the limits themselves, so that one refusal does not undo all their work.
         "publish_events",
+        "reencode_slices",
         "write_files",
         # These make room, at the latest once garbage is collected.
         "collect_garbage",
@@ -29,6 +30,7 @@ _EXEMPT = frozenset(
         "delete_trigger",
         "delete_volume",
         "merge_segments",
+        "release_copies",
         "revoke_access_key",
         # Evidence and recovery must not depend on a tenant's room.
         "append_audit",
@@ -54,9 +56,12 @@ def is_held_to_limits(command: records.Command) -> bool:
     if name == "change_sites":
         return command.change_sites.WhichOneof("command") in _LIMITED_AT_SITES
     if name == "update_volume":  # Numbers take no room, and lowering them is a way to make some.
-        return command.update_volume.request.HasField("settings")
+        request = command.update_volume.request
+        return request.HasField("settings") or bool(request.redundancy)
     if name == "update_topic":
-        return bool(command.update_topic.request.properties)
+        return bool(
+            command.update_topic.request.properties or command.update_topic.request.redundancy
+        )
     return name not in _EXEMPT
 
 

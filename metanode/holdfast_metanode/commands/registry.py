@@ -18,7 +18,13 @@ from holdfast_metanode.commands.tenants import access_keys, delete_tenant
 from holdfast_metanode.commands.tenants import manage as tenants
 from holdfast_metanode.commands.topics import manage as topics
 from holdfast_metanode.commands.triggers import manage_triggers
-from holdfast_metanode.commands.volumes import collect_garbage, delete_volume, recalls, snapshots
+from holdfast_metanode.commands.volumes import (
+    collect_garbage,
+    delete_volume,
+    recalls,
+    reencode,
+    snapshots,
+)
 from holdfast_metanode.commands.volumes import manage as volumes
 from holdfast_proto import command_pb2 as records
 
@@ -36,6 +42,7 @@ _MODULES = (
     placement,
     recalls,
     recovery,
+    reencode,
     remove_node,
     rewind_time,
     sites,

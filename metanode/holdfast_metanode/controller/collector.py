@@ -16,14 +16,20 @@ from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.limited import keeps_accounts
 from holdfast_metanode.commands.volumes.collect_garbage import has_work
+from holdfast_metanode.controller.reencoding.reencoder import Reencoder
+from holdfast_metanode.controller.reencoding.releaser import Releaser
 from holdfast_metanode.controller.topics.compactor import Compactor
 from holdfast_metanode.controller.topics.merger import Merger
-from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting import census
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layer_sweep import HiddenRowScan
 from holdfast_metanode.state.namespace.lifecycle import LifecycleScan
-from holdfast_metanode.state.namespace.slices import DELETE_TICKET_MS, due_slices, find_slice
+from holdfast_metanode.state.namespace.slices import (
+    DELETE_TICKET_MS,
+    due_slices,
+    find_record,
+    may_return,
+)
 from holdfast_metanode.state.recovery import is_recovering
 from holdfast_metanode.state.view import StateView
 from holdfast_native import NativeError
@@ -45,7 +51,7 @@ class _Garbage(NamedTuple):
 
 
 class Collector:
-    """Runs six jobs while this member leads. Each step reads its work from the state."""
+    """Runs eight jobs while this member leads. Each step reads its work from the state."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
@@ -57,6 +63,7 @@ class Collector:
             gc_failures=0,
             gc_slices_deleted=0,
             gc_slices_postponed=0,
+            reencoded_bytes=0,
             topic_merges=0,
             topic_records_compacted=0,
             topic_compactions_postponed=0,
@@ -72,13 +79,14 @@ class Collector:
             "lifecycle": self._expire,
             "merge_segments": Merger(self._member, self.counts).step,
         }
-        compact = Compactor(self._member, self.counts).step
+        jobs: dict[str, Callable[[], Awaitable[float | None]]] = {
+            "compact_topics": Compactor(self._member, self.counts).step,
+            **{name: partial(self._paced, step) for name, step in steps.items()},
+            "reencode": Reencoder(self._member, self.counts).step,
+            "release_copies": Releaser(self._member).step,
+        }
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(
-                self._member.jobs.repeat("compact_topics", compact, _IDLE_S, when=self._may_collect)
-            )
-            for name, step in steps.items():
-                paced = partial(self._paced, step)
+            for name, paced in jobs.items():
                 tasks.create_task(
                     self._member.jobs.repeat(name, paced, _IDLE_S, when=self._may_collect)
                 )
@@ -177,28 +185,28 @@ class Collector:
         """Returns due slices by space, and those whose chunks or whose space are gone already.
 
         The state's time decides, not this member's clock: no later command can renew them.
-        At a site it also ends the tickets, so that a leader that is paused or deposed cannot delete
-        a slice that has since been copied here again.
+        It also ends the tickets for chunks that may return, so that a leader that is paused or
+        deposed cannot delete a slice that has since been copied here again.
         """
-        now_ms, until_ms = view.counters().now_ms, None
-        if view.reader.get(tables.LOCAL_SITE):
-            until_ms = now_ms + DELETE_TICKET_MS
-            if self._member.clock.unix_ms() > now_ms + DELETE_TICKET_MS // 4:
-                return [], []  # The empty step brings the state's time up to date.
-        by_space: dict[int, _Garbage] = {}
+        now_ms = view.counters().now_ms
+        is_late = self._member.clock.unix_ms() > now_ms + DELETE_TICKET_MS // 4
+        by_space: dict[tuple[int, int | None], _Garbage] = {}
         without_chunks, chunks = [], 0
         for slice_id in due_slices(view.reader, now_ms):
-            record = find_slice(view.reader, slice_id)
+            until_ms = now_ms + DELETE_TICKET_MS if may_return(view.reader, slice_id) else None
+            if until_ms and is_late:
+                break  # Even an empty step brings the state's time up to date.
+            record = find_record(view.reader, slice_id)
             assert record is not None, "a queued slice has a record"
             pool = catalog.find_pool(view.reader, record.tenant_number, record.redundancy)
-            if pool is None or not record.chunks:
+            if pool is None or not record.chunks or record.size_class >= len(pool.spaces):
                 without_chunks.append(slice_id)
             else:
                 number = pool.spaces[record.size_class]
-                if number not in by_space:
+                if (number, until_ms) not in by_space:
                     space = space_access(self._member, view, record.tenant_number, number, until_ms)
-                    by_space[number] = _Garbage(space, [])
-                by_space[number].slices.append((slice_id, record.chunks))
+                    by_space[number, until_ms] = _Garbage(space, [])
+                by_space[number, until_ms].slices.append((slice_id, record.chunks))
             chunks += max(1, record.chunks)
             if chunks >= _CHUNKS_PER_STEP:
                 break

@@ -8,6 +8,7 @@ from tests.chaos.workloads.mixed import Mixed
 from tests.chaos.workloads.mounted_files import MountedFiles
 from tests.chaos.workloads.objects import Objects
 from tests.chaos.workloads.racing import Racing
+from tests.chaos.workloads.reencoding import Reencoding
 from tests.chaos.workloads.revival import Revival
 from tests.chaos.workloads.streams import Streams
 from tests.chaos.workloads.subtrees import Subtrees
@@ -22,8 +23,10 @@ WORKLOADS: tuple[type[Workload], ...] = (
     MountedFiles,
     Locks,
     Subtrees,
+    Reencoding,
     Streams,
     Compaction,
     Volumes,
 )
-"""`Volumes` is last, because its check deletes the files of all."""
+"""`Volumes` is last, because its check deletes the files of all. `Reencoding` comes before the
+workloads whose data it changes, so that they check that data afterwards."""

@@ -62,6 +62,8 @@ class InProcess(Namespace):
         name = method.path.rpartition("/")[2]
         if name == "Write":
             return self.apply_batch(request.operations)
+        if name == "CheckCopy":  # There are no sites, and so no policies.
+            return request
         if name != "Read":
             return self._manage(name.removesuffix("Volume"), request)
         reply = ns.BatchResults(grace_ms=GRACE_MS)
@@ -100,7 +102,8 @@ class InProcess(Namespace):
         with self.rig.store.read() as reader:
             due = list(due_slices(reader, self.rig.now_ms))
             for slice_id in due:
-                for index in range(find_slice(reader, slice_id).chunks):
+                record = find_slice(reader, slice_id)  # Copies share their chunks here.
+                for index in range(record.chunks if record else 0):
                     self.chunks.pop(chunk_key(slice_id, index), None)
             hidden = HiddenRowScan().step(reader, 0)
             is_busy = bool(due or hidden or has_work(reader, self.rig.now_ms))

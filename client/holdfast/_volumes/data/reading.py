@@ -81,6 +81,7 @@ class Reader:
         self._namespace = namespace
         self._volume = volume
         self.volume_id = volume.id
+        self._hints: dict[int, int] = {}
 
     def open_all(
         self, paths: Sequence[str], *, to_write: bool = False
@@ -207,6 +208,7 @@ class Reader:
         if not leases:
             return
         with Transfer(self._namespace, self._volume.spaces, leases[0], is_put=False) as transfer:
+            transfer.hints = self._hints
             if is_retry:
                 transfer.definite_s = 0.0
             staging = _Staging(transfer, memory.view)

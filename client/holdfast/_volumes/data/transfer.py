@@ -5,17 +5,28 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import groupby
 
 from holdfast._gpu.gpu import ArrayRegion
 from holdfast._kv.pending import Pending
 from holdfast._kv.results import GetResult, PutResult, Status
 from holdfast._kv.space import Space
 from holdfast._memory.region import Region
+from holdfast._volumes.data.locating import untried_spaces
 from holdfast._volumes.leases import Lease
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.sites.home import Home, home_of
-from holdfast.errors import Busy, Corrupt, HoldfastError, QuotaExceeded, StorageFull, Unavailable
+from holdfast.errors import (
+    Busy,
+    Corrupt,
+    HoldfastError,
+    NotFound,
+    QuotaExceeded,
+    StorageFull,
+    Unavailable,
+)
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.runtime.waiting import interruptible, monotonic, sleep
@@ -30,6 +41,8 @@ _CALL_S_MIN = 10.0
 _BACKOFF = Backoff(0.01, 0.5)
 _DEFINITE_S = 1.5
 """How long a miss or refusal is retried: a new map or ticket may be on its way."""
+_LOCATE_AFTER_S = 1.0
+"""How long other failures of a get last before it asks whether the chunks lie elsewhere too."""
 _DONE = bytes([Status.HIT, Status.STORED, Status.PRESENT])
 _BUSY = bytes([Status.BUSY])
 _EVICTED = bytes.maketrans(bytes([Status.MISS, Status.CORRUPT]), _BUSY * 2)
@@ -39,7 +52,8 @@ _DEFINITE = frozenset([Status.MISS, Status.REFUSED, Status.FULL])
 
 @dataclass(slots=True)
 class _Call:
-    space: Space
+    space: Space | NotFound
+    """An error if the space of a get was removed, as happens after a change of redundancy."""
     size_class: int
     keys: Sequence[bytes]
     region: Region
@@ -48,9 +62,18 @@ class _Call:
     pending: Pending[GetResult] | Pending[PutResult] | None = None
     crossing: Callable[[], int] | None = None
     """Waits for the transfer of these chunks from or to another site."""
+    tried: frozenset[int] = frozenset()
+    """The other spaces that were asked since the last pause."""
+
+    def narrowed(self, positions: Sequence[int]) -> _Call:
+        """Returns a call on some of its chunks."""
+        keys, indices = [self.keys[at] for at in positions], [self.indices[at] for at in positions]
+        return replace(self, keys=keys, indices=indices)
 
     def statuses(self) -> bytes:
         """Waits for the data nodes."""
+        if isinstance(self.space, NotFound):
+            return bytes([Status.MISS]) * len(self.keys)
         if self.pending is None:
             return _BUSY * len(self.keys)
         result = self.pending.result()
@@ -77,6 +100,8 @@ class Transfer:
         self._stall_s = timeouts.file_s
         self.definite_s = _DEFINITE_S
         """For how long a miss or a refusal is retried."""
+        self.hints: dict[int, int] = {}
+        """By size class: the space in which a get has last found chunks that `spaces` lacked."""
         self._call_s = min(self._stall_s, max(timeouts.put_s, timeouts.get_s, _CALL_S_MIN))
 
     def add(self, size_class: int, keys: Sequence[bytes], region: Region, offset: int) -> None:
@@ -85,10 +110,39 @@ class Transfer:
         Gets take the keys of the chunks, and puts their write keys.
         """
         spaces = home.location.spaces if (home := home_of(self._lease)) else self._spaces
-        space, chunk_bytes = (
-            self._namespace.chunk_space(spaces, size_class),
-            CHUNK_BYTES[size_class],
-        )
+        if not (self._is_put and self._lease.spaces):
+            self._add(self._open(spaces, size_class), size_class, keys, region, offset)
+            return
+        for own, run in groupby(keys, lambda key: self._lease.spaces.get(key[:-1], spaces)):
+            self._add(self._open(own, size_class), size_class, part := list(run), region, offset)
+            offset += len(part) * CHUNK_BYTES[size_class]
+
+    def _open(self, spaces: Sequence[int], size_class: int) -> Space | NotFound:
+        if size_class in self.hints and self._may_locate():
+            return self._opened(partial(self._namespace.space, self.hints[size_class]))
+        return self._opened(partial(self._namespace.chunk_space, spaces, size_class))
+
+    def _opened(self, open_space: Callable[[], Space]) -> Space | NotFound:
+        try:
+            return open_space()
+        except NotFound as error:
+            if not self._may_locate():
+                raise
+            return NotFound(error.message, **error.details)
+
+    def _may_locate(self) -> bool:
+        home = home_of(self._lease)
+        return not self._is_put and (home is None or home.location.is_local)
+
+    def _add(
+        self,
+        space: Space | NotFound,
+        size_class: int,
+        keys: Sequence[bytes],
+        region: Region,
+        offset: int,
+    ) -> None:
+        chunk_bytes = CHUNK_BYTES[size_class]
         if len(keys) * chunk_bytes >= _LARGE_BYTES:
             with nullcontext() if self._calls else interruptible():
                 self._namespace.large_transfers.take_until_end()
@@ -116,7 +170,9 @@ class Transfer:
                 pending.cancel()
 
     def _start(self, call: _Call) -> None:
-        call.crossing = None
+        call.crossing = call.pending = None
+        if isinstance(call.space, NotFound):
+            return
         deadline_s = min(self._call_s, self._lease.put_time_s()) if self._is_put else self._call_s
         segments = call.region.blocks(
             call.space.block_bytes, call.indices, offset_bytes=call.offset
@@ -129,6 +185,10 @@ class Transfer:
             call.pending = start(call.keys, segments, deadline=deadline_s)
         except Busy:  # other threads have used up the client's limits
             call.pending = None
+        except NotFound as error:
+            if not self._may_locate():
+                raise
+            call.space = NotFound(error.message, **error.details)
 
     def _finish_oldest(self) -> None:
         call = self._calls[0]
@@ -144,13 +204,40 @@ class Transfer:
             statuses = {Status(raw[index]) for index in failed}
             if len(failed) < len(raw):
                 progressed_at_s, pauses = monotonic(), _BACKOFF.pauses()
-            limit_s = self.definite_s if statuses <= _DEFINITE else self._stall_s
-            if monotonic() - progressed_at_s > limit_s:
+            call = self._calls[0] = call.narrowed(failed)
+            stalled_s, is_definite = monotonic() - progressed_at_s, statuses <= _DEFINITE
+            is_due = is_definite or (stalled_s > _LOCATE_AFTER_S and statuses != {Status.BUSY})
+            try:
+                if is_due and self._may_locate() and self._relocate(call):
+                    call = self._calls[0]
+                    continue
+            except HoldfastError:
+                if is_definite and stalled_s > self.definite_s:
+                    raise  # It is not known that the chunks are lost.
+            else:
+                if isinstance(call.space, NotFound) and not call.tried:
+                    raise NotFound(call.space.message, **call.space.details)
+            if stalled_s > (self.definite_s if is_definite else self._stall_s):
                 raise self._error(statuses, len(failed))
             sleep(next(pauses))
-            call.keys = [call.keys[index] for index in failed]
-            call.indices = [call.indices[index] for index in failed]
+            call.tried = frozenset()
             self._start(call)
+
+    def _relocate(self, call: _Call) -> bool:
+        """Replaces the oldest call by calls on other spaces, if any of those has its chunks."""
+        tried = call.tried if isinstance(call.space, NotFound) else call.tried | {call.space.number}
+        groups = untried_spaces(self._namespace, call.keys, tried)
+        if not any(groups):
+            return False
+        spaces = {n: self._opened(partial(self._namespace.space, n)) for n in groups if n}
+        self._calls.popleft()
+        for number, positions in groups.items():
+            self._calls.appendleft(part := call.narrowed(positions))
+            if number:
+                self.hints[call.size_class], part.tried = number, tried | {number}
+                part.space = spaces[number]
+            self._start(part)
+        return True
 
     def _fetch(self, home: Home, call: _Call) -> bytes:
         """Has missing chunks fetched into the cache, also for the calls behind, and gets again."""

@@ -112,7 +112,7 @@ class Writer:
             if shapes and spares.is_run(began_s, asked_s) and self._uses_spares:
                 *outcomes, refilled = self.namespace.write_all([*ready, refill(shapes, ready[0])])
                 if not isinstance(refilled, HoldfastError) and self._uses_spares:
-                    spares.add(shapes, refilled.slices, asked_s)
+                    spares.add(shapes, refilled, asked_s)
             else:
                 outcomes = self.namespace.write_all(ready)
         finally:
@@ -154,9 +154,10 @@ class Writer:
         for index, memory in large.items() if self._uses_spares else ():
             shape = self.slicing.spare_shape(self.volume.id, len(memory.view))
             if shape and (spare := self.namespace.spares.take(shape, oldest_s)):
-                secrets[index] = [spare[0]]
-                lease.slices.append(slice_id_of(spare[0]))
-                lease.renewed_at_s = min(lease.renewed_at_s, spare[1])
+                secrets[index] = [spare.secret]
+                lease.place([spare.secret], spare.spaces)
+                lease.slices.append(slice_id_of(spare.secret))
+                lease.renewed_at_s = min(lease.renewed_at_s, spare.allocated_at_s)
         return secrets
 
     def _commit_stream(self, operation: ns.WriteOperation, source: Any) -> ns.OperationResult:

@@ -67,6 +67,7 @@ def _ask(connection: ConnectionOptions) -> list[Finding]:
             return [
                 *checks.check_problems(admin),
                 *checks.check_redundancy(admin),
+                *checks.check_weak_data(admin),
                 *checks.check_durable_capacity(admin),
             ]
     except HoldfastError as error:

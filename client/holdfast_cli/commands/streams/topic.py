@@ -26,6 +26,13 @@ from holdfast_cli.output.console import (
     table,
     until_pipe_closes,
 )
+from holdfast_cli.output.reencoding import (
+    Force,
+    NewRedundancy,
+    Wait,
+    redundancy_text,
+    wait_for_reencoding,
+)
 from holdfast_kvstore.settings.option_parsers import duration, size, size_option
 from holdfast_kvstore.streams.settings import SETTINGS, UNLIMITED_MS
 from holdfast_kvstore.text import printable
@@ -152,6 +159,9 @@ def update(
     max_compaction_lag: MaxLag = None,
     min_dirty_ratio: DirtyRatio = None,
     timestamp_type: TimestampType = None,
+    redundancy: NewRedundancy = None,
+    force: Force = False,
+    wait: Wait = False,
 ) -> None:
     """Change the settings of a topic. Partitions can only be added.
 
@@ -169,11 +179,14 @@ def update(
         "max_compaction_lag_ms": max_compaction_lag,
         "min_cleanable_dirty_ratio": min_dirty_ratio,
         "timestamp_type": timestamp_type,
+        "redundancy": redundancy,
     }
     if set(settings.values()) == {None}:
         raise InvalidArgument("nothing to change: pass a setting, such as --retention")
     with connection_of(context).cluster() as cluster:
-        info = cluster.topic(name).configure(**settings)
+        info = cluster.topic(name).configure(force=force, **settings)
+        if wait:
+            info = wait_for_reencoding(lambda: cluster.streams.describe(name))
     table(_COLUMNS, [_cells(info)])
 
 
@@ -205,6 +218,8 @@ def describe(context: typer.Context, name: Name, as_json: AsJson = False) -> Non
         print_json(asdict(info) | {"offsets": [asdict(it) | {"lag": it.lag} for it in offsets]})
         return
     table(_COLUMNS, [_cells(info)])
+    if info.reencoding is not None and info.reencoding.problem:
+        say(f"re-encoding waits: {info.reencoding.problem}")
     say(f"audit: {info.audit}")
     for label, setting in SETTINGS.items():
         if (value := getattr(info, label)) != setting.default:
@@ -357,4 +372,10 @@ def _cells(info: TopicInfo) -> tuple[object, ...]:
     if info.cleanup_policy != "delete":
         limits = ["compacted", *(limits if "delete" in info.cleanup_policy else ())]
     retention = ", ".join(limits) or _UNLIMITED
-    return info.name, info.partitions, human_bytes(info.used_bytes), retention, info.redundancy
+    return (
+        info.name,
+        info.partitions,
+        human_bytes(info.used_bytes),
+        retention,
+        redundancy_text(info),
+    )

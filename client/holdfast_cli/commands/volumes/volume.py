@@ -27,6 +27,13 @@ from holdfast_cli.output.console import (
     table,
     until_pipe_closes,
 )
+from holdfast_cli.output.reencoding import (
+    Force,
+    NewRedundancy,
+    Wait,
+    redundancy_text,
+    wait_for_reencoding,
+)
 from holdfast_kvstore.objects.names import split_volume_name
 
 app = typer.Typer(help="Manage volumes, the file trees of a tenant.", no_args_is_help=True)
@@ -146,19 +153,32 @@ def update(
     quota_files: QuotaFiles = None,
     changes_kept: ChangesKept = None,
     audit: Audit = None,
+    redundancy: NewRedundancy = None,
+    force: Force = False,
+    wait: Wait = False,
 ) -> None:
-    """Change a volume's quotas, its audit level, or the retention of its change log.
+    """Change a volume's quotas, audit level or redundancy, or the retention of its change log.
 
-    Example: [bold]holdfast volume update datasets --quota 4TiB --quota-files 0[/]
+    Examples: [bold]holdfast volume update datasets --quota 4TiB --quota-files 0[/],
+    [bold]holdfast volume update datasets --redundancy ec:4+2 --wait[/]
     """
-    if (quota_bytes, quota_files, changes_kept, audit) == (None, None, None, None):
+    if {quota_bytes, quota_files, changes_kept, audit, redundancy} == {None}:
         raise InvalidArgument(
-            "nothing to change: pass --quota, --quota-files, --changes-kept or --audit"
+            "nothing to change: pass --quota, --quota-files, --changes-kept, --audit or "
+            "--redundancy"
         )
     with connection_of(context).cluster() as cluster:
-        info = cluster.volume(name).update(
-            quota_bytes=quota_bytes, quota_files=quota_files, changes_kept=changes_kept, audit=audit
+        volume = cluster.volume(name)
+        info = volume.update(
+            quota_bytes=quota_bytes,
+            quota_files=quota_files,
+            changes_kept=changes_kept,
+            audit=audit,
+            redundancy=redundancy,
+            force=force,
         )
+        if wait:
+            info = wait_for_reencoding(volume.info)
     _print_properties(info)
 
 
@@ -303,7 +323,7 @@ def _cells(info: VolumeInfo) -> tuple[object, ...]:
         human_bytes(info.used_bytes),
         info.files,
         info.snapshots,
-        info.redundancy,
+        redundancy_text(info),
         human_bytes(info.quota_bytes) if info.quota_bytes else "-",
         human_time(info.created_at_ms),
     )
@@ -313,7 +333,7 @@ def _print_properties(info: VolumeInfo) -> None:
     deleting = ", including a tree that is being deleted" if info.is_deleting else ""
     rows = [
         ("name", info.name),
-        ("redundancy", info.redundancy),
+        ("redundancy", redundancy_text(info)),
         ("size", f"{human_bytes(info.used_bytes)} ({info.used_bytes} bytes){deleting}"),
         ("files", info.files),
         ("unfinished uploads", human_bytes(info.upload_bytes)),
@@ -325,4 +345,6 @@ def _print_properties(info: VolumeInfo) -> None:
         ("audit", info.audit),
         ("created", human_time(info.created_at_ms)),
     ]
+    if info.reencoding is not None and info.reencoding.problem:
+        rows.insert(2, ("re-encoding waits", info.reencoding.problem))
     table(("property", "value"), rows + [("home site", info.home)] * bool(info.home))

@@ -23,7 +23,7 @@ from holdfast_metanode.state.namespace.editor import Editor
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.locks import Locks
 from holdfast_metanode.state.namespace.rows import Rows
-from holdfast_metanode.state.namespace.slices import SliceOwner
+from holdfast_metanode.state.namespace.slice_copies import SliceOwner
 from holdfast_metanode.state.namespace.subtree_leases import WritableLeases
 from holdfast_metanode.state.namespace.tree import Tree
 from holdfast_metanode.state.namespace.uploads import WritableUploads

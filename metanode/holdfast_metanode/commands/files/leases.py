@@ -6,12 +6,18 @@ from collections.abc import Sequence
 
 from holdfast_kvstore.errors import InvalidArgument
 from holdfast_kvstore.objects.access import Action
-from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, WRITE_SECRET_BYTES, slice_id_of
+from holdfast_kvstore.objects.slices import (
+    SLICE_CHUNKS_MAX,
+    STANDARD_CLASSES,
+    WRITE_SECRET_BYTES,
+    slice_id_of,
+)
 from holdfast_metanode.commands.files import operations as ops
 from holdfast_metanode.commands.files.context import Batch, declare
 from holdfast_metanode.commands.files.rules import check_growth, find_replaced
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.slices import SliceOwner, check_file_size
+from holdfast_metanode.state.namespace.slice_copies import SliceOwner, find_reencoding
+from holdfast_metanode.state.namespace.slices import check_file_size
 from holdfast_proto import namespace_pb2 as ns
 
 ALLOCATED_MAX = 16_385
@@ -21,7 +27,7 @@ _RENEWED_MAX = 4096
 
 @declare(
     ops.Allocate,
-    lambda m, t, c: ops.Allocate(t, c, m.shapes, m.size),
+    lambda m, t, c: ops.Allocate(t, c, m.shapes, m.size, m.takes_spaces),
     needs=(Action.CREATE,),
     audited=False,
 )
@@ -38,7 +44,7 @@ def allocate(batch: Batch, operation: ops.Allocate, result: ns.OperationResult) 
         check_file_size(operation.size)
         _, replaced = find_replaced(editor, operation.target)
         check_growth(editor, operation.size, replaced)
-    lease_slices(batch, volume, shapes, result)
+    lease_slices(batch, volume, operation, result)
 
 
 def check_shapes(
@@ -55,15 +61,31 @@ def check_shapes(
 
 
 def lease_slices(
-    batch: Batch, owner: SliceOwner, shapes: Sequence[ns.SliceShape], result: ns.OperationResult
+    batch: Batch,
+    owner: SliceOwner,
+    operation: ops.Allocate | ops.AllocateRecords,
+    result: ns.OperationResult,
 ) -> None:
-    """Leases a slice of each shape, and adds their write secrets to `result`."""
+    """Leases a slice of each shape, and adds their write secrets to `result`.
+
+    After a change of redundancy, a writer may hold the spaces of any former pool. It is told the
+    present ones. One that cannot be told is given slices that lie in all those pools.
+    """
+    shapes, writer, tenant_number = operation.shapes, batch.writer, owner.tenant_number
     batch.check_storage(owner, shapes)
+    others: list[str] = []
+    # The chunks of another site's writer are put by this site's gateway, which asks where.
+    if not batch.caller.site and (change := find_reencoding(writer, tenant_number, owner.id)):
+        if operation.takes_spaces:
+            result.spaces.extend(catalog.chunk_spaces(writer, owner)[:STANDARD_CLASSES])
+        else:
+            others = [it for it in change.former if catalog.find_pool(writer, tenant_number, it)]
     for shape in shapes:
         secret = batch.new_id()[:WRITE_SECRET_BYTES]
         result.slices.append(secret)
-        batch.slices.allocate(slice_id_of(secret), owner, shape)
-    catalog.count_in_pool(batch.writer, owner.tenant_number, owner.redundancy, slices=len(shapes))
+        batch.slices.allocate(slice_id_of(secret), owner, shape, others)
+    for redundancy in (owner.redundancy, *others):
+        catalog.count_in_pool(writer, tenant_number, redundancy, slices=len(shapes))
 
 
 @declare(ops.Renew, lambda m, t, c: ops.Renew(t, c, m.slices), needs=(), grows=False, audited=False)

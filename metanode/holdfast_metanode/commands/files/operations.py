@@ -93,6 +93,7 @@ class Allocate(Operation):
 
     shapes: Sequence[ns.SliceShape]
     size: int
+    takes_spaces: bool
 
 
 @dataclass(slots=True)
@@ -360,6 +361,7 @@ class AllocateRecords(OnTopic):
 
     shapes: Sequence[ns.SliceShape]
     size: int
+    takes_spaces: bool
 
 
 @dataclass(slots=True)

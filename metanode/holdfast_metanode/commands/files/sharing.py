@@ -75,7 +75,7 @@ class SharingGate:
             return False
         batch.caller.require_volume(volume.name)
         check_shapes(batch, volume, operation.shapes, ALLOCATED_MAX)
-        lease_slices(batch, volume, operation.shapes, result)
+        lease_slices(batch, volume, operation, result)
         return True
 
     def _check_site(self, volume: ns.VolumeRecord) -> None:

@@ -34,7 +34,7 @@ _SHAPES_MAX = 16
 
 @declare(
     ops.AllocateRecords,
-    lambda m, t, c: ops.AllocateRecords(t, c, m.topic, m.shapes, m.size),
+    lambda m, t, c: ops.AllocateRecords(t, c, m.topic, m.shapes, m.size, m.takes_spaces),
     needs=(),
     audited=False,
 )
@@ -43,7 +43,7 @@ def allocate(batch: Batch, operation: ops.AllocateRecords, result: ns.OperationR
     log = _open_log(batch, operation)
     check_shapes(batch, log.topic, operation.shapes, _SHAPES_MAX)
     log.check_room(operation.size, is_inline=False)
-    lease_slices(batch, log.topic, operation.shapes, result)
+    lease_slices(batch, log.topic, operation, result)
 
 
 @declare(

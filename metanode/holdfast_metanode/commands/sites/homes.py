@@ -7,6 +7,7 @@ from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.commands.sites import copies
 from holdfast_metanode.commands.sites.exports import drop_export, put_export
 from holdfast_metanode.commands.sites.policies import adopt_rules, bind_diverged
+from holdfast_metanode.commands.volumes.reencode import inherit_change
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog, layers
@@ -121,6 +122,7 @@ def give_way(
     catalog.add_volume(writer, kept)
     bind_diverged(change, kept, pb.DivergedRecord(name=kept.name, copy=copy, sharing=sharing))
     queue_orphans(writer, kept)
+    inherit_change(writer, volume, kept)
     schedule_uploads(writer, kept)
     recall_leases(writer, volume.id)
     _step_down(change, volume, shared, sharing, is_handing_over=False)

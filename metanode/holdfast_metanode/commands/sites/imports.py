@@ -21,7 +21,8 @@ from holdfast_metanode.state.namespace import catalog, layers
 from holdfast_metanode.state.namespace.extent_pages import END, is_paged
 from holdfast_metanode.state.namespace.extent_tree import ExtentTree
 from holdfast_metanode.state.namespace.rows import INODE, WritableRows
-from holdfast_metanode.state.namespace.slices import Slices, find_slice
+from holdfast_metanode.state.namespace.slice_copies import has_changes, retired_key
+from holdfast_metanode.state.namespace.slices import Slices, find_record, find_slice
 from holdfast_metanode.state.namespace.tree import INODE_KEY_BYTES
 from holdfast_metanode.state.sites import records
 from holdfast_metanode.store.interface import Reader
@@ -94,11 +95,13 @@ def lease_slices(change: Change, command: pb.SiteCommand) -> pb.SiteReply:
         if not is_valid or info.size_class >= len(reply.spaces):
             raise InvalidArgument("a slice of the other site has an impossible id or size")
         if (record := find_slice(writer, info.id)) is None:
+            if find_record(writer, retired_key(info.id, volume.redundancy)) is not None:
+                raise _not_collected()
             shape = ns.SliceShape(size_class=info.size_class, chunks=info.chunks)
             slices.allocate(info.id, owner, shape)
             catalog.count_in_pool(writer, volume.tenant_number, volume.redundancy, slices=1)
         else:
-            _check_slice(record, volume, info.size_class, change.now_ms)
+            _check_slice(change.reader, record, volume, info.size_class, change.now_ms)
             slices.renew(info.id, volume.tenant_number)
         if record is None or record.allocated_to == _COPYING:
             reply.slices.append(info)
@@ -111,7 +114,7 @@ def complete_slices(change: Change, command: pb.SiteCommand) -> None:
     slices = Slices(change.writer, change.now_ms, IMPORT_GRACE_MS)
     for info in command.complete_slices.slices:
         record = find_slice(change.reader, info.id)
-        _check_slice(record, volume, info.size_class, change.now_ms)
+        _check_slice(change.reader, record, volume, info.size_class, change.now_ms)
         if record is not None and record.allocated_to == _COPYING:
             slices.reallocate(info.id, volume.id)
 
@@ -122,7 +125,7 @@ def import_rows(change: Change, command: pb.SiteCommand) -> None:
     volume, staged = _staged(change, command)
     layer = staged.staged.record.private_rows if page.is_private else staged.staged.record.layer
     slices = Slices(writer, change.now_ms, command.grace_ms)
-    rows = WritableRows(writer, layers.stack_of(writer, layer), slices)
+    rows = WritableRows(writer, layers.stack_of(writer, layer), slices, volume)
     for row in page.rows:
         if not 0 < len(row.key) <= _KEY_BYTES_MAX:
             raise InvalidArgument("a row of the other site has an impossible key")
@@ -138,7 +141,7 @@ def import_rows(change: Change, command: pb.SiteCommand) -> None:
                 record = find_slice(writer, slice_id)
                 if record is None or record.allocated_to == _COPYING:
                     raise _overtaken()
-                _check_slice(record, volume, size_class, change.now_ms)
+                _check_slice(change.reader, record, volume, size_class, change.now_ms)
             key = row.key
             if len(key) == INODE_KEY_BYTES + 8 and change.cluster().level >= levels.RECOVERY:
                 key, part = key[:INODE_KEY_BYTES], inode.extents
@@ -199,17 +202,31 @@ def _staged(change: Change, command: pb.SiteCommand) -> tuple[ns.VolumeRecord, p
 
 
 def _check_slice(
-    record: command_pb2.SliceRecord | None, volume: ns.VolumeRecord, size_class: int, now_ms: int
+    reader: Reader,
+    record: command_pb2.SliceRecord | None,
+    volume: ns.VolumeRecord,
+    size_class: int,
+    now_ms: int,
 ) -> None:
     if record is None or not (record.references or record.held_by or record.expires_at_ms > now_ms):
-        raise FailedPrecondition(
-            "an earlier copy of some data must first be collected, which takes a few minutes"
-        )
-    found = (record.tenant_number, record.redundancy, record.size_class)
-    if found != (volume.tenant_number, volume.redundancy, size_class):
+        raise _not_collected()
+    # A complete slice of another pool is copied into the volume's once a file refers to it.
+    is_usable = record.redundancy == volume.redundancy or (
+        record.allocated_to != _COPYING and has_changes(reader, volume.tenant_number)
+    )
+    if not is_usable or (record.tenant_number, record.size_class) != (
+        volume.tenant_number,
+        size_class,
+    ):
         raise FailedPrecondition(
             "the volume shares data with one that has a different redundancy at this site"
         )
+
+
+def _not_collected() -> FailedPrecondition:
+    return FailedPrecondition(
+        "an earlier copy of some data must first be collected, which takes a few minutes"
+    )
 
 
 def _overtaken() -> FailedPrecondition:

@@ -12,11 +12,13 @@ from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice, strictne
 from holdfast_kvstore.streams import limits, settings
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes import pools
+from holdfast_metanode.commands.volumes.reencode import change_redundancy
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.layers import next_id
+from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
 from holdfast_metanode.state.namespace.slices import Slices
 from holdfast_metanode.state.recovery import first_position
 from holdfast_metanode.state.streams import offsets, topics
@@ -76,18 +78,24 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
     return records.Result(topic=topic)
 
 
-@declare("update_topic", level=_level)
+def _update_level(command: records.TopicCommand) -> int:
+    return levels.RECOVERY if command.request.redundancy else _level(command)
+
+
+@declare("update_topic", level=_update_level)
 def update(change: Change, command: records.TopicCommand) -> records.Result:
     """Changes the settings that the request has. Partitions can only be added."""
     topic = _open(change, command, Action.MANAGE)
     _apply_settings(topic, command.request)
     _set_audit_level(change, command, topic)
+    change_redundancy(change, _caller(change, command), topic, command)
     log = TopicLog.of(change, topic, command.grace_ms)
     for number in range(topic.partitions):
         if log.partition(number).bytes:
             log.trim_by(number, change.now_ms)
             log.compact_by(number, change.now_ms)
     log.save()
+    describe_reencoding(change.reader, topic)
     return records.Result(topic=topic)
 
 
@@ -200,7 +208,8 @@ def merge_segments(change: Change, command: pb.MergeSegments) -> records.Result:
     slices = Slices(writer, change.now_ms, command.grace_ms)
     leased = outcome.batch.results.add().slices
     for lease in command.leases:
-        if (topic := topics.topic_of_id(writer, lease.topic)) is not None:
+        topic = topics.topic_of_id(writer, lease.topic)
+        if topic is not None and lease.redundancy in ("", topic.redundancy):
             slices.allocate(lease.slice, topic, lease.shape)
             catalog.count_in_pool(writer, topic.tenant_number, topic.redundancy, slices=1)
             leased.append(lease.slice)

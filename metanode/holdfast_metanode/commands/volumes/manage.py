@@ -11,6 +11,7 @@ from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
 from holdfast_metanode.commands.volumes.pools import default_redundancy, open_pool
 from holdfast_metanode.commands.volumes.recalls import require_unleased
+from holdfast_metanode.commands.volumes.reencode import change_redundancy
 from holdfast_metanode.commands.volumes.requests import (
     apply_settings,
     caller_of,
@@ -25,6 +26,7 @@ from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.catalog import update_settings
 from holdfast_metanode.state.namespace.editor import new_inode, queue_orphans
 from holdfast_metanode.state.namespace.rows import rows_prefix
+from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
 from holdfast_metanode.state.namespace.tree import DIRECTORY, ROOT, inode_key
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
@@ -60,9 +62,13 @@ def create_volume(change: Change, command: records.VolumeCommand) -> records.Res
     return records.Result(volume=catalog.volume_of_id(change.reader, volume.id))
 
 
-@declare("update_volume", level=levels.VOLUMES)
+def _update_level(command: records.VolumeCommand) -> int:
+    return levels.RECOVERY if command.request.redundancy else levels.VOLUMES
+
+
+@declare("update_volume", level=_update_level)
 def update_volume(change: Change, command: records.VolumeCommand) -> records.Result:
-    """Changes a volume's quotas, audit level, change log, versioning, properties or lifecycle.
+    """Changes a volume's quotas, audit level, change log, versioning, settings or redundancy.
 
     A quota below the present usage is accepted, and then refuses growth.
     """
@@ -80,8 +86,11 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
         if versioning not in ns.Versioning.values():
             raise InvalidArgument(f"versioning state {versioning} is not known")
         volume.versioning = versioning
-    update_settings(change.writer, volume, request)
+    with change.savepoint():
+        update_settings(change.writer, volume, request)
+        change_redundancy(change, caller, volume, command)
     if request.HasField("changes_kept") and keeps_accounts(change):
         queue_orphans(change.writer, volume)  # Their sweep also trims the change log.
     catalog.put_volume(change.writer, volume)
+    describe_reencoding(change.reader, volume)
     return records.Result(volume=volume)

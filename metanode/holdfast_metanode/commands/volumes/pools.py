@@ -38,7 +38,7 @@ def open_pool(
     if pool is not None:
         return pool
     redundancy = Redundancy.parse(text)
-    _check_cluster(change.map(), redundancy, force=force)
+    check_cluster(change.map(), redundancy, force=force)
     pool, tenant = records.PoolRecord(), change.tenant_of_number(tenant_number)
     is_small = 0 < chunk_bytes_max < redundancy.chunk_bytes(STANDARD_CHUNK_BYTES[-1])
     for chunk_bytes in STANDARD_CHUNK_BYTES[:-1] if is_small else STANDARD_CHUNK_BYTES:
@@ -82,7 +82,8 @@ def _durable_hosts(cluster_map: ClusterMap) -> int:
     return len(hosts_of([n for n in nodes if n.takes_durable and n.weight and n.state in states]))
 
 
-def _check_cluster(cluster_map: ClusterMap, redundancy: Redundancy, *, force: bool) -> None:
+def check_cluster(cluster_map: ClusterMap, redundancy: Redundancy, *, force: bool) -> None:
+    """Raises unless the cluster can give a volume or topic this redundancy."""
     if redundancy.parity == 1:
         raise InvalidArgument(
             f"a volume of {redundancy} could not stay both writable and redundant with a node "
@@ -101,7 +102,7 @@ def _check_cluster(cluster_map: ClusterMap, redundancy: Redundancy, *, force: bo
     if (hosts := _durable_hosts(cluster_map)) < redundancy.owners:
         raise FailedPrecondition(
             f"a volume of redundancy {redundancy} needs data nodes with flash on "
-            f"{redundancy.owners} hosts, and the cluster has {hosts}: add hosts, leave out the "
+            f"{redundancy.owners} hosts, and the cluster has {hosts}: add hosts, choose another "
             "redundancy, or accept lower fault tolerance with force (--force)"
         )
     check_owners_have_flash(cluster_map)

@@ -9,6 +9,7 @@ from holdfast_kvstore.objects.names import check_volume_name
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.sites.policies import enforce
 from holdfast_metanode.commands.volumes.recalls import require_unleased
+from holdfast_metanode.commands.volumes.reencode import inherit_change
 from holdfast_metanode.commands.volumes.requests import (
     caller_of,
     draft_volume,
@@ -97,6 +98,7 @@ def clone_volume(change: Change, command: records.VolumeCommand) -> records.Resu
     clone.residency.extend(own_rules(writer, source))
     store_volume(change, clone, frozen)
     queue_orphans(writer, clone)
+    inherit_change(writer, live or source, clone)
     enforce(change, clone)
     return records.Result(volume=catalog.volume_of_id(writer, clone.id))
 

@@ -21,6 +21,7 @@ from holdfast_metanode.cluster.chunks import chunk_keys
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.scan.pages import Pages
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.namespace.slice_copies import copies_of
 from holdfast_native import Census, block_ids
 from holdfast_proto import command_pb2 as records
 from holdfast_proto.recovery_pb2 import ScanSummary
@@ -55,6 +56,8 @@ class Differences:
 
     summary: ScanSummary
     spaces: dict[int, SpaceSpec]
+    pools: dict[int, str]
+    """The redundancy of the pool of each space."""
     suspects: dict[tuple[int, bytes], int] = field(default_factory=lambda: defaultdict(int))
     """By space and slice, a bit for each chunk that seems to be unreadable."""
     orphans: Counted = field(default_factory=lambda: np.zeros(0, COUNTED))
@@ -75,7 +78,8 @@ class Comparison:
                     for number in records.PoolRecord.FromString(value).spaces
                 ]
         spaces = {spec.number: spec for pool in self._pools.values() for spec in pool}
-        self._found = Differences(ScanSummary(epoch=self._map.epoch), spaces)
+        pools = {spec.number: name for (_, name), pool in self._pools.items() for spec in pool}
+        self._found = Differences(ScanSummary(epoch=self._map.epoch), spaces, pools)
 
     def run(self) -> Differences:
         """Raises HoldfastError, NativeError and what the pauses raise."""
@@ -124,10 +128,12 @@ class Comparison:
             by_space: dict[int, list[tuple[bytes, int, bool]]] = defaultdict(list)
             for slice_id, value in page:
                 record = records.SliceRecord.FromString(value)
-                pool = self._pools.get((record.tenant_number, record.redundancy), ())
-                if record.size_class < len(pool):
-                    each = (slice_id, record.chunks, bool(record.references or record.held_by))
-                    by_space[pool[record.size_class].number].append(each)
+                is_kept = bool(record.references or record.held_by)
+                for redundancy, is_whole in copies_of(record).items():
+                    pool = self._pools.get((record.tenant_number, redundancy), ())
+                    if record.size_class < len(pool):
+                        each = (slice_id, record.chunks, is_kept and is_whole)
+                        by_space[pool[record.size_class].number].append(each)
             for number, slices in by_space.items():
                 spec, (ids, counts, is_used) = self._found.spaces[number], zip(*slices, strict=True)
                 keys = chunk_keys(ids, counts)

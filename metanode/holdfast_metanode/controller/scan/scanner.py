@@ -34,7 +34,8 @@ from holdfast_metanode.controller.scan.comparison import (
 from holdfast_metanode.controller.scan.lost_files import LostFiles
 from holdfast_metanode.controller.scan.pages import Pages
 from holdfast_metanode.state import levels, tables
-from holdfast_metanode.state.namespace.slices import find_slice
+from holdfast_metanode.state.namespace.slice_copies import copies_of, retired_key
+from holdfast_metanode.state.namespace.slices import find_record
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import StateView
 from holdfast_native import KeyStatus, NativeError
@@ -211,14 +212,17 @@ class Scanner:
             statuses = chunks.exists(space, keys)
         with self._member.machine.view() as view:
             for key, status in zip(keys, statuses, strict=True):
-                record = find_slice(view.reader, key[:SLICE_ID_BYTES])
+                slice_id, pool = key[:SLICE_ID_BYTES], found.pools[number]
+                record = find_record(view.reader, slice_id)
+                if record is None or not copies_of(record).get(pool):
+                    record = find_record(view.reader, retired_key(slice_id, pool))
                 if record is None or not (record.references or record.held_by):
                     continue
                 if status == KeyStatus.MISS and not record.references:
                     found.summary.lost_held_chunks += 1
                 elif status == KeyStatus.MISS:
                     found.summary.lost_chunks += 1
-                    lost[key[:SLICE_ID_BYTES]] |= 1 << int.from_bytes(key[SLICE_ID_BYTES:])
+                    lost[slice_id] |= 1 << int.from_bytes(key[SLICE_ID_BYTES:])
                 elif status == KeyStatus.HIT:
                     found.summary.degraded_chunks += 1
                 else:

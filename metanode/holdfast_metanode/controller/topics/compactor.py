@@ -20,6 +20,7 @@ from holdfast_metanode.controller.topics.segment_data import (
     Upload,
     fitted_to,
     read_segments,
+    sources_of,
     spaces_of,
     write_slices,
 )
@@ -160,7 +161,12 @@ class _Pass:
             return
         with self._member.machine.view() as view:
             topic = self._current(view)
-            upload = Upload(topic.id, spaces_of(self._member, view, topic), fitted_to(topic, page))
+            upload = Upload(
+                topic.id,
+                spaces_of(self._member, view, topic),
+                topic.redundancy,
+                fitted_to(topic, page),
+            )
         step = pb.CompactSegments()
         for run in runs:
             step.runs.add(
@@ -201,12 +207,13 @@ class _Pass:
         work: Callable[[Sequence[pb.Segment], Mapping[int, bytearray]], _Result],
     ) -> _Result:
         with self._member.machine.view() as view:
-            spaces = spaces_of(self._member, view, self._current(view))
+            self._current(view)
+            sources = sources_of(self._member, view, page)
             chunks = Chunks(view.map(), self._member.node_ca())
 
         def run() -> _Result:
             with chunks:
-                return work(page, read_segments(chunks, spaces, page))
+                return work(page, read_segments(chunks, sources, page))
 
         return await asyncio.to_thread(run)
 

@@ -13,9 +13,11 @@ from holdfast_kvstore.errors import Unavailable
 from holdfast_metanode.cluster.chunks import Chunks
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.controller.topics.segment_data import (
+    Sources,
     Upload,
     fitted_to,
     read_segments,
+    sources_of,
     spaces_of,
     write_slices,
 )
@@ -43,6 +45,11 @@ class _Job:
     upload: Upload
     merge: pb.MergeSegments.Merge
 
+    @property
+    def pool(self) -> tuple[int, str]:
+        """The tenant and the redundancy of its new slices."""
+        return self.plan.topic.tenant_number, self.plan.topic.redundancy
+
     def postpone(self, error: Exception) -> None:
         """Leaves the partition as it is, until its next turn."""
         _LOG.info("segments will be merged later", topic=self.plan.topic.name, error=str(error))
@@ -64,7 +71,9 @@ class Merger:
             return False
         with self._member.machine.view() as view:
             chunks = Chunks(view.map(), self._member.node_ca())
-        await asyncio.to_thread(_read_all, jobs, chunks)
+            small = (it for job in jobs for it in job.plan.segments if is_small(it))
+            sources = sources_of(self._member, view, small)
+        await asyncio.to_thread(_read_all, jobs, chunks, sources)
         await write_slices(self._member, [job.upload for job in jobs])
         for job in jobs:
             if job.upload.error is not None:
@@ -84,9 +93,10 @@ class Merger:
                     continue
                 plan = MergePlan.of(view.reader, topic, partition)
                 merge = pb.MergeSegments.Merge(topic=topic_id, partition=partition, more=plan.more)
-                same = (job.upload.spaces for job in jobs if job.plan.topic.spaces == topic.spaces)
+                pool = topic.tenant_number, topic.redundancy
+                same = (it.upload.spaces for it in jobs if it.pool == pool)
                 spaces = next(same, None) or spaces_of(self._member, view, topic)
-                upload = Upload(topic_id, spaces, fitted_to(topic, plan.segments))
+                upload = Upload(topic_id, spaces, topic.redundancy, fitted_to(topic, plan.segments))
                 jobs.append(_Job(plan, upload, merge))
                 segments, read_bytes = segments + len(plan.segments), read_bytes + plan.read_bytes
                 if segments >= SEGMENTS_PER_PLAN or read_bytes >= READ_BYTES_PER_PLAN:
@@ -94,13 +104,13 @@ class Merger:
         return jobs
 
 
-def _read_all(jobs: list[_Job], chunks: Chunks) -> None:
+def _read_all(jobs: list[_Job], chunks: Chunks, sources: Sources) -> None:
     """Gives each job its runs and their bytes."""
     with chunks:
         for job in jobs:
             wanted = list(filter(is_small, job.plan.segments))
             try:
-                found = read_segments(chunks, job.upload.spaces, wanted)
+                found = read_segments(chunks, sources, wanted)
             except (NativeError, Unavailable) as error:
                 job.upload.error = error
                 continue

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from holdfast_kvstore.errors import Unavailable
@@ -22,7 +22,7 @@ from holdfast_kvstore.objects.slices import (
     size_class_for,
 )
 from holdfast_kvstore.streams.batches import place
-from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
+from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, slice_spaces, space_access
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.namespace.catalog import chunk_spaces
 from holdfast_metanode.state.view import StateView
@@ -31,6 +31,9 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
 
+Sources = Mapping[bytes, tuple[SpaceAccess, ...]]
+"""By the id of a slice: the spaces from which to read it."""
+
 
 @dataclass(slots=True)
 class Upload:
@@ -38,6 +41,7 @@ class Upload:
 
     topic_id: int
     spaces: list[SpaceAccess]
+    redundancy: str
     fitted_to: str = ""
     """The redundancy, if the slices may have fitted size classes. See `fitted_to`."""
     data: dict[bytes, bytes] = field(default_factory=dict)
@@ -68,13 +72,19 @@ def fitted_to(topic: pb.TopicRecord, sources: Iterable[pb.Segment]) -> str:
 
 
 def spaces_of(member: MemberContext, view: StateView, topic: pb.TopicRecord) -> list[SpaceAccess]:
-    """Issues the tickets for the spaces of a topic, by size class."""
+    """Issues the tickets for the spaces of a topic's new slices, by size class."""
     numbers = chunk_spaces(view.reader, topic)
     return [space_access(member, view, topic.tenant_number, number) for number in numbers]
 
 
+def sources_of(member: MemberContext, view: StateView, segments: Iterable[pb.Segment]) -> Sources:
+    """Issues the tickets for the spaces that hold the slices of segments."""
+    slice_ids = {it for segment in segments for it in extents.slice_ids(segment.extent)}
+    return {it: spaces for spaces, ids in slice_spaces(member, view, slice_ids) for it in ids}
+
+
 def read_segments(
-    chunks: Chunks, spaces: Sequence[SpaceAccess], segments: Sequence[pb.Segment]
+    chunks: Chunks, sources: Sources, segments: Sequence[pb.Segment]
 ) -> dict[int, bytearray]:
     """Returns the batches of segments as consumers get them, by the segments' start offsets.
 
@@ -82,15 +92,17 @@ def read_segments(
     Blocks, and raises NativeError or Unavailable.
     """
     found = {segment.start_offset: bytearray(segment.inline) for segment in segments}
-    places: dict[int, list[tuple[int, extents.Extent, list[bytes]]]] = defaultdict(list)
+    places: dict[tuple[SpaceAccess, ...], list[tuple[int, extents.Extent, list[bytes]]]]
+    places = defaultdict(list)
     for segment in segments:
         for extent in extents.unpack(segment.extent):
-            places[extent.size_class].append((segment.start_offset, extent, extent.chunk_keys()))
-    for size_class, wanted in places.items():
-        read = chunks.get(spaces[size_class], {key for *_, keys in wanted for key in keys})
+            spaces = sources.get(extent.slice_id, ())
+            places[spaces].append((segment.start_offset, extent, extent.chunk_keys()))
+    for spaces, wanted in places.items():
+        read = chunks.get_any(spaces, {key for *_, keys in wanted for key in keys})
         for offset, extent, keys in wanted:
             if all(key in read for key in keys):
-                start = extent.slice_offset % CHUNK_BYTES[size_class]
+                start = extent.slice_offset % CHUNK_BYTES[extent.size_class]
                 whole = memoryview(b"".join([read[key] for key in keys]))
                 found[offset] += whole[start : start + extent.length]
     return {
@@ -103,7 +115,12 @@ def read_segments(
 async def write_slices(member: MemberContext, uploads: Sequence[Upload]) -> None:
     """Leases the slices and writes them. They must be committed within the grace period."""
     leases = [
-        pb.MergeSegments.Lease(topic=upload.topic_id, slice=slice_id, shape=upload.shape(slice_id))
+        pb.MergeSegments.Lease(
+            topic=upload.topic_id,
+            slice=slice_id,
+            shape=upload.shape(slice_id),
+            redundancy=upload.redundancy,
+        )
         for upload in uploads
         for slice_id in upload.data
     ]
@@ -150,7 +167,7 @@ def _put_all(uploads: Sequence[Upload], chunks: Chunks, may_put: Callable[[bytes
             try:
                 for slice_id, data in upload.data.items():
                     if not may_put(slice_id):
-                        raise Unavailable("the topic was deleted, or the lease has ended")
+                        raise Unavailable("the topic has changed, or the lease has ended")
                     shape = upload.shape(slice_id)
                     keys = [chunk_key(slice_id, index) for index in range(shape.chunks)]
                     chunks.put(upload.spaces[shape.size_class], keys, data)

@@ -11,12 +11,14 @@ from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFoun
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.restore import export_state
+from holdfast_metanode.services.operators.weak_data import find_weak_data
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.store.interface import EXPORTED
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import recovery_pb2 as pb
 from holdfast_proto.recovery_pb2_grpc import BackupsServicer
+from holdfast_proto.reencoding_pb2 import WeakData, WeakDataRequest
 
 _PIECE_BYTES = 1 << 20
 _KEEP_S_MAX = 3660 * 86_400
@@ -135,6 +137,15 @@ class BackupsService(BackupsServicer):
         reply.summary.CopyFrom(last.summary)
         reply.lost.extend(last.lost[first : first + _LOST_PER_REPLY])
         return reply
+
+    @not_audited
+    async def FindWeakData(self, request: WeakDataRequest, context: Any) -> WeakData:
+        def find() -> WeakData:
+            with self._member.machine.view() as view:
+                return find_weak_data(view)
+
+        self._member.require_leader()
+        return await asyncio.to_thread(find)
 
     def _recovery(self) -> pb.RecoveryRecord:
         with self._member.machine.view() as view:

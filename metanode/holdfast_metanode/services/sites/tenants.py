@@ -35,6 +35,7 @@ from holdfast_metanode.services.sites.status import sharing_status
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.reads import Reads
+from holdfast_metanode.state.namespace.slice_copies import copies_of
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.sites import records, residency
 from holdfast_metanode.store.interface import Reader
@@ -215,13 +216,13 @@ def _open(reader: Reader, caller: Caller, number: int) -> tuple[ns.VolumeRecord,
 
 def _stored_slices(reader: Reader, volume: ns.VolumeRecord, chunks: pb.Chunks) -> list[bytes]:
     """Returns the slices of `chunks` that a replica at this site refers to."""
-    pool = (volume.tenant_number, volume.redundancy)
     return [
         slice_id
         for slice_id in {key[:SLICE_ID_BYTES] for key in chunks.keys}
         if (record := find_slice(reader, slice_id))
         and record.references
-        and (record.tenant_number, record.redundancy) == pool
+        and record.tenant_number == volume.tenant_number
+        and copies_of(record).get(volume.redundancy)
     ]
 
 

@@ -120,10 +120,15 @@ class VolumeCalls:
             ):
                 raise Expired("the volume's home has moved during this call: start again")
             # A partition can hold a push up until its slice has been collected.
+            pools = set()
             for secret in {key[:-1] for key in call.push.keys}:
-                if _leased(reader, volume, slice_id_of(secret), now_ms) is None:
+                if (record := _leased(reader, volume, slice_id_of(secret), now_ms)) is None:
                     raise Expired("the lease on the data ended before it arrived: write it again")
-            return pb.SiteReply(spaces=catalog.chunk_spaces(reader, volume))
+                pools.add(record.redundancy)
+            if len(pools) > 1:
+                raise Expired("the volume's redundancy changed during this write: write it again")
+            pool = pools.pop() if pools else volume.redundancy
+            return pb.SiteReply(spaces=catalog.pool_spaces(reader, volume.tenant_number, pool))
         if kind == "staged":
             return pb.SiteReply(slices=_staged(reader, volume, call.staged, now_ms))
         if volume.is_away and kind not in calls.CHANGES:

@@ -9,7 +9,6 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import (
     FailedPrecondition,
     HoldfastError,
@@ -39,8 +38,11 @@ from holdfast_metanode.services.calls.file_audit import count_denied, read_recor
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.recalls import Blockers, recall_and_wait
 from holdfast_metanode.services.calls.redaction import redact_results, redact_volume
-from holdfast_metanode.services.capacity_checks import reported_loads
-from holdfast_metanode.services.tenants.new_space import require_ticket_rights, wait_placed
+from holdfast_metanode.services.tenants.new_space import (
+    durable_chunk_bytes_max,
+    require_ticket_rights,
+    wait_pool_placed,
+)
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import (
     Caller,
@@ -55,6 +57,7 @@ from holdfast_metanode.state.namespace.catalog import settings_of
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.reads import Reads
 from holdfast_metanode.state.namespace.rows import ORPHAN, Rows
+from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
 from holdfast_metanode.state.namespace.subtree_leases import wakeup_key
 from holdfast_metanode.state.rights import grants
 from holdfast_metanode.state.sites.gate import check_served
@@ -177,16 +180,12 @@ class NamespaceService(NamespaceServicer):
         tenant, _ = await authenticate_writer(self._member)
         with self._member.machine.view() as view:
             exists = catalog.find_volume(view.reader, tenant.number, request.name) is not None
-        limits = []
+        chunk_bytes_max = 0
         if not exists:
             self._check_store()
-            loads = await reported_loads(self._member)
-            require_ticket_rights(self._member, "a volume")
-            limits = [load.durable_block_bytes_max for load in loads.values()]
-        volume = await self._manage("create_volume", request, min(filter(None, limits), default=0))
-        with self._member.machine.view() as view:
-            widest = SpaceSpec.decode(view.space_of_number(tenant, volume.spaces[-1]).spec)
-        await wait_placed(self._member, widest, f"volume {volume.name!r}", created=True)
+            chunk_bytes_max = await durable_chunk_bytes_max(self._member, "a volume")
+        volume = await self._manage("create_volume", request, chunk_bytes_max)
+        await wait_pool_placed(self._member, volume, f"volume {volume.name!r}")
         return volume
 
     @not_audited
@@ -201,6 +200,7 @@ class NamespaceService(NamespaceServicer):
             volume.settings.CopyFrom(settings_of(view.reader, volume))
             catalog.describe_room(volume, catalog.usage_of(view.reader, caller.tenant_number))
             volume.audit = audit_level(view.reader, volume)
+            describe_reencoding(view.reader, volume)
             return redact_volume(caller, volume)
 
     @not_audited
@@ -220,6 +220,7 @@ class NamespaceService(NamespaceServicer):
         page = list(islice(found, PAGE_MAX))
         for volume in page:
             volume.audit = audit_level(view.reader, volume)
+            describe_reencoding(view.reader, volume)
         return ns.VolumePage(
             volumes=[redact_volume(caller, it) for it in page if caller.covers_volume(it.name)],
             next=page[-1].name if len(page) == PAGE_MAX else "",
@@ -227,7 +228,15 @@ class NamespaceService(NamespaceServicer):
 
     @audited("name")
     async def UpdateVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:
-        return await self._manage("update_volume", request)
+        if not request.redundancy:
+            return await self._manage("update_volume", request)
+        await authenticate_writer(self._member)
+        self._check_store()
+        what = f"the storage for {request.redundancy[:32]}"
+        chunk_bytes_max = await durable_chunk_bytes_max(self._member, what)
+        volume = await self._manage("update_volume", request, chunk_bytes_max)
+        await wait_pool_placed(self._member, volume, what)
+        return volume
 
     @audited("name")
     async def DeleteVolume(self, request: ns.VolumeRequest, context: Any) -> ns.VolumeRecord:

@@ -9,7 +9,10 @@ from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded, Unavailable
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.state.levels import DURABLE
+from holdfast_metanode.state.namespace.catalog import pool_spaces
+from holdfast_metanode.state.namespace.slice_copies import SliceOwner
 from holdfast_metanode.state.topology.requirements import (
     check_durable_requirements,
     check_shard_requirements,
@@ -95,3 +98,22 @@ def require_ticket_rights(member: MemberContext, what: str) -> None:
                 "release, which refuses its tickets; upgrade all data nodes first",
                 node=str(node.id),
             )
+
+
+async def durable_chunk_bytes_max(member: MemberContext, what: str) -> int:
+    """Returns the largest chunk that every data node can store in a new pool, or 0 if unknown.
+
+    Raises as `require_ticket_rights`.
+    """
+    loads = await reported_loads(member)
+    require_ticket_rights(member, what)
+    return min(filter(None, (load.durable_block_bytes_max for load in loads.values())), default=0)
+
+
+async def wait_pool_placed(member: MemberContext, owner: SliceOwner, what: str) -> None:
+    """As `wait_placed`, for the pool that new data of a volume or topic goes to."""
+    with member.machine.view() as view:
+        if not (spaces := pool_spaces(view.reader, owner.tenant_number, owner.redundancy)):
+            return
+        widest = view.space_of_number(view.tenant_of_number(owner.tenant_number), spaces[-1])
+    await wait_placed(member, SpaceSpec.decode(widest.spec), what, created=True)

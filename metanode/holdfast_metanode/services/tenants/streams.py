@@ -7,7 +7,6 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import InvalidArgument, PermissionDenied, StorageFull
 from holdfast_kvstore.objects.access import Action
 from holdfast_kvstore.objects.limits import PAGE_MAX
@@ -24,10 +23,10 @@ from holdfast_metanode.services.calls.callers import (
 )
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.refusals import count_event
-from holdfast_metanode.services.capacity_checks import reported_loads
-from holdfast_metanode.services.tenants.new_space import require_ticket_rights, wait_placed
+from holdfast_metanode.services.tenants.new_space import durable_chunk_bytes_max, wait_pool_placed
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import fetch_records
+from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
 from holdfast_metanode.state.streams import memberships, offsets, topics
 from holdfast_metanode.state.streams.fetch import FetchPass
 from holdfast_metanode.state.view import StateView
@@ -51,22 +50,27 @@ class StreamsService(StreamsServicer):
         tenant, _ = await authenticate_writer(self._member)
         with self._member.machine.view() as view:
             exists = topics.find_topic(view.reader, tenant.number, request.topic) is not None
-        sizes = []
+        chunk_bytes_max = 0
         if not exists:
             if self._member.is_store_full():
                 raise StorageFull(STORE_FULL)
-            loads = await reported_loads(self._member)
-            require_ticket_rights(self._member, "a topic")
-            sizes = [load.durable_block_bytes_max for load in loads.values()]
-        topic = await self._manage("create_topic", request, min(filter(None, sizes), default=0))
-        with self._member.machine.view() as view:
-            widest = SpaceSpec.decode(view.space_of_number(tenant, topic.spaces[-1]).spec)
-        await wait_placed(self._member, widest, f"topic {topic.name!r}", created=True)
+            chunk_bytes_max = await durable_chunk_bytes_max(self._member, "a topic")
+        topic = await self._manage("create_topic", request, chunk_bytes_max)
+        await wait_pool_placed(self._member, topic, f"topic {topic.name!r}")
         return topic
 
     @audited("topic")
     async def UpdateTopic(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:
-        return await self._manage("update_topic", request)
+        if not request.redundancy:
+            return await self._manage("update_topic", request)
+        await authenticate_writer(self._member)
+        if self._member.is_store_full():
+            raise StorageFull(STORE_FULL)
+        what = f"the storage for {request.redundancy[:32]}"
+        chunk_bytes_max = await durable_chunk_bytes_max(self._member, what)
+        topic = await self._manage("update_topic", request, chunk_bytes_max)
+        await wait_pool_placed(self._member, topic, what)
+        return topic
 
     @audited("topic")
     async def DeleteTopic(self, request: pb.TopicRequest, context: Any) -> pb.TopicRecord:
@@ -103,14 +107,18 @@ class StreamsService(StreamsServicer):
         with await self._member.confirmed_view() as view:
             _, caller = authenticate(self._member, view)
             topic = topics.open_topic(view.reader, caller, request.topic)
+            describe_reencoding(view.reader, topic)
             return topics.with_ranges(view.reader, topic)
 
     @not_audited
     async def ListTopics(self, request: pb.TopicQuery, context: Any) -> pb.TopicPage:
-        page = await read(
-            self._member,
-            lambda view, caller: list(islice(_covered(view.reader, caller, request), PAGE_MAX)),
-        )
+        def first_page(view: StateView, caller: Caller) -> list[pb.TopicRecord]:
+            page = list(islice(_covered(view.reader, caller, request), PAGE_MAX))
+            for topic in page:
+                describe_reencoding(view.reader, topic)
+            return page
+
+        page = await read(self._member, first_page)
         return pb.TopicPage(topics=page, next=page[-1].name if len(page) == PAGE_MAX else "")
 
     @not_audited

@@ -88,6 +88,7 @@ RULES: dict[bytes, Rule | None] = {
     tables.AUDIT_RECORDS: _tenant_at(1),
     tables.AUDIT_SEGMENTS: _tenant_at(1),
     tables.COMPACTION_QUEUE: _id_at(10),
+    tables.COPIED_SLICES: _tenant_at(2),
     tables.DELETED_TOPICS: _id_at(10),
     tables.DIVERGED_COPIES: _tenant_at(2),
     tables.EXPORTS: _id_at(2),
@@ -113,6 +114,8 @@ RULES: dict[bytes, Rule | None] = {
     tables.POOLS: _tenant_at(1),
     tables.PRODUCER_QUEUE: _id_at(10),
     tables.READ_LEASES: _id_at(2),
+    tables.REENCODING_QUEUE: _tenant_at(2),
+    tables.REENCODINGS: _tenant_at(2),
     tables.REPLICAS: _id_at(2),
     tables.REVOKED_KEYS: _ACCESS_KEY,
     tables.SESSIONS: Rule(
@@ -173,7 +176,10 @@ def plain_rows_bytes(rows: dict[bytes, bytes]) -> int:
 def slice_bytes(value: bytes) -> int:
     """Returns the flash that the slice of a stored `SliceRecord` may occupy."""
     record = records.SliceRecord.FromString(value)
-    return record.chunks * stored_chunk_bytes(record.redundancy, record.size_class)
+    chunk_bytes = stored_chunk_bytes(record.redundancy, record.size_class)
+    for copy in record.copies:
+        chunk_bytes += stored_chunk_bytes(copy.redundancy, record.size_class)
+    return record.chunks * chunk_bytes
 
 
 @lru_cache(maxsize=1024)

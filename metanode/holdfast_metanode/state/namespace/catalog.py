@@ -12,6 +12,7 @@ from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.rows import SETTINGS, rows_prefix
+from holdfast_metanode.state.namespace.slice_copies import copies_of
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -110,10 +111,26 @@ def find_pool(reader: Reader, tenant_number: int, redundancy: str) -> records.Po
 
 
 def chunk_spaces(reader: Reader, owner: ns.VolumeRecord | TopicRecord) -> Sequence[int]:
-    """Returns the space of each size class of a volume or topic, the fitted classes included."""
-    is_full = len(owner.spaces) == STANDARD_CLASSES
-    pool = find_pool(reader, owner.tenant_number, owner.redundancy) if is_full else None
-    return owner.spaces if pool is None else pool.spaces
+    """Returns the spaces for new slices of a volume or topic, the fitted classes included.
+
+    While its redundancy is being changed, `owner.spaces` are still those of the former pool.
+    """
+    spaces = pool_spaces(reader, owner.tenant_number, owner.redundancy)
+    return spaces if len(owner.spaces) == STANDARD_CLASSES else spaces[: len(owner.spaces)]
+
+
+def pool_spaces(reader: Reader, tenant_number: int, redundancy: str) -> list[int]:
+    """Returns the space of each size class of a pool, or none if the pool is gone."""
+    pool = find_pool(reader, tenant_number, redundancy)
+    return [] if pool is None else list(pool.spaces)
+
+
+def spaces_holding(reader: Reader, record: records.SliceRecord) -> tuple[int, ...]:
+    """Returns the spaces with a whole copy of a slice, or else all that may have its chunks."""
+    copies = copies_of(record)
+    names = [name for name, is_whole in copies.items() if is_whole] or list(copies)
+    pools = (pool_spaces(reader, record.tenant_number, name) for name in names)
+    return tuple(spaces[record.size_class] for spaces in pools if record.size_class < len(spaces))
 
 
 def count_in_pool(

@@ -66,7 +66,7 @@ class Editor:
     ) -> None:
         self.writer = writer
         self.slices = slices
-        self.rows = WritableRows(writer, stack_of(writer, volume.layer), slices)
+        self.rows = WritableRows(writer, stack_of(writer, volume.layer), slices, volume)
         self.volume = volume
         self.usage = usage
         self.now_ms = now_ms

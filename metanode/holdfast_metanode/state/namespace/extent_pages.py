@@ -93,10 +93,13 @@ class Pages:
         self._drafts[page] = _Page(tenant_number, 0, node)
         return page
 
-    def exchange(self, before: bytes, after: bytes) -> tuple[list[bytes], list[bytes], int]:
+    def exchange(
+        self, before: bytes, after: bytes
+    ) -> tuple[list[bytes], list[bytes], list[bytes], int]:
         """Counts references to pages when a stored node changes.
 
-        Returns the nodes of extents that are gone, those that are new, and the rows written.
+        Returns the nodes of extents that are gone, those that are new, the nodes of the existing
+        pages that have gained a reference, and the rows written.
         """
         gained: Counter[bytes] = Counter()
         created: dict[bytes, _Page] = {}
@@ -120,13 +123,16 @@ class Pages:
                     gone.append(stored.node)
                 else:
                     self._count(page, stored, -1)
+        shared = []
         for page, count in gained.items():
             if count:
                 stored, written = created.get(page) or _read(self._writer, page), written + 1
                 if not stored.references and page not in created:
                     self._writer.delete(tables.PAGE_QUEUE + page)
                 self._count(page, stored, count)
-        return _of_extents(gone), _of_extents(new), written
+                if page not in created:
+                    shared.append(stored.node)
+        return _of_extents(gone), _of_extents(new), shared, written
 
     def remove_unused(self) -> bytes | None:
         """Removes a page without references, if any. The caller must release the returned node."""

@@ -65,7 +65,7 @@ def _merge(
     """Moves the child's rows down. The child is usually the smaller of the two."""
     upper = get_layer(writer, child)
     prefix = rows_prefix(upper.rows)
-    lower = WritableRows(writer, stack_of(writer, layer), slices)
+    lower = WritableRows(writer, stack_of(writer, layer), slices, None)
     weight = 1 + lower.depth // 16
     rows_max = max(1, budget // weight)
     rows = list(islice(writer.scan(prefix), rows_max))

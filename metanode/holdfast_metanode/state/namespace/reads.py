@@ -21,6 +21,7 @@ from holdfast_metanode.state import levels
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import audit_level
 from holdfast_metanode.state.namespace import links
+from holdfast_metanode.state.namespace.catalog import spaces_holding
 from holdfast_metanode.state.namespace.change_log import (
     changes_after,
     count_changes,
@@ -63,7 +64,7 @@ class Reads:
         self._volume_rights: dict[int, VolumeRights] = {}
         self.is_audited = False
         """Whether it has opened a volume whose reads are audited."""
-        self._is_reusable, self._uses = True, 0
+        self._is_reusable, self._uses, self._located = True, 0, 0
         self.blockers: set[tuple[int, LeaseName]] = set()
         """The delegations that reads must wait for, each with the id of its volume."""
 
@@ -78,7 +79,7 @@ class Reads:
     @property
     def work(self) -> int:
         """Roughly the number of rows that were read."""
-        return sum(
+        return self._located + sum(
             tree.rows.depth + tree.lookups * (1 + tree.rows.depth // 8)
             for tree in self._trees.values()
         )
@@ -92,6 +93,9 @@ class Reads:
         """Fills in `result`, or raises a HoldfastError."""
         handler = _HANDLERS.get(operation.kind)
         if handler is None:
+            if operation.kind == _Kind.LOCATE:
+                self._locate(operation, result)
+                return
             raise InvalidArgument(f"read operation {operation.kind} is not known")
         tree = self._trees.get(operation.volume)
         if tree is None:
@@ -109,6 +113,16 @@ class Reads:
                 self._require_undelegated(tree, operation)
             raise
         self._require_undelegated(tree, operation)
+
+    def _locate(self, operation: ns.ReadOperation, result: ns.OperationResult) -> None:
+        """Knowing the id of a slice is the permission to find it, as it is to read its chunks."""
+        if len(operation.slices) > PAGE_MAX:
+            raise InvalidArgument(f"one operation can locate at most {PAGE_MAX} slices")
+        self._located += len(operation.slices)
+        for slice_id in operation.slices:
+            record, location = find_slice(self._reader, slice_id), result.locations.add()
+            if record is not None and record.tenant_number == self._caller.tenant_number:
+                location.spaces.extend(spaces_holding(self._reader, record))
 
     def _require_undelegated(self, tree: Tree, operation: ns.ReadOperation) -> None:
         """Raises `in_use` if another client may have changes in memory that the read would miss."""

@@ -203,8 +203,12 @@ class WritableRows(Rows):
 
     _remembers_gaps = False  # A writer has its own cache, and a scan makes it store its changes.
 
-    def __init__(self, writer: Writer, stack: Stack, slices: Slices) -> None:
+    def __init__(
+        self, writer: Writer, stack: Stack, slices: Slices, owner: ns.VolumeRecord | None
+    ) -> None:
+        """`owner` is as for `Slices.exchange`."""
         super().__init__(writer, stack)
+        self._owner = owner
         self._writer = writer
         self._slices = slices
         top = stack[0]
@@ -227,7 +231,7 @@ class WritableRows(Rows):
     def put_inode(self, key: bytes, inode: ns.Inode, *, is_new: bool = False) -> None:
         """Sets an inode. `is_new` promises that the key has no row."""
         before = b"" if is_new else extents_in(key, self._writer.get(self._top + key))
-        self._slices.exchange(before, inode.extents)
+        self._slices.exchange(before, inode.extents, self._owner)
         self.put(key, inode.SerializeToString(deterministic=True))
 
     def delete(self, key: bytes) -> None:

@@ -8,11 +8,14 @@ every ticket that was issued to delete them has expired.
 
 A slice that a backup refers to is listed under that backup instead of being queued. Its chunks are
 whole, so it does not expire.
+
+A copy of a slice that is no longer needed becomes a record of its own, under `retired_key`, and is
+collected in the same way. It may be made again, so its record always outlasts its chunks.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import islice
 
@@ -22,25 +25,42 @@ from holdfast_kvstore.objects.extents import Extent
 from holdfast_kvstore.objects.limits import FILE_BYTES_MAX
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, SLICE_ID_BYTES, chunks_for
 from holdfast_metanode.state import backups, tables
-from holdfast_metanode.state.namespace.extent_pages import Pages, is_paged
+from holdfast_metanode.state.namespace.extent_pages import Pages, flattened, is_paged
+from holdfast_metanode.state.namespace.slice_copies import (
+    SliceOwner,
+    copies_of,
+    has_changes,
+    is_settled,
+    note_use,
+    retired_key,
+    set_copies,
+)
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
-from holdfast_proto import streams_pb2
 from holdfast_proto.recovery_pb2 import BackupTable
 
-SliceOwner = ns.VolumeRecord | streams_pb2.TopicRecord
-
 DELETE_TICKET_MS = 90_000
-"""At a site, the collector's tickets expire this long after the time of the state that it read."""
+"""For chunks that `may_return`, the collector's tickets expire this long after the time of the
+state that it read."""
 _QUARANTINE_MS = DELETE_TICKET_MS + 90_000
 """The rest allows for data nodes whose clocks are behind."""
 
 
 def find_slice(reader: Reader, slice_id: bytes) -> records.SliceRecord | None:
     """Returns the record of a slice, or None."""
-    data = reader.get(tables.SLICES + slice_id) if len(slice_id) == SLICE_ID_BYTES else None
+    return find_record(reader, slice_id) if len(slice_id) == SLICE_ID_BYTES else None
+
+
+def find_record(reader: Reader, key: bytes) -> records.SliceRecord | None:
+    """As `find_slice`, and also takes the key of a retired copy."""
+    data = reader.get(tables.SLICES + key)
     return None if data is None else records.SliceRecord.FromString(data)
+
+
+def may_return(reader: Reader, key: bytes) -> bool:
+    """Returns whether the chunks of a record may be put again after they were collected."""
+    return len(key) > SLICE_ID_BYTES or reader.get(tables.LOCAL_SITE) is not None
 
 
 def due_slices(reader: Reader, now_ms: int) -> Iterator[bytes]:
@@ -61,8 +81,13 @@ class Slices:
         self.touched = 0
         """Records written so far, as a measure of work."""
 
-    def allocate(self, slice_id: bytes, owner: SliceOwner, shape: ns.SliceShape) -> None:
-        """Leases a new slice to a writer of a volume or topic."""
+    def allocate(
+        self, slice_id: bytes, owner: SliceOwner, shape: ns.SliceShape, others: Sequence[str] = ()
+    ) -> None:
+        """Leases a new slice to a writer of a volume or topic.
+
+        `others` are the redundancies of further pools, if the writer may put it into any of them.
+        """
         record = records.SliceRecord(
             tenant_number=owner.tenant_number,
             redundancy=owner.redundancy,
@@ -70,6 +95,9 @@ class Slices:
             chunks=shape.chunks,
             allocated_to=owner.id,
         )
+        if others:
+            copies = dict.fromkeys((owner.redundancy, *others), False)
+            set_copies(self._writer, slice_id, record, copies)
         self._lease(slice_id, record)
 
     def renew(self, slice_id: bytes, tenant_number: int) -> bool:
@@ -115,14 +143,20 @@ class Slices:
         check_file_size(offset)
         return list(found.values())
 
-    def exchange(self, before: bytes, after: bytes) -> None:
-        """Counts references when the `extents` of one stored inode change."""
+    def exchange(self, before: bytes, after: bytes, owner: SliceOwner | None = None) -> None:
+        """Counts references when the `extents` of one stored inode change.
+
+        `owner` is the volume or topic that gains them, unless the inode only moves between layers.
+        """
         if before == after:
             return
         gone, new = [before], [after]
         if is_paged(before) or is_paged(after):
-            gone, new, written = self.pages.exchange(before, after)
+            gone, new, shared, written = self.pages.exchange(before, after)
             self.touched += written
+            if shared and owner is not None and has_changes(self._writer, owner.tenant_number):
+                packed = b"".join([flattened(self._writer, node) for node in shared])
+                self.note_uses(owner, sorted(layout.slice_ids(packed)))
         changes: dict[bytes, int] = {}
         for nodes, sign in ((new, 1), (gone, -1)):
             for node in nodes:
@@ -131,11 +165,13 @@ class Slices:
         chunks = {it.slice_id: it.slice_chunks for node in new for it in layout.unpack(node)}
         for slice_id, change in changes.items():
             if change > 0:
-                self._add_references(slice_id, change, chunks[slice_id])
+                self._add_references(slice_id, change, chunks[slice_id], owner)
             elif change < 0:
                 self._drop_references(slice_id, -change)
 
-    def _add_references(self, slice_id: bytes, count: int, chunks: int) -> None:
+    def _add_references(
+        self, slice_id: bytes, count: int, chunks: int, owner: SliceOwner | None
+    ) -> None:
         record = self._known(slice_id)
         self._dequeue(slice_id, record)
         if record.held_by:
@@ -145,6 +181,8 @@ class Slices:
         record.references += count
         record.allocated_to = record.expires_at_ms = 0
         record.chunks = chunks
+        if owner is not None and not is_settled(record, owner):
+            note_use(self._writer, owner, slice_id, record)
         self._put(slice_id, record)
 
     def _drop_references(self, slice_id: bytes, count: int) -> None:
@@ -155,6 +193,67 @@ class Slices:
         else:
             self._hold(slice_id, record)
             self._lease(slice_id, record)
+
+    def note_uses(self, owner: SliceOwner, slice_ids: Iterable[bytes]) -> None:
+        """Makes sure that the pool of `owner` gets and keeps slices that the owner refers to."""
+        for slice_id in slice_ids:
+            record = find_slice(self._writer, slice_id)
+            self.touched += 1
+            if record is not None and record.references and not is_settled(record, owner):
+                note_use(self._writer, owner, slice_id, record)
+                self._put(slice_id, record)
+
+    def add_copy(self, slice_id: bytes, redundancy: str) -> int | None:
+        """Adds a partial copy. Returns by how many the slices of its pool grow.
+
+        Returns None, and changes nothing, while an earlier copy there is being collected.
+        """
+        key = retired_key(slice_id, redundancy)
+        if (retired := find_record(self._writer, key)) is not None:
+            if retired.held_by:
+                self._unhold(key, retired)
+            elif retired.expires_at_ms <= self._now_ms:
+                return None
+            self._dequeue(key, retired)
+            self._writer.delete(tables.SLICES + key)
+        record = self._known(slice_id)
+        set_copies(self._writer, slice_id, record, copies_of(record) | {redundancy: False})
+        self._put(slice_id, record)
+        return int(retired is None)
+
+    def complete_copy(self, slice_id: bytes, redundancy: str) -> bool:
+        """Notes that a copy is whole. Returns False if the slice is in use and lacks that copy."""
+        if (record := find_slice(self._writer, slice_id)) is None or not record.references:
+            return True
+        if redundancy not in (copies := copies_of(record)):
+            return False
+        set_copies(self._writer, slice_id, record, copies | {redundancy: True})
+        self._put(slice_id, record)
+        return True
+
+    def keep_copies(self, slice_id: bytes, links: int, kept: Collection[str]) -> None:
+        """Retires all other copies, if these are whole and the slice still has those `links`."""
+        record = find_slice(self._writer, slice_id)
+        is_unchanged = record is not None and record.references and record.links == links
+        if record is not None and is_unchanged and kept and all(map(copies_of(record).get, kept)):
+            self._retire(slice_id, record, kept)
+
+    def _retire(self, slice_id: bytes, record: records.SliceRecord, kept: Collection[str]) -> None:
+        copies = copies_of(record)
+        for redundancy in [it for it in copies if it not in kept]:
+            retired = records.SliceRecord(
+                tenant_number=record.tenant_number,
+                redundancy=redundancy,
+                size_class=record.size_class,
+                chunks=record.chunks,
+                born=record.born,
+                is_partial=not copies.pop(redundancy),
+            )
+            if record.references:  # No backup refers to a slice that is due.
+                self._hold(retired_key(slice_id, redundancy), retired)
+            self._lease(retired_key(slice_id, redundancy), retired)
+        set_copies(self._writer, slice_id, record, copies)
+        self._put(slice_id, record)
 
     def sweep_pages(self, budget: int) -> None:
         """Frees some of the pages of extents that have no references."""
@@ -212,10 +311,12 @@ class Slices:
     def forget(self, slice_id: bytes) -> records.SliceRecord | None:
         """Removes a due slice whose chunks are gone, and returns its record.
 
-        At a site, the first call only starts its quarantine, and returns None.
+        If it `may_return`, the first call only starts its quarantine, and returns None.
         """
         record = self._due(slice_id)
-        if record is not None and record.chunks and self._writer.get(tables.LOCAL_SITE):
+        if record is not None and record.copies:
+            self._retire(slice_id, record, [record.redundancy])
+        if record is not None and record.chunks and may_return(self._writer, slice_id):
             record.chunks = 0
             self._enqueue(slice_id, record, self._now_ms + _QUARANTINE_MS)
             return None
@@ -230,7 +331,7 @@ class Slices:
             self._enqueue(slice_id, record, self._now_ms + delay_ms)
 
     def _due(self, slice_id: bytes) -> records.SliceRecord | None:
-        record = find_slice(self._writer, slice_id)
+        record = find_record(self._writer, slice_id)
         return record if record and 0 < record.due_at_ms <= self._now_ms else None
 
     def _lease(self, slice_id: bytes, record: records.SliceRecord) -> None:
@@ -255,7 +356,7 @@ class Slices:
             record.due_at_ms = 0
 
     def _known(self, slice_id: bytes) -> records.SliceRecord:
-        record = find_slice(self._writer, slice_id)
+        record = find_record(self._writer, slice_id)
         assert record is not None, "a referenced slice has a record"
         return record
 

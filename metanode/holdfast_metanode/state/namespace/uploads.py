@@ -63,7 +63,7 @@ class WritableUploads(Uploads):
         self._writer = writer
         self._volume = volume
         self._usage = usage
-        self._rows = WritableRows(writer, [volume.private_rows], slices)
+        self._rows = WritableRows(writer, [volume.private_rows], slices, volume)
 
     def create(self, upload: ns.UploadRecord) -> None:
         """Stores a new upload, and schedules its expiry."""

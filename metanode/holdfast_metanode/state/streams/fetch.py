@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Sequence
 
 from holdfast_kvstore.errors import HoldfastError, to_wire
+from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.access import Action
+from holdfast_kvstore.objects.slices import STANDARD_CLASSES
 from holdfast_metanode.state.access import Caller
+from holdfast_metanode.state.namespace.catalog import pool_spaces
+from holdfast_metanode.state.namespace.slice_copies import copies_of, find_reencoding
+from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.state.streams.log import out_of_range
 from holdfast_metanode.store.interface import Reader
@@ -62,8 +68,29 @@ class FetchPass:
         elif item.offset < partition.end_offset:
             self._read(topic, item, result)
         if result.segments:
-            result.spaces.extend(topic.spaces)
+            result.spaces.extend(self._spaces_of(topic, result))
             self.is_empty = False
+
+    def _spaces_of(self, topic: pb.TopicRecord, result: pb.FetchReply.Item) -> Sequence[int]:
+        """After a change of redundancy, this cuts the result short where one pool does not have
+        all its segments. Clients of 0.2.0 read only from the spaces that a fetch names."""
+        reader = self._reader
+        if (change := find_reencoding(reader, topic.tenant_number, topic.id)) is None:
+            return topic.spaces
+        written_to = change.source or topic.redundancy  # by a producer that was not told where
+        pools: set[str] = set()
+        for index, segment in enumerate(result.segments):
+            if not segment.extent:
+                continue
+            record = find_slice(reader, extents.unpack(segment.extent)[0].slice_id)
+            copies = copies_of(record) if record else {}
+            holders = {name for name, is_whole in copies.items() if is_whole} or {written_to}
+            if pools and pools.isdisjoint(holders):
+                del result.segments[index:]
+                break
+            pools = pools & holders or holders
+        pool = topic.redundancy if topic.redundancy in pools else min(pools, default=written_to)
+        return pool_spaces(reader, topic.tenant_number, pool)[:STANDARD_CLASSES]
 
     def _read(
         self, topic: pb.TopicRecord, item: pb.FetchRequest.Item, result: pb.FetchReply.Item

@@ -261,7 +261,7 @@ class TopicLog:
     def _add(self, number: int, segment: pb.Segment) -> None:
         key = topics.segment_key(self.topic.id, number, segment.end_offset)
         self._writer.put(key, segment.SerializeToString())
-        self._slices.exchange(b"", segment.extent)
+        self._slices.exchange(b"", segment.extent, self.topic)
         self._count(number, segment, 1)
 
     def _remove(self, number: int, segment: pb.Segment) -> None:

@@ -11,6 +11,7 @@ from holdfast import Record
 from holdfast._streams import appending, fetching
 from holdfast_kvstore.errors import Unavailable
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
+from holdfast_metanode.cluster import chunks
 from holdfast_metanode.controller.topics import cleaner, compactor, merger, segment_data
 from holdfast_metanode.state import tables
 from tests.client.volumes.in_process import GRACE_MS, DictTransfer
@@ -37,6 +38,7 @@ class Leader(WithTopics):
         for module in (compactor, merger, segment_data):
             monkeypatch.setattr(module, "Chunks", lambda *_: self)
             monkeypatch.setattr(module, "spaces_of", lambda _, __, it: range(len(it.spaces)))
+        monkeypatch.setattr(chunks, "space_access", lambda *arguments: arguments[-1])
         monkeypatch.setattr(segment_data, "_limit_tickets", lambda *_: None)
         self.merger = merger.Merger(self.member, self.counts)
         self.elect()
@@ -54,7 +56,9 @@ class Leader(WithTopics):
     def __exit__(self, *_):
         pass
 
-    def get(self, size_class, keys):
+    get_any = chunks.Chunks.get_any
+
+    def get(self, space, keys):
         if self.is_down:
             raise Unavailable("data nodes did not serve all chunks")
         return {key: self.chunks[key] for key in keys if key not in self.hidden}

@@ -1,0 +1,35 @@
+"""The check for volumes and topics that are weaker than the cluster allows."""
+
+from __future__ import annotations
+
+from holdfast import AdminClient
+from holdfast.errors import Unsupported
+from holdfast_cli.checks.finding import Finding, note, problem
+from holdfast_cli.output.console import counted
+
+
+def check_weak_data(admin: AdminClient) -> list[Finding]:
+    """Returns a finding for each such volume or topic, and for each change that is stalled."""
+    try:
+        found = admin.weak_data()
+    except Unsupported:  # The metadata nodes run an earlier release.
+        return []
+    findings = []
+    for each in found.items:
+        subject = f"{each.kind} {each.name} of tenant {each.tenant}"
+        if each.problem:
+            said = f"its change to {each.redundancy} is stalled"
+            findings.append(problem(subject, said, each.problem))
+        elif each.is_changing:
+            advice = (
+                f"`holdfast --tenant {each.tenant} {each.kind} describe {each.name}` shows how far"
+            )
+            findings.append(note(subject, f"is being re-encoded to {each.redundancy}", advice))
+        else:
+            said = f"has redundancy {each.redundancy}, and this cluster allows {found.allowed}"
+            command = f"{each.kind} update {each.name} --redundancy {found.allowed}"
+            findings.append(note(subject, said, f"run `holdfast --tenant {each.tenant} {command}`"))
+    if found.unlisted:
+        said = f"{counted(found.unlisted, 'more volume')} or topics are weak or being re-encoded"
+        findings.append(note("redundancy", said, "change those above, and run this again"))
+    return findings

@@ -1,0 +1,1 @@
+"""The leader's jobs that carry out changes of redundancy."""

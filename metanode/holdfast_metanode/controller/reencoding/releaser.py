@@ -1,0 +1,106 @@
+"""Finds the copies of slices that no volume or topic needs any more, by mark and sweep.
+
+Clones and copies share slices, and a slice does not know its users. So a copy in a pool is kept
+while any row of a volume or topic of that pool refers to the slice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from itertools import islice
+
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state import tables
+from holdfast_metanode.state.namespace.slice_copies import copies_of, find_reencoding
+from holdfast_metanode.state.namespace.slice_users import owners_of, row_prefixes, slices_after
+from holdfast_metanode.state.namespace.slices import find_slice
+from holdfast_proto import command_pb2 as records
+from holdfast_proto.reencoding_pb2 import ReleaseCopies
+
+_SLICES_PER_ROUND = 1 << 18
+"""Bounds the memory. Each round may read all rows of one tenant."""
+_SLICES_PER_PAGE = 500
+_CHANGING = "changing"
+"""Stands for the pool of an owner whose change runs. Its slices keep all their copies."""
+
+
+class Releaser:
+    """It works for `scan.busy_percent` of the time at most."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._start = b""
+        """Where the next round begins in the table of copied slices."""
+        self._working_since_s = 0.0
+
+    async def step(self) -> float | None:
+        """Does one round, for some slices of one tenant. Returns the pause until the next."""
+        began_s = self._working_since_s = time.monotonic()
+        tenant_number, candidates = await self._candidates()
+        if not candidates:
+            return None
+        # The candidates were read first, so any user that these rows lack has raised `links`.
+        users = await asyncio.to_thread(self._rows_by_pool, tenant_number)
+        needed: dict[bytes, set[str]] = defaultdict(set)
+        searched: set[str] = set()
+        for slice_id, (_, copies) in candidates.items():
+            used = users.keys() & {*copies, _CHANGING}
+            if len(used) > 1:
+                searched |= used
+            else:
+                needed[slice_id] = used
+        for pool in searched:
+            cursor: bytes | None = None
+            while cursor != b"":
+                with self._member.machine.view() as view:
+                    found, cursor = slices_after(view.reader, users[pool], cursor or b"")
+                for slice_id in candidates.keys() & found:
+                    needed[slice_id].add(pool)
+                await self._pause()
+        items = [
+            ReleaseCopies.Item(slice=slice_id, links=candidates[slice_id][0], kept=sorted(kept))
+            for slice_id, kept in needed.items()
+            if kept and kept < set(candidates[slice_id][1])
+        ]
+        grace_ms = self._member.config.volumes.gc_grace_s * 1000
+        for first in range(0, len(items), _SLICES_PER_PAGE):
+            command = ReleaseCopies(grace_ms=grace_ms, items=items[first:][:_SLICES_PER_PAGE])
+            await self._member.proposer.propose(records.Command(release_copies=command))
+        # Copies that clones still need are looked at again and again, so such rounds are rare.
+        rest_s = 0 if items else 10 * (time.monotonic() - began_s)
+        return min(max(0.5, rest_s), self._member.config.scan.interval_s)
+
+    async def _candidates(self) -> tuple[int, dict[bytes, tuple[int, tuple[str, ...]]]]:
+        """Returns a tenant, and the `links` and the pools of its next slices that have copies."""
+        table, tenant = tables.COPIED_SLICES, b""
+        found: dict[bytes, tuple[int, tuple[str, ...]]] = {}
+        while len(found) < _SLICES_PER_ROUND:
+            with self._member.machine.view() as view:
+                page = list(islice(view.reader.scan(table, self._start), _SLICES_PER_PAGE))
+                for key, _ in page:
+                    self._start = name = key[len(table) :]
+                    if (tenant := tenant or name[:4]) != name[:4]:
+                        return int.from_bytes(tenant), found
+                    if (record := find_slice(view.reader, name[4:])) and record.references:
+                        found[name[4:]] = record.links, tuple(copies_of(record))
+            if len(page) < _SLICES_PER_PAGE:
+                self._start = b""
+                break
+            await self._pause()
+        return int.from_bytes(tenant), found
+
+    async def _pause(self) -> None:
+        worked_s = min(time.monotonic() - self._working_since_s, 1.0)
+        await asyncio.sleep(worked_s * (100 / self._member.config.scan.busy_percent - 1))
+        self._working_since_s = time.monotonic()
+
+    def _rows_by_pool(self, tenant_number: int) -> dict[str, set[bytes]]:
+        found: dict[str, set[bytes]] = defaultdict(set)
+        with self._member.machine.view() as view:
+            for owner in owners_of(view.reader, tenant_number):
+                change = find_reencoding(view.reader, tenant_number, owner.id)
+                pool = _CHANGING if change is not None and change.source else owner.redundancy
+                found[pool] |= row_prefixes(view.reader, owner)
+        return found
