@@ -91,7 +91,7 @@ METRICS = (
     Metric("extents_free", "gauge", "Extents that belong to no tenant and block size"),
     Metric("pins", "gauge", "Blocks pinned by reads in progress"),
     Metric("timed_pin_bytes", "gauge", "Memory under timed pins"),
-    Metric("pins_ended", "counter", "Timed pins ended early to free an extent for another tenant"),
+    Metric("pins_ended", "counter", "Timed pins ended early because their extent was needed"),
     Metric("extents_moved", "counter", "Extents reassigned to another tenant or block size"),
     Metric("hits", "counter", "Lookups that found their block in memory"),
     Metric("misses", "counter", "Lookups that did not find their block in memory"),

@@ -238,7 +238,8 @@ class Space:
     def pin(self, keys: Keys, seconds: float, *, deadline: float | None = None) -> PinResult:
         """Protects stored blocks from eviction for a while, within the tenant's quota.
 
-        A pin ends early if its tenant is above its share of a node's memory and others need it.
+        A pin ends early only if a node needs the memory and has no other slot for the block: when
+        the tenant's pins exceed its share, or when a few would keep a block size out altogether.
 
         Args:
             keys: The keys to pin.

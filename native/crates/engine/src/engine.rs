@@ -6,7 +6,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::arena::Arena;
 use crate::extent::Extent;
-use crate::state::{Cleared, ExtentMove, Found, KeyResult, Put, State, Step};
+use crate::state::{Cleared, ExtentMove, Found, KeyResult, Put, Relocation, State, Step};
 use crate::{
     BlockId, BlockLocation, BlockStat, ChunkStore, EngineConfig, EngineError, EngineStats,
     ListedBlock, Millis, PinnedBlock, PutKey, Reservation, SpaceSpec, WriteSlot,
@@ -225,6 +225,7 @@ impl Engine {
             match step {
                 Step::Done => break,
                 Step::Again => {}
+                Step::Relocate(relocations) => self.relocate(&relocations),
                 Step::Move(extent) => {
                     if !self.clear_extent(&extent) {
                         put.stay();
@@ -249,6 +250,20 @@ impl Engine {
             KeyResult::Refused(reason) => Reservation::Refused(reason),
             KeyResult::Duplicate => Reservation::Duplicate,
         }));
+    }
+
+    /// Copies blocks to their new slots without holding the lock.
+    fn relocate(&self, relocations: &[Relocation]) {
+        for Relocation { source, target, .. } in relocations {
+            let (from, to) = (self.shared.address(source), self.shared.address(target));
+            // SAFETY: The two slots are distinct, mapped and large enough for the block. Until the
+            // relocation is finished, the source is held and immutable, and the target is ours.
+            unsafe { std::ptr::copy_nonoverlapping(from, to, source.block_bytes as usize) };
+        }
+        let mut state = self.state();
+        for relocation in relocations {
+            state.finish_relocation(relocation);
+        }
     }
 
     /// Clears an extent that changes tenant, without holding the lock. Returns false if the kernel
@@ -317,8 +332,9 @@ impl Engine {
     /// Pins blocks against eviction until `until`, within the tenant's `pin_bytes_max`, and reports
     /// success for each id. A time that is not after `now` removes the pin.
     ///
-    /// A pin is best effort. If a tenant exceeds its share of the arena and has a pin in every
-    /// extent, another tenant can take one of those extents, which ends the pins in it.
+    /// A pinned block may move to another slot when its extent is needed. A pin is best effort: it
+    /// ends if there is no such slot, and its tenant is above its share of the arena or a few pins
+    /// would keep a block size out altogether.
     ///
     /// # Panics
     /// Panics if `out` and `ids` differ in length.

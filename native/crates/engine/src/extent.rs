@@ -31,8 +31,8 @@ pub(crate) struct Extent {
     /// The number of slots that readers or writers hold. The extent cannot change class while there
     /// are any.
     pub(crate) held: u32,
-    /// The number of slots that only timed pins hold. Only another tenant can take the extent
-    /// despite them.
+    /// The number of slots that only timed pins hold. Their blocks are relocated if the extent
+    /// changes class.
     pub(crate) pinned: u32,
     /// The first slot that the current class has never used.
     fresh: u32,

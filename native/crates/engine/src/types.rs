@@ -155,7 +155,7 @@ pub struct EngineStats {
     pub aborted: u64,
     /// Extents that changed tenant or block size.
     pub extents_moved: u64,
-    /// Timed pins ended early, because another tenant needed their extent.
+    /// Timed pins ended early, because another tenant or block size needed their extent.
     pub pins_ended: u64,
     /// Blocks held by gets at this moment.
     pub pins: u64,

@@ -1,13 +1,16 @@
-use crate::EvictionConfig;
 use crate::eviction::{
     Admission, CHUNK_SLOTS, Clock, EvictionMetadata, EvictionPolicy, Ranking, SlotRanks, VictimScan,
 };
 use crate::extent::Extents;
 use crate::record::{Slot, SlotState};
+use crate::{EvictionConfig, SpaceSpec};
 use holdfast_index::prefetch;
 
+use super::State;
 use super::spaces::Spaces;
 
+/// Empty classes are kept for reuse until there are this many classes.
+const CLASSES_KEPT: usize = 1024;
 /// Alignment of every slot, bytes: one cache line.
 pub(crate) const SLOT_ALIGN: u64 = 64;
 /// Unit in which disks read and write, bytes.
@@ -186,6 +189,54 @@ impl Class {
             + self.victim_scan.heap_bytes()
             + size_of_val(&*self.policy) as u64
             + self.policy.heap_bytes()
+    }
+}
+
+pub(super) fn class_key(spec: &SpaceSpec) -> u64 {
+    u64::from(spec.tenant) << 32 | u64::from(spec.block_bytes)
+}
+
+impl State {
+    pub(super) fn class_for(&mut self, spec: &SpaceSpec) -> u32 {
+        let key = class_key(spec);
+        if let Some(&class) = self.class_numbers.get(&key) {
+            return class;
+        }
+        let number = self.vacant_class();
+        let class = Class::new(
+            number,
+            spec.tenant,
+            slot_bytes(spec.block_bytes, self.page_slots),
+            &self.extents,
+            self.extent_bytes,
+            &self.eviction,
+            self.engine_time,
+        );
+        match self.classes.get_mut(number as usize) {
+            Some(vacant) => *vacant = class,
+            None => self.classes.push(class),
+        }
+        self.class_numbers.insert(key, number);
+        number
+    }
+
+    /// Returns the number for a new class. Once there are many classes, an empty one is reused, so
+    /// that departed tenants leave nothing behind.
+    fn vacant_class(&mut self) -> u32 {
+        let count = self.classes.len();
+        // A class without extents can still have pinned blocks in the slots of another.
+        let is_empty =
+            |class: &Class| class.extents.is_empty() && !self.spaces.has_records_of(class.number);
+        let vacant = (count >= CLASSES_KEPT)
+            .then(|| self.classes.iter().position(is_empty))
+            .flatten();
+        let Some(index) = vacant else {
+            return count as u32;
+        };
+        let number = index as u32;
+        self.spaces.forget_class(number);
+        self.class_numbers.retain(|_, &mut class| class != number);
+        number
     }
 }
 

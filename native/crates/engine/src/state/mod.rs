@@ -2,9 +2,11 @@
 //! payload bytes and never blocks.
 
 mod class;
+mod drain;
 mod pins;
 mod place;
 mod read;
+mod relocate;
 mod remove;
 mod share;
 mod spaces;
@@ -33,6 +35,7 @@ use tenants::Tenants;
 
 pub(crate) use place::{Cleared, ExtentMove};
 pub(crate) use read::Found;
+pub(crate) use relocate::Relocation;
 pub(crate) use write::{KeyResult, Put, Step};
 
 /// Ids looked up together, so that their cache misses overlap.
@@ -58,6 +61,9 @@ pub(crate) struct State {
     engine_time: u64,
     view_next: u32,
     swept: u64,
+    /// The lowest cursor of a slot that a block has moved to since the last `retain_groups`.
+    relocated: u64,
+    awaited: Option<drain::Awaited>,
     /// The latest time that was passed in.
     noted: Millis,
 }
@@ -99,6 +105,8 @@ impl State {
             engine_time: 0,
             view_next: count + 1,
             swept: 0,
+            relocated: u64::MAX,
+            awaited: None,
             noted: 0,
             extents,
         })

@@ -2,13 +2,13 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use super::State;
+use super::drain::{Claim, Drained};
+use super::relocate::Relocation;
 use super::write::Put;
 use crate::RefusedReason;
 use crate::extent::{NO_CLASS, NO_TENANT};
 use crate::record::Slot;
 
-/// Blocks evicted at a time while an extent is emptied for another class.
-const DRAIN_SLOTS: u32 = 1024;
 /// Blocks evicted for one key while a tenant is above its limit.
 const LIMIT_EVICTIONS_MAX: u32 = 1024;
 /// The number of free extents that are searched for one that needs no clearing.
@@ -34,12 +34,7 @@ pub(super) enum Placed {
     Refused(RefusedReason),
     Again,
     Move(ExtentMove),
-}
-
-enum Drained {
-    Empty,
-    More,
-    Held,
+    Relocate(Vec<Relocation>),
 }
 
 impl State {
@@ -54,10 +49,11 @@ impl State {
         if let Some(placed) = self.place_in_free_extent(class, put) {
             return placed;
         }
+        let begun = self.still_draining(put.draining).map(|it| (it, put.claim));
         if put.stays {
             self.abandon_drain(put);
-        } else if let Some(extent) = self.still_draining(put).or_else(|| self.review(class, put))
-            && let Some(placed) = self.take_over(extent, class, put)
+        } else if let Some(claimed) = begun.or_else(|| self.review(class, put))
+            && let Some(placed) = self.take_over(claimed, class, put)
         {
             return placed;
         }
@@ -69,8 +65,8 @@ impl State {
         }
         if !put.stuck
             && !put.stays
-            && let Some(extent) = self.extent_for_starved(class, put)
-            && let Some(placed) = self.take_over(extent, class, put)
+            && let Some(claimed) = self.extent_for_starved(class, put)
+            && let Some(placed) = self.take_over(claimed, class, put)
         {
             return placed;
         }
@@ -80,9 +76,16 @@ impl State {
 
     /// Continues to empty another class's extent for this class. Returns `None` if the extent is
     /// unavailable.
-    fn take_over(&mut self, extent: u32, class: u32, put: &mut Put<'_>) -> Option<Placed> {
+    fn take_over(
+        &mut self,
+        (extent, claim): (u32, Claim),
+        class: u32,
+        put: &mut Put<'_>,
+    ) -> Option<Placed> {
+        put.claim = claim;
         put.draining = Some((extent, self.extents.extent(extent).class));
-        match self.drain(extent, class) {
+        match self.drain(extent, put) {
+            Drained::Relocate(relocations) => Some(Placed::Relocate(relocations)),
             Drained::More => Some(Placed::Again),
             Drained::Empty => {
                 put.draining = None;
@@ -91,7 +94,11 @@ impl State {
                 self.counters.extents_moved += u64::from(matches!(placed, Placed::Slot(_)));
                 Some(placed)
             }
-            Drained::Held => {
+            Drained::Held if claim == Claim::Waits => {
+                self.await_drain(class, put);
+                None
+            }
+            Drained::Held | Drained::Pinned => {
                 self.abandon_drain(put);
                 None
             }
@@ -150,7 +157,7 @@ impl State {
         Some(Placed::Busy)
     }
 
-    fn take_slot(&mut self, class: u32) -> Option<Slot> {
+    pub(super) fn take_slot(&mut self, class: u32) -> Option<Slot> {
         let number = self.partial_extent(class)?;
         let place = self.extents.extent_mut(number).take()?;
         Some(self.extents.slot(number, place))
@@ -237,7 +244,7 @@ impl State {
     }
 
     /// Evicts one block of the class, if any can be evicted, and returns the freed slot.
-    fn evict_from(&mut self, class: u32) -> Option<Slot> {
+    pub(super) fn evict_from(&mut self, class: u32) -> Option<Slot> {
         let class = &mut self.classes[class as usize];
         class.evictions_to_review = class.evictions_to_review.saturating_sub(1);
         let slot = class.victim(&self.extents, &self.spaces)?;
@@ -259,51 +266,6 @@ impl State {
             sources.pop();
         }
         None
-    }
-
-    /// Evicts some of an extent's blocks so that the extent can move to the class `taker`. Timed
-    /// pins prevent this only if `taker` belongs to the same tenant.
-    fn drain(&mut self, number: u32, taker: u32) -> Drained {
-        let extent = self.extents.extent_mut(number);
-        let class = extent.class as usize;
-        let is_own = self.classes[class].tenant == self.classes[taker as usize].tenant;
-        if extent.held > 0 || (is_own && extent.pinned > 0) {
-            return Drained::Held;
-        }
-        extent.draining = true;
-        self.classes[class].unlist_partial(number, &mut self.extents);
-        let mut evicted = 0;
-        for place in 0..self.extents.extent(number).slots() {
-            if self.extents.extent(number).records[place].is_free() {
-                continue;
-            }
-            if evicted == DRAIN_SLOTS {
-                return Drained::More;
-            }
-            self.evict(self.extents.slot(number, place));
-            evicted += 1;
-        }
-        self.release_if_empty(number);
-        Drained::Empty
-    }
-
-    /// Returns the extent that a put began to empty, unless another put has taken it since.
-    fn still_draining(&self, put: &Put<'_>) -> Option<u32> {
-        let (number, class) = put.draining?;
-        let extent = self.extents.extent(number);
-        (extent.draining && extent.class == class).then_some(number)
-    }
-
-    /// Leaves the extent that a put began to empty with its current class.
-    pub(super) fn abandon_drain(&mut self, put: &mut Put<'_>) {
-        let kept = self.still_draining(put);
-        put.draining = None;
-        if let Some(number) = kept {
-            let extent = self.extents.extent_mut(number);
-            extent.draining = false;
-            let class = extent.class as usize;
-            self.classes[class].list_partial(number, &mut self.extents);
-        }
     }
 }
 

@@ -1,49 +1,133 @@
 use super::State;
+use super::drain::Claim;
 use super::write::Put;
+use crate::extent::Extent;
 
 impl State {
     /// Returns an extent that should move to this class from another one. The check runs
     /// periodically, and whenever the class has no extent.
     ///
-    /// Every tenant has an equal share of the arena. A tenant below its share takes from the tenant
-    /// that is furthest above it. A tenant at its share takes from its own least recently used
-    /// class.
-    pub(super) fn review(&mut self, class_number: u32, put: &Put<'_>) -> Option<u32> {
-        let class = &mut self.classes[class_number as usize];
-        let empty = class.extents.is_empty();
+    /// A class that is at most half full gives first, because it loses no block. Beyond that, every
+    /// tenant has an equal share of the arena. A tenant below its share takes from the tenant that
+    /// is furthest above it. A tenant at its share takes from its own least recently used class.
+    pub(super) fn review(&mut self, class_number: u32, put: &Put<'_>) -> Option<(u32, Claim)> {
+        let class = &self.classes[class_number as usize];
+        let (tenant, empty) = (class.tenant, class.extents.is_empty());
         if class.evictions_to_review > 0 && !empty {
             return None;
         }
+        // A stuck put skips the full searches, which would be too slow to repeat for each key.
+        if !put.stuck
+            && let Some(extent) = self.spare_extent(class_number)
+        {
+            return Some((extent, Claim::Yields));
+        }
+        let class = &mut self.classes[class_number as usize];
         class.evictions_to_review = class.extent_slots;
-        let tenant = class.tenant;
         let own_extents = self.tenants.get(tenant).extents;
         if let Some(donor) = self.tenant_above_share(tenant, own_extents) {
-            return self.extent_above_share(donor, put);
+            return Some((self.extent_above_share(donor, put)?, Claim::EndsPins));
         }
         let donor = self.stale_sibling(class_number, empty)?;
-        self.classes[donor as usize].extent_to_give(&self.extents)
+        let unpinned = self.classes[donor as usize].extent_to_give(&self.extents);
+        let relocatable = || {
+            self.relocatable(donor, false)
+                .filter(|_| self.classes[donor as usize].extents.len() > 1)
+        };
+        let extent = if put.stuck {
+            unpinned
+        } else {
+            unpinned.or_else(relocatable)
+        };
+        Some((extent?, Claim::Yields))
+    }
+
+    /// Returns an extent of any tenant whose blocks all fit into free slots of their class.
+    fn spare_extent(&self, taker: u32) -> Option<u32> {
+        let mut sparse = (0..).zip(&self.classes).filter(|&(number, class)| {
+            let extents = class.extents.len() as u64;
+            number != taker
+                && extents > 1
+                && 2 * class.used <= extents * u64::from(class.extent_slots)
+        });
+        sparse.find_map(|(number, _)| self.emptiest(number, |extent| extent.held == 0))
+    }
+
+    /// Returns the extent of a class with the fewest pins, and then blocks, that `is_fit` accepts.
+    fn emptiest(&self, class: u32, is_fit: impl Fn(&Extent) -> bool) -> Option<u32> {
+        let numbers = self.classes[class as usize].extents.iter();
+        let extents = numbers.map(|&number| (number, self.extents.extent(number)));
+        extents
+            .filter(|(_, extent)| !extent.draining && is_fit(extent))
+            .min_by_key(|(_, extent)| (extent.pinned, extent.used))
+            .map(|(number, _)| number)
+    }
+
+    /// Returns an extent of a class that can be emptied without ending a pin.
+    fn relocatable(&self, class: u32, may_be_held: bool) -> Option<u32> {
+        self.emptiest(class, |extent| may_be_held || extent.held == 0)
+            .filter(|&number| self.can_relocate_pins(number))
     }
 
     /// Finds an extent for a class whose blocks are all pinned, being read or being written. The
     /// extent comes from a tenant above its share, or else from the same tenant's least recently
     /// used class that can spare one. If the tenant has no extent and no tenant is above its share,
     /// any tenant's class may give one.
-    pub(super) fn extent_for_starved(&mut self, class: u32, put: &Put<'_>) -> Option<u32> {
+    pub(super) fn extent_for_starved(&mut self, class: u32, put: &Put<'_>) -> Option<(u32, Claim)> {
         let tenant = self.classes[class as usize].tenant;
         let own_extents = self.tenants.get(tenant).extents;
         let donor = self.tenant_above_share(tenant, own_extents);
         if let Some(extent) = donor.and_then(|donor| self.extent_above_share(donor, put)) {
-            return Some(extent);
+            return Some((extent, Claim::EndsPins));
         }
-        let sources = match (own_extents, donor) {
+        let mut sources = match (own_extents, donor) {
             (0, None) => self.all_classes_by_staleness(),
             _ => self.classes_by_staleness(tenant),
         };
-        sources
-            .into_iter()
-            .rev()
-            .filter(|&number| number != class)
-            .find_map(|number| self.classes[number as usize].extent_to_give(&self.extents))
+        sources.retain(|&number| number != class);
+        sources.reverse();
+        let unpinned = sources
+            .iter()
+            .find_map(|&number| self.classes[number as usize].extent_to_give(&self.extents));
+        let relocatable = || sources.iter().find_map(|&it| self.relocatable(it, false));
+        if let Some(extent) = unpinned.or_else(relocatable) {
+            return Some((extent, Claim::Yields));
+        }
+        // A class with unpinned slots has room again as soon as its readers and writers are done.
+        let own = self.classes[class as usize].extents.iter();
+        let mut own = own.map(|&number| self.extents.extent(number));
+        if own.any(|extent| extent.pinned < extent.slots()) {
+            return None;
+        }
+        sources.extend(donor.map_or(Vec::new(), |it| self.classes_with_extents(it)));
+        self.last_resort(&sources, put)
+    }
+
+    /// Waits for an extent that only readers and writers keep. If pins alone keep every extent,
+    /// although they fill less than half of their tenant's memory, it ends the fewest of them.
+    fn last_resort(&self, sources: &[u32], put: &Put<'_>) -> Option<(u32, Claim)> {
+        let class = |number: u32| &self.classes[number as usize];
+        let held = sources.iter().filter_map(|&it| self.relocatable(it, true));
+        let held: Vec<u32> = held.collect();
+        if !held.is_empty() {
+            // A class must keep an extent that takes new blocks.
+            let has_others = |&it: &u32| class(self.extents.extent(it).class).extents.len() > 1;
+            let extent = held.into_iter().find(has_others)?;
+            return self.awaited.is_none().then_some((extent, Claim::Waits));
+        }
+        let mut numbers = sources.iter().flat_map(|&it| &class(it).extents);
+        // A copy is stored elsewhere too, and an extent that is being emptied may soon be free.
+        if put.copies || numbers.any(|&it| self.extents.extent(it).draining) {
+            return None;
+        }
+        let sparse = sources.iter().filter(|&&number| {
+            let tenant = self.tenants.get(class(number).tenant);
+            2 * tenant.pinned_bytes < u64::from(tenant.extents) * self.extent_bytes
+        });
+        sparse
+            .filter_map(|&number| self.emptiest(number, |extent| extent.held == 0))
+            .min_by_key(|&number| self.extents.extent(number).pinned)
+            .map(|number| (number, Claim::EndsPins))
     }
 
     /// Returns every class that has extents, with the least recently used one last.
@@ -61,7 +145,6 @@ impl State {
     fn extent_above_share(&mut self, donor: u32, put: &Put<'_>) -> Option<u32> {
         let stalest = self.stalest_class(donor, None)?;
         let given = self.classes[stalest as usize].extent_to_give(&self.extents);
-        // A stuck put skips the full search, which would be too slow to repeat for each key.
         if given.is_some() || put.stuck {
             return given;
         }
@@ -119,7 +202,7 @@ impl State {
         classes
     }
 
-    fn classes_with_extents(&self, tenant: u32) -> Vec<u32> {
+    pub(super) fn classes_with_extents(&self, tenant: u32) -> Vec<u32> {
         (0..self.classes.len() as u32)
             .filter(|&number| {
                 let class = &self.classes[number as usize];

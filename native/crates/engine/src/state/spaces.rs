@@ -185,6 +185,11 @@ impl Spaces {
             .map(|space| space.number)
     }
 
+    pub(crate) fn has_records_of(&self, class: u32) -> bool {
+        let mut known = self.list.iter().flatten();
+        known.any(|space| space.class == class && space.records > 0)
+    }
+
     /// Forgets the spaces of a class that holds no blocks.
     pub(crate) fn forget_class(&mut self, class: u32) {
         for entry in &mut self.list {

@@ -37,21 +37,31 @@ impl State {
             self.end_timed_pin(slot);
             return true;
         }
-        let class = &self.classes[self.class_of(slot) as usize];
-        let (tenant, slot_bytes) = (class.tenant, class.slot_bytes);
-        if self.pins.get(slot).until == 0 {
-            if !self.has_pin_capacity(tenant, slot_bytes, now) {
-                return false;
-            }
+        let (tenant, slot_bytes) = self.pin_charge(slot);
+        if self.pins.get(slot).until == 0 && !self.has_pin_capacity(tenant, slot_bytes, now) {
+            return false;
+        }
+        self.set_timed_pin(slot, until);
+        true
+    }
+
+    /// Returns who pays for a block's pin, and how much. Relocation does not change either.
+    fn pin_charge(&self, slot: Slot) -> (u32, u64) {
+        let space = self.spaces.get(self.extents.record(slot).space());
+        (space.tenant, self.classes[space.class as usize].slot_bytes)
+    }
+
+    pub(super) fn set_timed_pin(&mut self, slot: Slot, until: Millis) {
+        let before = self.pins.set_until(slot, until);
+        if before.until == 0 {
+            let (tenant, slot_bytes) = self.pin_charge(slot);
             self.tenants.account(tenant).pinned_bytes += slot_bytes;
         }
-        let before = self.pins.set_until(slot, until);
         self.pins.keep(slot);
         if before.readers == 0 && before.until == 0 {
             self.extents.record_mut(slot).set_state(SlotState::Pinned);
             self.extents.owner_mut(slot).pinned += 1;
         }
-        true
     }
 
     /// Returns whether a tenant may pin `slot_bytes` more. Expired pins are removed first if that
@@ -76,8 +86,8 @@ impl State {
             return;
         }
         self.pins.set_until(slot, 0);
-        let class = &self.classes[self.class_of(slot) as usize];
-        self.tenants.account(class.tenant).pinned_bytes -= class.slot_bytes;
+        let (tenant, slot_bytes) = self.pin_charge(slot);
+        self.tenants.account(tenant).pinned_bytes -= slot_bytes;
         if pin.readers == 0 {
             let record = self.extents.record_mut(slot);
             record.set_state(SlotState::Committed);

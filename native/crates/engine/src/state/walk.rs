@@ -2,7 +2,7 @@ use holdfast_wire::group_of;
 
 use super::State;
 use crate::extent::NO_CLASS;
-use crate::record::SlotState;
+use crate::record::{Slot, SlotState};
 use crate::{ListedBlock, Millis, eviction::position_of_class};
 
 /// The most slots that one call examines, which bounds the time for which the lock is held.
@@ -92,6 +92,8 @@ impl State {
         group_count: u32,
         keep: &dyn Fn(u32, u32) -> bool,
     ) -> u64 {
+        // A block that has moved behind the cursor must not escape the walk.
+        let cursor = cursor.min(std::mem::replace(&mut self.relocated, u64::MAX));
         self.walk(cursor, budget, |state, extent, place| {
             let record = &state.extents.extent(extent).records[place];
             let space = state.spaces.get(record.space()).number;
@@ -102,6 +104,11 @@ impl State {
             }
             true
         })
+    }
+
+    pub(super) fn note_relocated(&mut self, slot: Slot) {
+        let (extent, place) = (self.extents.extent_of(slot), self.extents.place_of(slot));
+        self.relocated = self.relocated.min(Cursor { extent, place }.number());
     }
 
     pub(crate) fn list(

@@ -1,18 +1,17 @@
 use std::collections::HashSet;
 
+use super::drain::Claim;
 use super::place::{ExtentMove, Placed};
+use super::relocate::Relocation;
 use super::{Found, LOOKUP_KEYS, State};
 use crate::eviction::Admission;
 use crate::record::{Record, Slot, SlotState, SpaceHandle};
-use crate::state::class::{Class, slot_bytes};
+use crate::state::class::{class_key, slot_bytes};
 use crate::{BlockId, BlockLocation, Millis, PutKey, RefusedReason, SpaceSpec};
 use holdfast_index::prefetch;
 
 /// A put may release the lock this many times. Its remaining keys are then reported as busy.
 const STEPS_MAX: u32 = 65_536;
-
-/// Empty classes are kept for reuse until there are this many classes.
-const CLASSES_KEPT: usize = 1024;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum KeyResult {
@@ -35,6 +34,8 @@ pub(crate) enum Step {
     Again,
     /// Clear this extent outside the lock, then hand it back by [`State::finish_move`].
     Move(ExtentMove),
+    /// Copy these blocks outside the lock, then call [`State::finish_relocation`] for each.
+    Relocate(Vec<Relocation>),
 }
 
 /// A batch of reservations in progress.
@@ -44,10 +45,10 @@ pub(crate) struct Put<'a> {
     write_id: u32,
     age_ms: u64,
     /// Whether the blocks are copies of blocks that remain stored elsewhere.
-    copies: bool,
+    pub(super) copies: bool,
     /// Whether `spec` may be outdated, and so must not update a registered space.
     keeps_terms: bool,
-    now: Millis,
+    pub(super) now: Millis,
     deepest: u32,
     /// The use count that each key's block had before its eviction. It is filled in the first step.
     recalled: Vec<u8>,
@@ -63,6 +64,7 @@ pub(crate) struct Put<'a> {
     pub(super) stays: bool,
     /// The extent that this put is emptying in order to take it over, and the class that owns it.
     pub(super) draining: Option<(u32, u32)>,
+    pub(super) claim: Claim,
     /// The slots reserved so far. The set is built only when an id may occur twice in the batch.
     own_slots: Option<HashSet<Slot>>,
     pub(crate) results: Vec<KeyResult>,
@@ -91,6 +93,7 @@ impl<'a> Put<'a> {
             sources: None,
             stays: false,
             draining: None,
+            claim: Claim::Yields,
             own_slots: None,
             results: Vec::with_capacity(writes.len()),
         }
@@ -131,10 +134,6 @@ impl<'a> Put<'a> {
     }
 }
 
-fn class_key(spec: &SpaceSpec) -> u64 {
-    u64::from(spec.tenant) << 32 | u64::from(spec.block_bytes)
-}
-
 impl State {
     /// Advances a put as far as it can go while the lock is held.
     pub(crate) fn advance_put(&mut self, put: &mut Put<'_>) -> Step {
@@ -157,6 +156,7 @@ impl State {
         };
         let class = self.spaces.get(handle).class;
         self.begin_batch(class);
+        self.resume_drain(class, put);
         if put.steps == 1 {
             self.recall(put, class);
         }
@@ -273,46 +273,6 @@ impl State {
         }
     }
 
-    fn class_for(&mut self, spec: &SpaceSpec) -> u32 {
-        let key = class_key(spec);
-        if let Some(&class) = self.class_numbers.get(&key) {
-            return class;
-        }
-        let number = self.vacant_class();
-        let class = Class::new(
-            number,
-            spec.tenant,
-            slot_bytes(spec.block_bytes, self.page_slots),
-            &self.extents,
-            self.extent_bytes,
-            &self.eviction,
-            self.engine_time,
-        );
-        match self.classes.get_mut(number as usize) {
-            Some(vacant) => *vacant = class,
-            None => self.classes.push(class),
-        }
-        self.class_numbers.insert(key, number);
-        number
-    }
-
-    /// Returns the number for a new class. Once there are many classes, an empty one is reused, so
-    /// that departed tenants leave nothing behind.
-    fn vacant_class(&mut self) -> u32 {
-        let count = self.classes.len();
-        let is_empty = |class: &Class| class.extents.is_empty();
-        let vacant = (count >= CLASSES_KEPT)
-            .then(|| self.classes.iter().position(is_empty))
-            .flatten();
-        let Some(index) = vacant else {
-            return count as u32;
-        };
-        let number = index as u32;
-        self.spaces.forget_class(number);
-        self.class_numbers.retain(|_, &mut class| class != number);
-        number
-    }
-
     fn reserve_one(
         &mut self,
         put: &mut Put<'_>,
@@ -344,6 +304,7 @@ impl State {
             Placed::Refused(reason) => Ok(KeyResult::Refused(reason)),
             Placed::Again => Err(Step::Again),
             Placed::Move(extent) => Err(Step::Move(extent)),
+            Placed::Relocate(relocations) => Err(Step::Relocate(relocations)),
         }
     }
 

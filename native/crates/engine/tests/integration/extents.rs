@@ -265,9 +265,26 @@ fn a_pin_in_every_extent_keeps_no_other_tenant_out() {
     }
     let stats = engine.stats();
     assert_eq!(stats.tenants[1].extent_bytes, 2 * MIB);
-    assert_eq!((stats.pins_ended, stats.pinned_bytes), (2, 2 * (64 << 10)));
-    let kept = count(&engine, &first, [0, 16, 32, 48], 0);
-    assert_eq!(kept, 2, "within a tenant's share its pins last");
+    assert_eq!((stats.pins_ended, stats.pinned_bytes), (0, 4 * (64 << 10)));
+    assert_eq!(count(&engine, &first, [0, 16, 32, 48], 0), 4);
+    engine.verify();
+}
+
+#[test]
+fn only_the_pins_that_do_not_fit_into_a_share_end() {
+    let engine = engine(4);
+    let (first, second) = (of_tenant(1, 1, 64 << 10), of_tenant(2, 2, 64 << 10));
+    for number in 0..64 {
+        assert!(put(&engine, &first, id(number), number, 0));
+    }
+    let ids: Vec<_> = (0..64).filter(|it| it % 4 != 0).map(id).collect();
+    engine.pin(1, &ids, 1000, 0, &mut [false; 48]);
+    for number in 0..100 {
+        assert!(put(&engine, &second, id(number), number, 0));
+    }
+    let stats = engine.stats();
+    assert_eq!(stats.tenants[1].extent_bytes, 2 * MIB);
+    assert_eq!((stats.pins_ended, stats.pinned_bytes), (16, 2 * MIB));
     engine.verify();
 }
 
@@ -279,9 +296,11 @@ fn pins_give_way_only_where_no_bytes_are_moved() {
         assert!(put(&engine, &first, id(number), number, 0));
     }
     let written = granted(reserve(&engine, &first, &[id(31)], 1, 0).remove(0));
-    let mut done = [false; 2];
-    engine.pin(1, &[0, 16].map(id), 1000, 0, &mut done);
-    assert_eq!(done, [true; 2]);
+    // The second extent has no room for the pinned block of the first.
+    let ids: Vec<_> = (16..31).chain([0]).map(id).collect();
+    let mut done = [false; 16];
+    engine.pin(1, &ids, 1000, 0, &mut done);
+    assert_eq!(done, [true; 16]);
     let read = get(&engine, &first, id(0), 0).expect("a stored block");
     let taken = put(&engine, &second, id(1), 1, 0);
     assert!(!taken, "bytes are moved in both extents");

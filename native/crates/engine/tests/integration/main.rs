@@ -6,6 +6,7 @@ mod extents;
 mod lifetimes;
 mod memory;
 mod model;
+mod pinned;
 mod policies;
 mod races;
 mod starved;

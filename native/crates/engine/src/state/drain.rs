@@ -1,0 +1,138 @@
+//! Empties an extent so that it can move to another class.
+
+use super::State;
+use super::relocate::Relocation;
+use super::write::Put;
+use crate::Millis;
+use crate::record::SlotState;
+
+/// Blocks evicted or relocated at a time while an extent is emptied for another class.
+const DRAIN_SLOTS: u32 = 1024;
+/// For how long an extent with readers or writers stays reserved for a put to be repeated.
+const AWAIT_MS: Millis = 1000;
+
+/// What a put may do to get the extent that it is emptying.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Claim {
+    /// It gives up at a reader, a writer, or a pinned block that cannot be relocated.
+    Yields,
+    /// It evicts the pinned blocks that cannot be relocated.
+    EndsPins,
+    /// It leaves the extent closed to new blocks until its readers and writers are done. On a busy
+    /// node, an extent that stays in use would never be without them.
+    Waits,
+}
+
+/// The one extent that a class without extents is waiting for, between its puts.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Awaited {
+    /// The extent, and the class that owns it.
+    draining: (u32, u32),
+    taker: u32,
+    until: Millis,
+}
+
+pub(super) enum Drained {
+    Empty,
+    More,
+    Relocate(Vec<Relocation>),
+    Held,
+    Pinned,
+}
+
+impl State {
+    /// Removes some of an extent's blocks. They move to free slots of their class if there are any.
+    /// Otherwise pinned blocks displace others, and the rest are evicted.
+    pub(super) fn drain(&mut self, number: u32, put: &Put<'_>) -> Drained {
+        let extent = self.extents.extent_mut(number);
+        if extent.held > 0 && put.claim != Claim::Waits {
+            return Drained::Held;
+        }
+        extent.draining = true;
+        let class = extent.class;
+        self.classes[class as usize].unlist_partial(number, &mut self.extents);
+        let (mut hosts, mut relocations) = (None, Vec::new());
+        let (mut removed, mut stopped) = (0, None);
+        for place in 0..self.extents.extent(number).slots() {
+            let slot = self.extents.slot(number, place);
+            let record = *self.extents.record(slot);
+            let is_pinned = record.state() == SlotState::Pinned;
+            if !record.is_visible() || (is_pinned && self.pins.get(slot).readers > 0) {
+                continue;
+            }
+            if removed == DRAIN_SLOTS {
+                stopped = Some(Drained::More);
+                break;
+            }
+            removed += 1;
+            let is_live = self.is_live(&record, put.now);
+            let target = match (is_live, is_pinned) {
+                (false, _) => None,
+                (true, false) => self.take_slot(class),
+                (true, true) => {
+                    self.slot_for_pinned(hosts.get_or_insert_with(|| self.hosts_of(number)))
+                }
+            };
+            match target {
+                Some(target) => relocations.push(self.begin_relocation(slot, target)),
+                None if is_live && is_pinned && put.claim != Claim::EndsPins => {
+                    stopped = Some(Drained::Pinned);
+                    break;
+                }
+                None => self.evict(slot),
+            }
+        }
+        match stopped {
+            _ if !relocations.is_empty() => Drained::Relocate(relocations),
+            Some(stopped) => stopped,
+            None if self.extents.extent(number).used > 0 => Drained::Held,
+            None => {
+                self.release_if_empty(number);
+                Drained::Empty
+            }
+        }
+    }
+
+    /// Returns the extent that a put began to empty, unless another put has taken it since.
+    pub(super) fn still_draining(&self, draining: Option<(u32, u32)>) -> Option<u32> {
+        let (number, class) = draining?;
+        let extent = self.extents.extent(number);
+        (extent.draining && extent.class == class).then_some(number)
+    }
+
+    /// Leaves the extent that a put began to empty with its current class.
+    pub(super) fn abandon_drain(&mut self, put: &mut Put<'_>) {
+        self.reopen(put.draining.take());
+    }
+
+    fn reopen(&mut self, draining: Option<(u32, u32)>) {
+        if let Some(number) = self.still_draining(draining) {
+            let extent = self.extents.extent_mut(number);
+            extent.draining = false;
+            let class = extent.class as usize;
+            self.classes[class].list_partial(number, &mut self.extents);
+        }
+    }
+
+    /// Keeps the extent that a put began to empty for the next put of the class `taker`.
+    pub(super) fn await_drain(&mut self, taker: u32, put: &mut Put<'_>) {
+        let awaited = put.draining.take().map(|draining| Awaited {
+            draining,
+            taker,
+            until: put.now + AWAIT_MS,
+        });
+        let replaced = std::mem::replace(&mut self.awaited, awaited);
+        self.reopen(replaced.map(|it| it.draining));
+    }
+
+    /// Hands the awaited extent to a put of its class, or reopens it if none has come in time.
+    pub(super) fn resume_drain(&mut self, class: u32, put: &mut Put<'_>) {
+        if let Some(awaited) = self.awaited.take_if(|it| it.until <= put.now) {
+            self.reopen(Some(awaited.draining));
+        } else if put.draining.is_none()
+            && let Some(awaited) = self.awaited.take_if(|it| it.taker == class)
+        {
+            (put.draining, put.claim) = (Some(awaited.draining), Claim::Waits);
+        }
+    }
+}
