@@ -138,7 +138,7 @@ def _ask(
     namespace: Namespace, request: pb.FetchRequest, wait_s: float
 ) -> tuple[pb.FetchReply, Lease]:
     """Returns the first reply with a segment or an error, or the last one."""
-    end_s = monotonic() + wait_s
+    end_s, request.knows_fitted = monotonic() + wait_s, True
     while True:
         began_s, left_s = now_s(), max(0.0, end_s - monotonic())
         request.wait_ms = min(round(1000 * left_s), limits.FETCH_WAIT_MS_MAX)

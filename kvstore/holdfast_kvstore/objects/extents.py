@@ -8,7 +8,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key, chunks_for
+from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.objects.slices import CHUNK_BYTES, STANDARD_CLASSES, chunk_key, chunks_for
 
 _RECORD = struct.Struct("<QII16sBH")
 RECORD_BYTES = _RECORD.size
@@ -54,6 +55,19 @@ def unpack(data: bytes) -> list[Extent]:
 def slice_ids(data: bytes) -> set[bytes]:
     """Returns the slices that the stored form refers to."""
     return {data[at : at + 16] for at in range(16, len(data), _RECORD.size)}
+
+
+def has_fitted(data: bytes) -> bool:
+    """Returns whether the stored form refers to a slice of a fitted size class."""
+    return max(data[32 :: _RECORD.size], default=0) >= STANDARD_CLASSES
+
+
+def refuse_fitted(data: bytes) -> None:
+    """Raises FailedPrecondition if a client of 0.2.0 could not read the stored form's slices."""
+    if has_fitted(data):
+        raise FailedPrecondition(
+            "a newer client has written this data in chunks that this one cannot read: upgrade it"
+        )
 
 
 def clip(extents: Sequence[Extent], start: int, end: int) -> list[Extent]:

@@ -6,6 +6,7 @@ import random
 import pytest
 
 import holdfast
+from holdfast._meta import metadata_methods as methods
 from holdfast._volumes.data import transfer
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.cluster.spaces import SpaceSpec
@@ -89,13 +90,31 @@ def test_the_leader_writes_fitted_classes_only_where_a_client_has():
     assert fitted_to(topic, [inline, segment(STANDARD_CLASSES)]) == "ec:4+2"
 
 
+def test_only_unshared_volumes_at_the_level_get_the_fitted_classes(in_process):
+    record = ns.VolumeRecord(spaces=range(STANDARD_CLASSES))
+    assert in_process.classes_to_write(record) == len(CHUNK_BYTES)
+    assert in_process.classes_to_write(ns.VolumeRecord(spaces=range(4))) == 4
+    shared = ns.VolumeRecord(spaces=record.spaces, home="eu")
+    assert in_process.classes_to_write(shared) == STANDARD_CLASSES
+    in_process.session.level = FITTED_LEVEL - 1
+    assert in_process.classes_to_write(record) == STANDARD_CLASSES
+
+
 @pytest.mark.process
-def test_a_client_keeps_to_the_standard_classes_below_the_level(flash_cluster, volume):
-    with flash_cluster.connect(timeouts=PATIENT) as other:
-        opened = other.volume(volume.name)
-        opened._namespace.session.level = FITTED_LEVEL - 1
-        other.volume(volume.name).put("file", SMALL)
-    assert max(classes_of(volume, "file")) < STANDARD_CLASSES
+def test_an_older_client_is_told_to_upgrade_for_fitted_chunks_only(client, volume):
+    volume.batch.put({"fitted": SMALL, "standard": DATA})
+    opens = [
+        ns.ReadOperation(kind=ns.ReadOperation.OPEN, volume=volume._id, path=path)
+        for path in ("fitted", "standard")
+    ]
+    call = volume._namespace.call
+    refused, opened = call(methods.READ_FILES, ns.ReadBatch(operations=opens)).results
+    assert "upgrade it" in refused.error.message
+    assert (refused.entry.inode.extents, opened.HasField("error")) == (b"", False)
+    client.topic("older-reader", create=True).produce(SMALL, partition=0)
+    item = streams_pb2.FetchRequest.Item(topic="older-reader", max_bytes=1 << 20)
+    (refused,) = call(methods.FETCH, streams_pb2.FetchRequest(items=[item])).items
+    assert ("upgrade it" in refused.error.message, len(refused.segments)) == (True, 0)
 
 
 @pytest.mark.process

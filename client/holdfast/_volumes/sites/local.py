@@ -55,6 +55,7 @@ class LocalSite:
 
     def read_here(self, batch: ns.ReadBatch) -> ns.BatchResults:
         """Sends a batch of reads to this site."""
+        batch.knows_fitted = True
         reply = self.call(methods.READ_FILES, batch)
         self._can_wait = reply.can_wait
         self.leases.grace_s = reply.grace_ms / 1000

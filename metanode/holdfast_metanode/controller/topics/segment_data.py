@@ -16,7 +16,6 @@ from holdfast_kvstore.objects import extents
 from holdfast_kvstore.objects.slices import (
     CHUNK_BYTES,
     SLICE_ID_BYTES,
-    STANDARD_CLASSES,
     chunk_key,
     chunks_for,
     size_class_for,
@@ -67,8 +66,7 @@ def fitted_to(topic: pb.TopicRecord, sources: Iterable[pb.Segment]) -> str:
 
     Otherwise its clients may all be of 0.2.0, which reads only the standard classes.
     """
-    classes = (extent.size_class for it in sources for extent in extents.unpack(it.extent))
-    return topic.redundancy if max(classes, default=0) >= STANDARD_CLASSES else ""
+    return topic.redundancy if any(extents.has_fitted(it.extent) for it in sources) else ""
 
 
 def spaces_of(member: MemberContext, view: StateView, topic: pb.TopicRecord) -> list[SpaceAccess]:

@@ -17,6 +17,7 @@ from holdfast_kvstore.errors import (
     StorageFull,
 )
 from holdfast_kvstore.objects.access import DEFAULT_ACTIONS, PART_OF, Action
+from holdfast_kvstore.objects.extents import refuse_fitted
 from holdfast_kvstore.objects.limits import BATCH_OPERATIONS_MAX, DERIVED_KEY_PERIOD_MS, PAGE_MAX
 from holdfast_kvstore.objects.names import check_volume_name, shortened
 from holdfast_kvstore.reasons import Reason
@@ -161,6 +162,9 @@ class NamespaceService(NamespaceServicer):
             result = reply.results.add()
             try:
                 reads.run(operation, result)
+                # Another site's gateway makes its own batches, and does not say who asks.
+                if not (request.knows_fitted or caller.site) and operation.kind == operation.OPEN:
+                    refuse_fitted(result.entry.inode.extents)
             except HoldfastError as error:
                 if error.reason is Reason.REPAIRING:
                     raise  # Clients retry only a call that fails as a whole.

@@ -31,7 +31,7 @@ class FetchPass:
     def __init__(self, reader: Reader, caller: Caller, request: pb.FetchRequest) -> None:
         self._reader = reader
         self._caller = caller
-        self._is_watch = request.is_watch
+        self._is_watch, self._knows_fitted = request.is_watch, request.knows_fitted
         self._bytes_left = max(1, request.max_bytes)
         self._inline_left = _INLINE_BYTES_MAX
         self._segments_left = _SEGMENTS_MAX
@@ -67,6 +67,11 @@ class FetchPass:
             self.is_empty &= item.offset == partition.end_offset
         elif item.offset < partition.end_offset:
             self._read(topic, item, result)
+        if not self._knows_fitted:
+            stored = b"".join([segment.extent for segment in result.segments])
+            if extents.has_fitted(stored):
+                del result.segments[:]
+                extents.refuse_fitted(stored)
         if result.segments:
             result.spaces.extend(self._spaces_of(topic, result))
             self.is_empty = False
