@@ -12,6 +12,8 @@ from pathlib import Path
 
 from holdfast_datanode.config import load_config
 from holdfast_datanode.daemon import DataNode
+from holdfast_datanode.host.core_share import take_core_share
+from holdfast_datanode.host.topology import Topology
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, NotFound
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.text import printable
@@ -34,6 +36,7 @@ def main(arguments: list[str] | None = None) -> int:
     try:
         config = load_config(chosen.config)
         configure_logging(config.log.level)
+        take_core_share(config.flash, Topology())
         node = DataNode(config)
         _obey_signals(node)
         node.run()

@@ -26,6 +26,7 @@ from holdfast_kvstore.settings.config_file import read_toml, resolve_moved_path,
 from holdfast_kvstore.settings.config_section import ConfigSection, LogLevel, PortChoice
 
 MIB = 1 << 20
+HOST_DRIVES_MAX = 64
 _FLASH_MIB_MIN = 64
 _UNIX_PATH_BYTES_MAX = 107
 """What the kernel takes as the name of a socket."""
@@ -67,8 +68,9 @@ class _Section(ConfigSection):
 class ServingConfig(_Section):
     """Bounds of the block protocol's server. They may differ from node to node."""
 
-    reactors: int = Field(default=1, ge=1, le=64)
-    """Threads that serve connections."""
+    reactors: int | None = Field(default=None, ge=1, le=64)
+    """Threads that serve connections. By default, half of the cores that the node's CPU affinity
+    and cgroup quota allow, at least 1 and at most 16."""
     spin_us: int = Field(default=0, ge=0, le=10_000)
     """How long a thread busy-polls before it sleeps. This trades CPU time for latency."""
     connections_max: int = Field(default=1024, ge=1, le=65_536)
@@ -178,6 +180,9 @@ class FlashConfig(_Section):
     path: Path | None = None
     """File or block device for the SSD tier. A file is created and preallocated at the first
     start."""
+    host_drives: Annotated[tuple[Path, ...], Field(max_length=HOST_DRIVES_MAX, strict=False)] = ()
+    """The `flash.path` of every data node of this host, in the same order for all. The node then
+    keeps to its share of the cores, on its drive's NUMA node, and prefers that node's memory."""
     size_mib: int = Field(default=0, ge=0, le=1 << 26)
     """Size of the file, at least 64. A device is used whole."""
     write_mib_per_s: int = Field(default=0, ge=0, le=1 << 20)
@@ -198,6 +203,8 @@ class FlashConfig(_Section):
             raise ValueError(
                 f"flash.size_mib is {self.size_mib}, a file needs {_FLASH_MIB_MIN} or more"
             )
+        if self.host_drives and self.host_drives.count(self.path) != 1:
+            raise ValueError("flash.host_drives must list this node's flash.path once")
         return self
 
 
@@ -416,6 +423,10 @@ def load_config(path: Path) -> DataNodeConfig:
     flash = values.get("flash")
     if isinstance(flash, dict) and isinstance(flash.get("path"), str):
         flash["path"] = resolve_moved_path(path, "flash.path", flash["path"], folder)
+    if isinstance(flash, dict) and isinstance(drives := flash.get("host_drives"), list):
+        flash["host_drives"] = [
+            resolve_path(path, it) if isinstance(it, str) else it for it in drives
+        ]
     if isinstance(tls := values.get("tls"), dict):
         tls.update(
             {name: resolve_path(path, it) for name, it in tls.items() if isinstance(it, str)}

@@ -16,6 +16,7 @@ from holdfast.local_cluster.directory import ClusterDirectory, Ports
 from holdfast.local_cluster.gateway_kinds import GATEWAYS
 from holdfast.local_cluster.layout import FLASH_MIB_MIN, LocalLayout
 from holdfast.local_cluster.security import CA_FILE, encryption_settings, tls_settings
+from holdfast_kvstore.runtime.cores import default_reactors, usable_cores
 
 DURABLE_FLASH_MIB = 8 << 10
 
@@ -94,7 +95,10 @@ def data_node_config(
             "fault_injection": layout.fault_injection,
             "flash": flash,
             "rdma": rdma,
-            "serving": {"spin_us": layout.spin_us},
+            "serving": {
+                "spin_us": layout.spin_us,
+                "reactors": default_reactors(usable_cores() // layout.data_nodes),
+            },
             "qos": {"network_mib_per_s": layout.network_mib_per_s},
             **security,
         }

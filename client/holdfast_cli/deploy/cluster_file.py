@@ -40,6 +40,8 @@ class Service:
     """Further names that its certificate covers, such as that of a load balancer."""
     settings: Settings
     """Settings of the daemon's configuration, or options of the gateway's command."""
+    number: int = 0
+    """Tells the data nodes of a host with several drives apart."""
 
     @property
     def address(self) -> str:
@@ -49,9 +51,13 @@ class Service:
     @property
     def stem(self) -> str:
         """The name of the daemon's files, without a suffix."""
+        if self.number:
+            return f"{self.role}-{self.number}"
         return f"gateway-{self.role}" if self.role in GATEWAYS else self.role
 
     def __str__(self) -> str:
+        if self.number:
+            return f"[{self.role}] host {self.host}, node {self.number}"
         return f"[{self.stem.replace('-', '.')}] host {self.host}"
 
 
@@ -153,11 +159,11 @@ def _services(role: str, section: Settings) -> Iterator[Service]:
         if type(port) is not int or not 0 < port < 65_536:
             raise ConfigInvalid(f"port is {port!r}, it must be a whole number from 1 to 65535")
         names = _names("names", settings.pop("names", []))
-        for host in _expanded(pattern.strip()):
+        for host in expanded(pattern.strip(), "hosts"):
             yield Service(role, _host(host), port, names, settings)
 
 
-def _expanded(pattern: str) -> list[str]:
+def expanded(pattern: str, what: str) -> list[str]:
     """Expands `gpu[08-10]` to gpu08, gpu09 and gpu10."""
     found = _RANGE.fullmatch(pattern)
     if found is None:
@@ -165,7 +171,7 @@ def _expanded(pattern: str) -> list[str]:
     prefix, first, last, suffix = found.groups()
     numbers = range(int(first), int(last) + 1)
     if not 0 < len(numbers) <= LIMITS.nodes_max:
-        raise ConfigInvalid(f"the range {pattern!r} must cover 1 to {LIMITS.nodes_max} hosts")
+        raise ConfigInvalid(f"the range {pattern!r} must cover 1 to {LIMITS.nodes_max} {what}")
     return [f"{prefix}{number:0{len(first)}}{suffix}" for number in numbers]
 
 

@@ -20,6 +20,7 @@ from holdfast_cli.deploy.cluster_file import (
     read_cluster_file,
 )
 from holdfast_cli.deploy.credentials import Credentials
+from holdfast_cli.deploy.drives import with_a_node_for_each_drive
 from holdfast_cli.deploy.folder import PRIVATE, locked_folder, write_private_file
 from holdfast_cli.deploy.hosts import HostFolders
 from holdfast_cli.deploy.inventory import INVENTORY_FILE
@@ -50,6 +51,7 @@ def generate(cluster_file: Path, output: Path, renew: bool) -> Generated:
             members = [f"{service_name(cluster, METANODE)}:7300"]
         else:
             with located(cluster_file):
+                cluster = with_a_node_for_each_drive(cluster, folder)
                 files |= HostFolders(cluster, folder, credentials).files()
             addresses: dict[str, list[str]] = {}
             for service in cluster:

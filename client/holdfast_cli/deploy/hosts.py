@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib import resources
 from pathlib import PurePosixPath
 from typing import Any
@@ -86,14 +86,15 @@ class HostFolders:
         self._add_node(host, node, node_configs.datanode_settings(node, self._members))
 
     def _add_node(self, host: _Host, node: Service, settings: Settings) -> None:
-        unit = f"holdfast-{node.role}.service"
+        unit = f"holdfast-{node.stem}.service"
         host.units.append(unit)
         host.folders += _extra_folders(settings)
         host.files["secret"] = self._credentials.secret
-        host.files[f"{node.role}.toml"] = toml_file(settings)
-        host.files[f"systemd/{unit}"] = (_RESOURCES / "systemd" / unit).read_bytes()
+        host.files[f"{node.stem}.toml"] = toml_file(settings)
+        host.files[f"systemd/{unit}"] = _node_unit(node)
         host.files[f"systemd/{unit}.d/storage.conf"] = _storage_drop_in(settings)
-        self._add_certificate(host, node)
+        if f"{node.role}.pem" not in host.files:  # The data nodes of a host share one.
+            self._add_certificate(host, replace(node, number=0))
         if setting(settings, "metrics.token") == f"file:{METRICS_TOKEN}":
             host.files[METRICS_TOKEN] = self._credentials.metrics_token()
         if node.settings.get("encrypt"):
@@ -146,6 +147,11 @@ def folder_name(host: str) -> str:
     return host.replace(":", "_")
 
 
+def _node_unit(node: Service) -> bytes:
+    text = (_RESOURCES / "systemd" / f"holdfast-{node.role}.service").read_text()
+    return text.replace(f"{_ETC}/{node.role}.toml", f"{_ETC}/{node.stem}.toml").encode()
+
+
 def _extra_folders(settings: Settings) -> list[str]:
     state = str(setting(settings, "member.data") or settings["data_directory"])
     written = (state, str(setting(settings, "backup.directory") or STATE_FOLDER))
@@ -164,6 +170,9 @@ def _storage_drop_in(settings: Settings) -> bytes:
     lines += ["[Service]", *(f"ReadWritePaths={folder}" for folder in outside)]
     if node_configs.has_flash_device(settings):
         lines.append("SupplementaryGroups=disk")
+    if setting(settings, "flash.host_drives"):
+        # The sockets of all nodes are in that folder, which systemd would delete when one stops.
+        lines.append("RuntimeDirectoryPreserve=yes")
     return (HEADER + "".join(f"{line}\n" for line in lines)).encode()
 
 

@@ -59,13 +59,13 @@ def metanode_settings(node: Service, membership: Settings, planned_nodes: int) -
 def datanode_settings(node: Service, members: Sequence[str]) -> Settings:
     """Returns a data node's configuration. Raises ConfigInvalid."""
     generated = {
-        "data_directory": f"{STATE_FOLDER}/datanode",
+        "data_directory": f"{STATE_FOLDER}/{node.stem}",
         "members": list(members),
         "members_ca_file": "ca.pem",
         "secret": "file:secret",
         "listen": listen_address(node),
         "advertise": node.address,
-        "unix_path": "/run/holdfast/datanode.sock",
+        "unix_path": f"/run/holdfast/{node.stem}.sock",
         "host": node.host,
         "tls": {"certificate": "datanode.pem", "key": "datanode.key"},
     }

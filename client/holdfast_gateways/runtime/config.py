@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import math
-import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,6 +14,7 @@ from holdfast.errors import ConfigInvalid
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
 from holdfast_kvstore.checks import check_integer
 from holdfast_kvstore.objects.access import ANY_TENANT
+from holdfast_kvstore.runtime.cores import usable_cores
 from holdfast_kvstore.security.reloading import Reloading
 from holdfast_kvstore.security.tls_files import read_certificates, read_private_key
 from holdfast_kvstore.settings.addresses import is_loopback, split_address
@@ -153,11 +152,7 @@ class GatewayConfig:
 
 def default_workers() -> int:
     """Returns the number of cores that this process may use, but at most eight."""
-    cores = len(os.sched_getaffinity(0))
-    with suppress(OSError, ValueError):  # Without a quota, the file is missing or says "max".
-        quota_us, period_us = map(int, Path("/sys/fs/cgroup/cpu.max").read_text().split())
-        cores = min(cores, math.ceil(quota_us / period_us))
-    return min(cores, 8)
+    return min(usable_cores(), 8)
 
 
 def check_advertised(name: str, config: GatewayConfig, advertise: str) -> None:

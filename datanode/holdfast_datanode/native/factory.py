@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from holdfast_datanode.config import MIB, DataNodeConfig
 from holdfast_datanode.identity import Identity
+from holdfast_kvstore.runtime.cores import default_reactors, usable_cores
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_native import Node
 
@@ -40,7 +41,7 @@ def native_node(
         prefault=config.prefault,
         huge_pages=config.huge_pages,
         eviction_policy=config.eviction_policy,
-        reactors=serving.reactors,
+        reactors=serving.reactors or default_reactors(usable_cores()),
         spin_us=serving.spin_us,
         connections_max=serving.connections_max,
         grant_bytes_max=serving.grant_mib_max * MIB,

@@ -36,27 +36,34 @@ def group_rooms(mounted: Path, own: Path) -> Iterator[int]:
 
     Cached files count as free: the kernel drops them first.
     """
+    for folder, version in group_folders("memory", mounted, own):
+        limit, usage, prefix = (
+            ("memory.max", "memory.current", "")
+            if version == 2
+            else ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_")
+        )
+        with contextlib.suppress(OSError, ValueError):  # no such group, or "max"
+            limit_bytes = int((folder / limit).read_text())
+            cached = (f"{prefix}active_file", f"{prefix}inactive_file")
+            pairs = map(str.split, (folder / "memory.stat").read_text().splitlines())
+            cached_bytes = sum(int(count) for key, count in pairs if key in cached)
+            yield limit_bytes - int((folder / usage).read_text()) + cached_bytes
+
+
+def group_folders(controller: str, mounted: Path, own: Path) -> Iterator[tuple[Path, int]]:
+    """Yields the folder and the version of this process's control groups and of their parents."""
     try:
         lines = own.read_text().splitlines()
     except OSError:
         return
     for line in lines:
         _, controllers, name = line.split(":", 2)
-        if not controllers:
-            top, limit, usage, prefix = mounted, "memory.max", "memory.current", ""
-        elif controllers == "memory":
-            top, limit, usage = mounted / "memory", "memory.limit_in_bytes", "memory.usage_in_bytes"
-            prefix = "total_"
-        else:
+        if controllers and controller not in controllers.split(","):
             continue
+        top, version = (mounted / controller, 1) if controllers else (mounted, 2)
         # In a container the name may be the host's: then only the top exists here.
         group = top / name.strip("/")
         for folder in (group, *group.parents):
-            with contextlib.suppress(OSError, ValueError):  # no such group, or "max"
-                limit_bytes = int((folder / limit).read_text())
-                cached = (f"{prefix}active_file", f"{prefix}inactive_file")
-                pairs = map(str.split, (folder / "memory.stat").read_text().splitlines())
-                cached_bytes = sum(int(count) for key, count in pairs if key in cached)
-                yield limit_bytes - int((folder / usage).read_text()) + cached_bytes
+            yield folder, version
             if folder == top:
                 break

@@ -23,6 +23,13 @@ def doctor(
         Path,
         typer.Option(help="Directory intended for a flash (SSD) file.", callback=home_expanded),
     ] = Path(),
+    node_configs: Annotated[
+        Path,
+        typer.Option(
+            help="Directory with the datanode*.toml files of this host's data nodes.",
+            callback=home_expanded,
+        ),
+    ] = Path("/etc/holdfast"),
     as_json: AsJson = False,
 ) -> None:
     """Check memory, limits, io_uring, direct I/O, RDMA, GPU, FUSE, clock, ports and the cluster.
@@ -31,9 +38,11 @@ def doctor(
 
     Example: [bold]holdfast doctor[/]
     """
+    from holdfast_cli.checks.data_nodes import check_data_nodes
+
     connection = connection_of(context)
     connection.check_context()
-    found = [*_examine(connection, flash), *_ask(connection)]
+    found = [*_examine(connection, flash), *check_data_nodes(node_configs), *_ask(connection)]
     if as_json:
         print_json(finding_values(found))
     else:

@@ -1,0 +1,153 @@
+"""Whether the data nodes that are installed on this host fit its memory, cores and drives."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from holdfast.errors import ConfigInvalid
+from holdfast_cli.checks.finding import Finding, fine, note, problem
+from holdfast_cli.output.console import human_bytes
+from holdfast_datanode.config import DataNodeConfig, load_config
+from holdfast_datanode.host.core_share import core_share
+from holdfast_datanode.host.topology import Topology, parse_cores
+from holdfast_kvstore.runtime.cores import default_reactors
+from holdfast_kvstore.runtime.memory_room import meminfo
+
+_SUBJECT = "data nodes"
+_USE_DRIVES = "list the host's `drives` in the cluster file, and run `holdfast init`"
+
+
+@dataclass(frozen=True, slots=True)
+class _Node:
+    name: str
+    config: DataNodeConfig
+    cores: frozenset[int]
+    """Those on which it runs, or on which it would run if it were started."""
+    numa_node: int | None
+    """That of its drive."""
+
+
+def check_data_nodes(
+    folder: Path, topology: Topology | None = None, proc: Path = Path("/proc")
+) -> list[Finding]:
+    """Checks the nodes whose `datanode*.toml` is in `folder`. Without any, it finds nothing."""
+    topology = topology or Topology()
+    try:
+        configs = {file: load_config(file) for file in _config_files(folder)}
+    except (OSError, ConfigInvalid) as error:
+        return [note(_SUBJECT, f"could not be checked: {error}", "run `holdfast doctor` as root")]
+    if not configs:
+        return []
+    online = topology.online_cores() or os.sched_getaffinity(0)
+    running = dict(_affinities(proc))
+    nodes = [
+        _Node(
+            file.stem,
+            config,
+            running.get(file.resolve()) or core_share(config.flash, online, topology).cores,
+            topology.numa_node(config.flash.path) if config.flash.path else None,
+        )
+        for file, config in configs.items()
+    ]
+    found = [
+        *_check_memory(nodes, meminfo(proc / "meminfo").get("MemTotal"), topology),
+        *_check_cores(nodes),
+        *_check_drives(nodes, topology),
+        *_check_numa(nodes, topology),
+    ]
+    return found or [fine(_SUBJECT, f"{len(nodes)} on this host, within its memory and cores")]
+
+
+def _config_files(folder: Path) -> list[Path]:
+    if not folder.is_dir():
+        return []
+    files = sorted(file for file in folder.iterdir() if file.match("datanode*.toml"))
+    if not (folder / "install.env").exists():
+        return files
+    # The installer leaves the files of nodes that were taken off the list.
+    installed = re.split(r"[\s=']", (folder / "install.env").read_text())
+    return [file for file in files if file.name in installed]
+
+
+def _affinities(proc: Path) -> Iterator[tuple[Path, frozenset[int]]]:
+    """Yields the configuration file and the cores of each running data node."""
+    for process in proc.glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # The process has ended.
+            command = os.fsdecode((process / "cmdline").read_bytes())
+            if config := re.search(r"datanode\0--config[\0=]([^\0]+)", command):
+                status = (process / "status").read_text(errors="replace")
+                cores = parse_cores("".join(re.findall(r"Cpus_allowed_list:(.*)", status)))
+                yield (process / "cwd" / config[1]).resolve(), cores
+
+
+def _check_memory(
+    nodes: Sequence[_Node], total_bytes: int | None, topology: Topology
+) -> Iterator[Finding]:
+    needed = sum(node.config.arena_bytes for node in nodes)
+    if total_bytes is not None and needed >= total_bytes:
+        found = f"their arenas take {human_bytes(needed)} of {human_bytes(total_bytes)} of memory"
+        yield problem(_SUBJECT, found, "lower arena_mib")
+        return
+    for numa_node in sorted({node.numa_node for node in nodes if node.numa_node is not None}):
+        needed = sum(node.config.arena_bytes for node in nodes if node.numa_node == numa_node)
+        size = topology.memory_bytes(numa_node)
+        if size is not None and needed >= size:
+            yield note(
+                _SUBJECT,
+                f"the arenas for the drives of NUMA node {numa_node} take {human_bytes(needed)}, "
+                f"but it has {human_bytes(size)}",
+                "lower arena_mib, or the rest lies on another NUMA node",
+            )
+
+
+def _check_cores(nodes: Sequence[_Node]) -> Iterator[Finding]:
+    for cores in dict.fromkeys(node.cores for node in nodes):
+        confined = [node for node in nodes if node.cores <= cores]
+        reactors = sum(
+            node.config.serving.reactors or default_reactors(len(node.cores)) for node in confined
+        )
+        if reactors > len(cores):
+            yield note(
+                _SUBJECT,
+                f"{_names(confined)}: {reactors} reactors share {len(cores)} of the cores",
+                f"lower serving.reactors, use fewer nodes, or {_USE_DRIVES}",
+            )
+
+
+def _check_drives(nodes: Sequence[_Node], topology: Topology) -> Iterator[Finding]:
+    paths = [(node, node.config.flash.path.resolve()) for node in nodes if node.config.flash.path]
+    for path, count in Counter(path for _, path in paths).items():
+        if count > 1:
+            names = _names([node for node, its in paths if its == path])
+            yield problem(_SUBJECT, f"{names} have the same flash, {path}", "give each its own")
+    users: dict[Path, list[_Node]] = {}
+    for node, path in paths:
+        for drive in topology.drives(path):
+            users.setdefault(drive, []).append(node)
+    for drive, sharing in sorted(users.items()):
+        if len(sharing) > 1:
+            found = f"{_names(sharing)} share the drive {drive.name}"
+            yield note(_SUBJECT, found, "check that every drive is mounted; run one node on each")
+
+
+def _check_numa(nodes: Sequence[_Node], topology: Topology) -> Iterator[Finding]:
+    for node in nodes:
+        near = None if node.numa_node is None else topology.cores(node.numa_node)
+        if near and not node.cores <= near:
+            yield note(
+                _SUBJECT,
+                f"{node.name} runs on cores outside its drive's NUMA node {node.numa_node}",
+                "restart it, with a CPU affinity that includes that NUMA node"
+                if node.config.flash.host_drives
+                else _USE_DRIVES,
+            )
+
+
+def _names(nodes: Sequence[_Node]) -> str:
+    return ", ".join(sorted(node.name for node in nodes))
