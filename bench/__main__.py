@@ -23,6 +23,7 @@ from bench import (
     small_files,
     stripes,
     tcp_throughput,
+    tls,
 )
 from bench.bed import MIB
 from bench.eviction import hit_rates
@@ -45,7 +46,7 @@ def suites(quick: bool, plots: Path) -> dict[str, Callable[[], list[Figure]]]:
         "shm": lambda: shared_memory.measure(pairs, 20 * GIB // share),
         "encoding": lambda: encoding.measure(pairs),
         "flash": lambda: flash.measure(pairs, 2 * GIB // (4 if quick else 1)),
-        "tls": lambda: encryption.measure_tls(pairs),
+        "tls": lambda: tls.measure(pairs),
         "encryption": lambda: encryption.measure_flash(pairs),
         "stripes": lambda: stripes.measure(pairs, 2 * GIB // share, 400 // share),
         "small-files": lambda: small_files.measure(pairs, 1000 // (4 if quick else 1)),

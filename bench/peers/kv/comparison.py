@@ -55,7 +55,7 @@ def measure(rounds: int) -> list[Figure]:
     get, put = ({name: large[call][name] for name in over_tcp} for call in ("get", "put"))
     return [
         compare("kv_get_vs_best_peer", get, Bound(1.3, 1.6)),
-        compare("kv_put_vs_best_peer", put, Bound(1.0, 1.2)),
+        compare("kv_put_vs_best_peer", put, Bound(1.2, 1.5)),
         compare("kv_small_get_vs_best_peer", small["latency"], Bound(1.0, 0.7, at_least=False)),
         compare("kv_put_same_host_vs_tcp", same_host, Bound(1.0, 1.5)),
     ]
