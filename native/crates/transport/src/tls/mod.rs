@@ -1,20 +1,25 @@
 //! TLS 1.3 for TCP streams. Servers have certificates; callers authenticate with tickets.
 
+mod buffer;
 mod session;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::client::{Resumption, UnbufferedClientConnection, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::UnbufferedServerConnection;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::Stream;
+use session::Connection;
 pub(crate) use session::{READ_AHEAD_BYTES_MAX, Session};
 
 /// Precedes the `host:port` of a data node that accepts only TLS.
@@ -60,8 +65,9 @@ impl TlsServer {
     /// # Errors
     /// The TLS library refuses the configuration.
     pub fn secure(&self, stream: Stream) -> io::Result<Stream> {
-        let connection = ServerConnection::new(Arc::clone(&self.config)).map_err(invalid)?;
-        Ok(stream.with_session(Session::new(connection.into())))
+        let connection = UnbufferedServerConnection::new(Arc::clone(&self.config));
+        let connection = Connection::Server(connection.map_err(invalid)?);
+        Ok(stream.with_session(Session::new(connection)))
     }
 }
 
@@ -103,8 +109,9 @@ impl TlsClient {
             return Ok(stream);
         }
         let config = Arc::clone(&self.require_trusted()?.0);
-        let connection = ClientConnection::new(config, server_name(address)?).map_err(invalid)?;
-        Ok(stream.with_session(Session::new(connection.into())))
+        let connection = UnbufferedClientConnection::new(config, server_name(address)?);
+        let connection = Connection::Client(connection.map_err(invalid)?);
+        Ok(stream.with_session(Session::new(connection)))
     }
 
     /// Checks that a handshake with `server` at `address` would accept its certificate now.
