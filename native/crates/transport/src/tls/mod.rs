@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, UnbufferedClientConnection, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -16,7 +17,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::UnbufferedServerConnection;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
 
 use crate::Stream;
 use session::Connection;
@@ -148,7 +149,12 @@ fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     reason = "ring has no post-quantum key exchange; see decision 29"
 )]
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let mut provider = rustls::crypto::ring::default_provider();
+    // The client's order decides. AES-128 has 10 rounds instead of 14, and is as strong as the key
+    // exchange.
+    let is_preferred = |suite: &SupportedCipherSuite| suite.suite() == TLS13_AES_128_GCM_SHA256;
+    provider.cipher_suites.sort_by_key(|it| !is_preferred(it));
+    Arc::new(provider)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "used as a function value")]
