@@ -10,13 +10,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::stream::{check, retry};
 use crate::{IO_VECTORS_MAX, IoVector, Stream};
 
-/// The most that Linux gives to an unprivileged process by default (`fs.pipe-max-size`).
-const PIPE_BYTES: libc::c_int = 1 << 20;
-/// Pipes of one process. All programs of a user share a budget of 64 MiB for pipes
+/// The capacity of all pipes of one process. All programs of a user share a budget of 64 MiB for pipes
 /// (`fs.pipe-user-pages-soft`), and their pipes shrink once it is used up.
-const PIPES_MAX: usize = 4;
+const PIPES_BYTES_MAX: usize = 4 << 20;
 
-static PIPES: AtomicUsize = AtomicUsize::new(0);
+static PIPES_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// References to pages that wait for a socket.
 ///
@@ -26,27 +24,32 @@ static PIPES: AtomicUsize = AtomicUsize::new(0);
 pub struct PagePipe {
     reader: OwnedFd,
     writer: OwnedFd,
+    capacity_bytes: usize,
     bytes: usize,
 }
 
 impl PagePipe {
-    /// Returns `None` if the process has enough of them, or the kernel refuses one.
+    /// Returns `None` if the process has enough of them, or the kernel refuses one. By default,
+    /// Linux grants an unprivileged process a capacity of at most 1 MiB (`fs.pipe-max-size`).
     #[must_use]
-    pub fn open() -> Option<Self> {
+    pub fn open(capacity_bytes: usize) -> Option<Self> {
         let mut ends = [0; 2];
         // SAFETY: the array is owned by this frame.
         check(unsafe { libc::pipe2(ends.as_mut_ptr(), libc::O_NONBLOCK | libc::O_CLOEXEC) })
             .ok()?;
-        let is_allowed = PIPES.fetch_add(1, Ordering::Relaxed) < PIPES_MAX;
+        let others_bytes = PIPES_BYTES.fetch_add(capacity_bytes, Ordering::Relaxed);
+        let is_allowed = others_bytes + capacity_bytes <= PIPES_BYTES_MAX;
         // SAFETY: the kernel has just made both descriptors for this function.
         let [reader, writer] = ends.map(|end| unsafe { OwnedFd::from_raw_fd(end) });
         let pipe = Self {
             reader,
             writer,
+            capacity_bytes,
             bytes: 0,
         };
+        let capacity = libc::c_int::try_from(capacity_bytes).ok()?;
         // SAFETY: a plain call on a descriptor that `pipe` owns.
-        (is_allowed && unsafe { libc::fcntl(ends[1], libc::F_SETPIPE_SZ, PIPE_BYTES) } >= 0)
+        (is_allowed && unsafe { libc::fcntl(ends[1], libc::F_SETPIPE_SZ, capacity) } >= 0)
             .then_some(pipe)
     }
 
@@ -104,7 +107,7 @@ impl PagePipe {
 
 impl Drop for PagePipe {
     fn drop(&mut self) {
-        PIPES.fetch_sub(1, Ordering::Relaxed);
+        PIPES_BYTES.fetch_sub(self.capacity_bytes, Ordering::Relaxed);
     }
 }
 

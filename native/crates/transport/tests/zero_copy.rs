@@ -22,10 +22,11 @@ fn send(pipe: &mut PagePipe, stream: &Stream, bytes: &[u8]) -> std::io::Result<(
 
 #[test]
 fn pipes_are_limited_deliver_bytes_and_raise_no_sigpipe() {
-    let mut pipes: Vec<PagePipe> = std::iter::from_fn(PagePipe::open).take(100).collect();
-    assert_eq!(pipes.len(), 4);
-    pipes.clear();
-    let mut pipe = PagePipe::open().expect("a pipe");
+    for (capacity, count) in [(1 << 20, 4), (256 << 10, 16)] {
+        let pipes = std::iter::from_fn(|| PagePipe::open(capacity)).take(100);
+        assert_eq!(pipes.collect::<Vec<_>>().len(), count);
+    }
+    let mut pipe = PagePipe::open(1 << 20).expect("a pipe");
 
     let bytes: Vec<u8> = (0..10_000u32).map(|at| (at % 251) as u8).collect();
     let (stream, mut peer) = connected();

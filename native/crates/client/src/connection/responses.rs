@@ -217,10 +217,10 @@ impl Connection {
         header.payload_bytes = blocks.len() as u64 * (segments.block_bytes() as u64 + 4);
         let mut head = Vec::new();
         header.encode(&[], &mut head);
-        let zero_copy = request.suits_zero_copy(blocks.len()) && !self.stream.is_encrypted();
-        request.is_zero_copy = zero_copy;
+        let pipe_bytes = (request.pipe_bytes(blocks.len())).filter(|_| !self.stream.is_encrypted());
+        request.is_zero_copy = pipe_bytes.is_some();
         self.sender
-            .payload(number, head, segments, blocks, &sums, zero_copy);
+            .payload(number, head, segments, blocks, &sums, pipe_bytes);
         Ok(())
     }
 

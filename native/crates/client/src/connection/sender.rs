@@ -70,8 +70,9 @@ struct PayloadSend {
     checksums: Vec<u8>,
     /// Address and bytes of what is not yet in the kernel's hands.
     pieces: VecDeque<(usize, usize)>,
-    /// Whether the blocks go to the kernel by reference, where it allows that.
-    zero_copy: bool,
+    /// If set, the blocks go to the kernel by reference through a pipe of this capacity, where the
+    /// kernel allows that.
+    pipe_bytes: Option<usize>,
     pipe: Option<PagePipe>,
     begun: bool,
     remaining: u64,
@@ -136,7 +137,7 @@ impl Sender {
         segments: Arc<Segments>,
         blocks: Vec<u32>,
         sums: &[u32],
-        zero_copy: bool,
+        pipe_bytes: Option<usize>,
     ) {
         let count = blocks.len() as u64;
         let remaining = head.len() as u64 + count * (segments.block_bytes() as u64 + 4);
@@ -156,7 +157,7 @@ impl Sender {
                 _head: head,
                 head_left,
                 pieces,
-                zero_copy,
+                pipe_bytes,
                 pipe: None,
                 begun: false,
                 remaining,
@@ -217,7 +218,7 @@ impl Sender {
             self.queue.remove(position);
             return Stopped::NotBegun;
         }
-        if payload.zero_copy || payload.remaining > copy_bytes_max {
+        if payload.pipe_bytes.is_some() || payload.remaining > copy_bytes_max {
             return Stopped::MidPayload;
         }
         let bytes = payload.copy_rest();
@@ -272,8 +273,8 @@ impl PayloadSend {
             pipe.send(stream)?;
             return Ok((0, pipe.is_empty()));
         }
-        if self.zero_copy && !self.begun {
-            self.pipe = PagePipe::open();
+        if let Some(pipe_bytes) = self.pipe_bytes.filter(|_| !self.begun) {
+            self.pipe = PagePipe::open(pipe_bytes);
             // A graceful close would go on sending memory that is the caller's again.
             stream.reset_on_close();
             stream.limit_unsent(UNSENT_BYTES_MAX);

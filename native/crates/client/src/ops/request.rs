@@ -186,16 +186,22 @@ impl Request {
         self.segments.as_ref().is_some_and(|it| it.is_on_device())
     }
 
-    /// Whether a put of so many of its blocks is sent without a copy. Ending such a put early costs
-    /// the connection, so durable and striped puts, which end without their slowest node, are not.
-    pub(crate) fn suits_zero_copy(&self, blocks: usize) -> bool {
-        const PAYLOAD_BYTES_MIN: usize = 4 << 20;
+    /// The capacity of the pipe through which a put of so many of its blocks is sent without a
+    /// copy, or `None` if it is copied. Ending such a put early costs the connection, so durable
+    /// puts, which often end without a node whose flash is slow, are copied.
+    pub(crate) fn pipe_bytes(&self, blocks: usize) -> Option<usize> {
         const RUN_BYTES_MIN: usize = 16 << 10;
+        const PIPEFULS_MIN: usize = 4;
+        // A striped put sends to many nodes at once, and the process's pipes have a common limit.
+        let pipe_bytes = match self.slot {
+            Some(_) => 256 << 10,
+            None => 1 << 20,
+        };
         let has_long_runs = |it: &Arc<Segments>| it.block_bytes() / it.pieces() >= RUN_BYTES_MIN;
-        self.slot.is_none()
-            && self.digests.is_empty()
-            && blocks * self.block_bytes >= PAYLOAD_BYTES_MIN
-            && self.segments.as_ref().is_some_and(has_long_runs)
+        let is_suitable = self.digests.is_empty()
+            && blocks * self.block_bytes >= PIPEFULS_MIN * pipe_bytes
+            && self.segments.as_ref().is_some_and(has_long_runs);
+        is_suitable.then_some(pipe_bytes)
     }
 
     pub(crate) fn reads_chunks(&self) -> bool {

@@ -67,17 +67,14 @@ impl Buffers {
 }
 
 impl Pages {
-    /// A region that owns them, in huge pages where there are some: a device has few places for
-    /// translations.
+    /// A region that owns them.
     pub(super) fn into_region(self) -> Region {
         let (start, bytes) = (self.start.as_ptr(), self.bytes);
-        // SAFETY: mapped and writable until the region drops its owner; advice changes no byte.
-        unsafe {
-            libc::madvise(start.cast(), bytes, libc::MADV_HUGEPAGE);
-            Region::new(start as usize, bytes, false, Box::new(self), None)
-        }
+        // SAFETY: mapped and writable until the region drops its owner.
+        unsafe { Region::new(start as usize, bytes, false, Box::new(self), None) }
     }
 
+    /// Asks for huge pages, which are cheaper to send by reference and for a device to translate.
     pub(super) fn map(bytes: usize) -> Result<Self, ClientError> {
         // SAFETY: a fresh anonymous mapping, at an address of the kernel's choice.
         let start = unsafe {
@@ -90,6 +87,10 @@ impl Pages {
                 0,
             )
         };
+        if start != libc::MAP_FAILED {
+            // SAFETY: the range was just mapped, and advice changes no byte.
+            unsafe { libc::madvise(start, bytes, libc::MADV_HUGEPAGE) };
+        }
         NonNull::new(start.cast::<u8>())
             .filter(|_| start != libc::MAP_FAILED)
             .map(|start| Self { start, bytes })

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Behaviour, ScriptedNode};
 use crate::support::striped::{
-    BLOCK, BLOCKS, DEADLINE_MS, counter, filled, get, nodes, put, scheme, striped, striped_with,
+    BLOCK, BLOCKS, DEADLINE_MS, counter, fill_up, filled, get, nodes, put, scheme, striped,
+    striped_with,
 };
 use crate::support::{
     LATE, Memory, SPACE, call, config, eventually, finish, keys_of, map, random_bytes, start,
@@ -292,6 +293,36 @@ fn nodes_are_late_for_a_put_only_after_it_has_counted() {
     assert_eq!(finish(&put), [KeyStatus::Stored; BLOCKS]);
     let waited = released.elapsed();
     assert!(waited >= Duration::from_millis(200), "only {waited:?}");
+}
+
+#[test]
+fn a_put_by_reference_that_ends_without_a_node_gives_its_memory_back() {
+    const LARGE_BLOCK: usize = (1 << 20) - 100;
+    let nodes = nodes(6);
+    let client = striped(&nodes.iter().collect::<Vec<_>>(), scheme(), LARGE_BLOCK);
+    for node in &nodes {
+        node.behave(Behaviour::StallMidPut);
+    }
+    // A node's chunks are so few that a put which copies them would keep its connection.
+    let (keys, bytes) = (keys_of(4, 6), random_bytes(4 * LARGE_BLOCK, 6));
+    let source = Memory::of(bytes.clone());
+    let segments = source.segments(4, LARGE_BLOCK);
+    let kind = OperationKind::Put;
+    let put = start(&client, kind, &keys, Some(&segments), DEADLINE_MS);
+    eventually("a grant", || (nodes[0].requests() > 0).then_some(()));
+    for node in &nodes[1..] {
+        node.behave(Behaviour::Honest);
+    }
+    assert_eq!(finish(&put), [KeyStatus::Stored; 4]);
+    source.fill(0xA5);
+    assert_eq!(counter(&client, "lanes_cut"), 1);
+    nodes[0].behave(Behaviour::Honest);
+    fill_up(&nodes, &client, &keys, &bytes);
+    for node in &nodes[4..] {
+        node.behave(Behaviour::Silent);
+    }
+    let (statuses, read) = get(&client, &keys, LARGE_BLOCK);
+    assert!(statuses == [KeyStatus::Hit; 4] && read == bytes);
 }
 
 #[test]

@@ -73,7 +73,14 @@ impl Bed {
         let mut sender = Sender::default();
         let known: &[u32] = if with_sums { &sums } else { &[] };
         let order = order.map(|at| at as u32).to_vec();
-        sender.payload(1, HEAD.to_vec(), segments, order, known, zero_copy);
+        sender.payload(
+            1,
+            HEAD.to_vec(),
+            segments,
+            order,
+            known,
+            zero_copy.then_some(1 << 20),
+        );
         let (stream, node) = UnixStream::pair().expect("a pair of sockets");
         let socket = |socket: UnixStream| {
             let stream = Stream::from_descriptor(socket.into(), Family::Unix).expect("a socket");
