@@ -3,7 +3,7 @@
 //! Fast Galois Field Arithmetic Using Intel SIMD Instructions", 2013). Each byte of an input is
 //! loaded once for up to four outputs; sums are made of what is still in the second-level cache.
 
-use std::arch::x86_64::{__m256i, __m512i};
+use std::arch::x86_64::{__m256i, __m512i, _MM_HINT_T1, _mm_prefetch};
 
 use super::register::Register;
 use super::{Factors, Halves, Piece, Sums, add};
@@ -12,6 +12,8 @@ use super::{Factors, Halves, Piece, Sums, add};
 const OUTPUTS_MAX: usize = 4;
 /// What is worked on at once, bytes of each shard.
 const STEP_BYTES: usize = 16 << 10;
+/// How far ahead inputs are prefetched. The processor's own prefetcher stops at every 4 KiB.
+const PREFETCH_BYTES: usize = 2 << 10;
 
 /// # Safety
 /// As [`super::apply`]; the processor has AVX-512 with operations on bytes.
@@ -113,6 +115,7 @@ impl Part<'_> {
                         let halves = self.halves.get_unchecked(input * self.pitch + output);
                         *tables = [R::table(&halves[0]), R::table(&halves[1])];
                     }
+                    _mm_prefetch::<_MM_HINT_T1>(from.wrapping_add(at + PREFETCH_BYTES).cast());
                     for lane in 0..L {
                         let halves = R::load(from.add(at + lane * size_of::<R>())).halves();
                         for (output, tables) in made.iter_mut().zip(&tables) {
