@@ -1,8 +1,9 @@
 //! What a disk does at most: blocks read from, or written to, part of a file past the page cache,
 //! many at a time. Prints the seconds that it took.
 //!
-//! `cargo run --release -p holdfast-flash --example raw_disk -- read|write FILE FIRST COUNT DEPTH`;
-//! FIRST and COUNT are in blocks of 1 MiB.
+//! `cargo run --release -p holdfast-flash --example raw_disk -- read|write FILE FIRST COUNT DEPTH
+//! SYNC`. FIRST, COUNT and SYNC are in blocks of 1 MiB. Writes are synced after every SYNC blocks,
+//! while the other writes go on, and at the end. With a SYNC of 0 they are not synced.
 
 use std::env;
 use std::error::Error;
@@ -15,16 +16,15 @@ use std::time::Instant;
 use holdfast_flash::PageMemory;
 
 const BLOCK_BYTES: u64 = 1 << 20;
-const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let [what, path, numbers @ ..] = arguments.as_slice() else {
-        return Err("usage: raw_disk read|write FILE FIRST COUNT DEPTH".into());
+        return Err("usage: raw_disk read|write FILE FIRST COUNT DEPTH SYNC".into());
     };
     let numbers: Result<Vec<u64>, _> = numbers.iter().map(|text| text.parse()).collect();
-    let &[first, count, depth] = numbers?.as_slice() else {
-        return Err("three numbers are needed: FIRST COUNT DEPTH".into());
+    let &[first, count, depth, sync_blocks] = numbers?.as_slice() else {
+        return Err("four numbers are needed: FIRST COUNT DEPTH SYNC".into());
     };
     let writes = what == "write";
     let file = OpenOptions::new()
@@ -32,30 +32,34 @@ fn main() -> Result<(), Box<dyn Error>> {
         .write(writes)
         .custom_flags(libc::O_DIRECT)
         .open(path)?;
-    let next = AtomicU64::new(0);
+    let task = Task {
+        file,
+        writes,
+        next: AtomicU64::new(0),
+        first,
+        count,
+        sync_blocks,
+    };
     let mut memory = filled(depth as usize * BLOCK_BYTES as usize);
-    let skip = memory.as_ptr().align_offset(HUGE_PAGE_BYTES);
     let begun = Instant::now();
     std::thread::scope(|scope| {
-        let workers: Vec<_> = memory[skip..]
+        let workers: Vec<_> = memory
             .chunks_exact_mut(BLOCK_BYTES as usize)
-            .take(depth as usize)
-            .map(|memory| scope.spawn(|| work(&file, memory, writes, &next, first, count)))
+            .map(|memory| scope.spawn(|| task.work(memory)))
             .collect();
         let mut ended = workers.into_iter().map(|worker| worker.join());
         ended.try_for_each(|end| end.expect("a worker"))
     })?;
+    if sync_blocks > 0 {
+        task.file.sync_data()?;
+    }
     println!("{}", begun.elapsed().as_secs_f64());
     Ok(())
 }
 
-/// Incompressible bytes in huge pages, as a data node's arena has them, with room for alignment.
+/// Incompressible bytes in huge pages, as a data node's arena has them.
 fn filled(bytes: usize) -> PageMemory {
-    let mut memory = PageMemory::new(bytes + 2 * HUGE_PAGE_BYTES);
-    for advice in [libc::MADV_HUGEPAGE, libc::MADV_DONTNEED] {
-        // SAFETY: This function owns these whole pages, which hold zeros before and after.
-        unsafe { libc::madvise(memory.as_mut_ptr().cast(), memory.len(), advice) };
-    }
+    let mut memory = PageMemory::new(bytes);
     let mut state = 1u64;
     for word in memory.chunks_exact_mut(8) {
         state = state.wrapping_mul(0x5851_F42D_4C95_7F2D).wrapping_add(1);
@@ -64,25 +68,32 @@ fn filled(bytes: usize) -> PageMemory {
     memory
 }
 
-/// Takes one block after another until none is left.
-fn work(
-    file: &File,
-    memory: &mut [u8],
+struct Task {
+    file: File,
     writes: bool,
-    next: &AtomicU64,
+    next: AtomicU64,
     first: u64,
     count: u64,
-) -> io::Result<()> {
-    loop {
-        let block = next.fetch_add(1, Ordering::Relaxed);
-        if block >= count {
-            return Ok(());
-        }
-        let offset = (first + block) * BLOCK_BYTES;
-        if writes {
-            file.write_all_at(memory, offset)?;
-        } else {
-            file.read_exact_at(memory, offset)?;
+    sync_blocks: u64,
+}
+
+impl Task {
+    /// Takes one block after another until none is left.
+    fn work(&self, memory: &mut [u8]) -> io::Result<()> {
+        loop {
+            let block = self.next.fetch_add(1, Ordering::Relaxed);
+            if block >= self.count {
+                return Ok(());
+            }
+            let offset = (self.first + block) * BLOCK_BYTES;
+            if !self.writes {
+                self.file.read_exact_at(memory, offset)?;
+                continue;
+            }
+            self.file.write_all_at(memory, offset)?;
+            if (block + 1).checked_rem(self.sync_blocks) == Some(0) && block + 1 < self.count {
+                self.file.sync_data()?;
+            }
         }
     }
 }

@@ -31,7 +31,8 @@ pub struct FlashConfig {
     /// One write of blocks, heads included, bytes, 64 KiB to 64 MiB and at most a quarter of a
     /// segment. A larger block is written alone.
     pub batch_bytes_max: u32,
-    /// Writes under way at a time for each kind of segment, 1 to 64.
+    /// Writes under way at a time for each kind of segment, 1 to 64. A batch of 4 MiB holds three
+    /// blocks of 1 MiB, so the default keeps more than 64 MiB in flight.
     pub writes_in_flight_max: u32,
     /// Reads under way at a time, 1 to 4,096.
     pub reads_in_flight_max: u32,
@@ -109,7 +110,7 @@ impl Default for FlashConfig {
             durable_percent: 0,
             write_queue_bytes_max: 256 << 20,
             batch_bytes_max: 4 << 20,
-            writes_in_flight_max: 4,
+            writes_in_flight_max: 24,
             reads_in_flight_max: 128,
             reads_queued_max: 65_536,
             unresponsive_after_ms: 3000,

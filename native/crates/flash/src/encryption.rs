@@ -4,7 +4,6 @@ use holdfast_checksum::crc32c;
 use holdfast_cipher::{Key, TRAILER_BYTES};
 use holdfast_engine::BlockId;
 
-use crate::PageMemory;
 use crate::layout::Entry;
 
 /// A store's data key. Without one, every method leaves the data as it is.
@@ -16,15 +15,14 @@ impl Encryption {
         self.0.is_some()
     }
 
-    /// Returns the pages to write in place of the entry's payload, which `bytes` begin with.
-    pub(crate) fn seal(&self, entry: &Entry, bytes: &[u8]) -> Option<PageMemory> {
-        let key = self.0.as_ref()?;
+    /// Fills `pages` with what is written in place of the entry's payload, which `bytes` begin with.
+    pub(crate) fn seal(&self, entry: &Entry, bytes: &[u8], pages: &mut [u8]) {
+        let key = self.0.as_ref().expect("only an encrypted store seals");
         let length = entry.payload_bytes as usize;
-        let mut pages = PageMemory::new(length + TRAILER_BYTES);
-        pages[..length].copy_from_slice(&bytes[..length]);
-        let message = &mut pages[..length + TRAILER_BYTES];
+        let (message, padding) = pages.split_at_mut(length + TRAILER_BYTES);
+        message[..length].copy_from_slice(&bytes[..length]);
         key.seal_in_place(&context(entry.space, &entry.id), message);
-        Some(pages)
+        padding.fill(0);
     }
 
     /// Decrypts a block's pages in place. Returns its `length` bytes, unless they were changed.

@@ -2,7 +2,8 @@
 //!
 //! It is the tier below the memory engine. `docs/reference/formats.md` describes its format, and
 //! `docs/decisions/0015-flash-store.md` its design. Callers pass in the time. One thread owns the
-//! [`disk`] and does all I/O. Page-aligned payloads are copied only in an encrypted store.
+//! [`disk`] and does all I/O, and workers compute checksums and ciphers. Page-aligned payloads are
+//! copied only in an encrypted store.
 #![warn(missing_docs)]
 
 mod admission;

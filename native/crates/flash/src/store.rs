@@ -23,6 +23,10 @@ use crate::{FlashConfig, FlashError};
 /// The longest time for which the store's thread sleeps.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The most threads for checksums and ciphers. Each encrypts about 1.5 GB/s, so together they match
+/// the fastest drives.
+const WORKERS_MAX: usize = 8;
+
 /// Callers should stop deleting once this many tombstones are queued. Each takes about 150 bytes.
 const WAITING_FOR_DELETES_MAX: usize = 1 << 18;
 
@@ -59,7 +63,10 @@ impl FlashStore {
         disk: Box<dyn Disk>,
         now: Millis,
     ) -> Result<(Self, OpenReport), FlashError> {
-        let (store, log, report) = Self::open_stepped(config, disk, now)?;
+        let (store, mut log, report) = Self::open_stepped(config, disk, now)?;
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        log.spawn_workers(cores.min(WORKERS_MAX))
+            .map_err(|source| FlashError::Thread { source })?;
         let (shared, ended) = (Arc::clone(&store.shared), Arc::clone(&store.ended));
         let thread = std::thread::Builder::new()
             .name("flash".to_owned())
@@ -121,6 +128,10 @@ impl FlashStore {
         out.clear();
         let mut state = self.shared.state.lock();
         state.note(now);
+        if let Some(first) = blocks.first().filter(|_| durability == Durability::Durable) {
+            let (bytes, now) = (blocks.len() as u64 * u64::from(spec.block_bytes), state.now);
+            state.write_contention.note(first.flow, bytes, now);
+        }
         let deepest = blocks.iter().map(|block| block.key.position).max();
         for block in blocks {
             let is_deepest = Some(block.key.position) == deepest;
@@ -173,13 +184,15 @@ impl FlashStore {
     /// As [`FlashStore::read`], within a flow's fair share of the disk. A small batch goes first.
     pub fn read_for(&self, flow: Flow, reads: Vec<ReadInto>, done: &ReadDone) {
         let sizes = reads.iter().map(|it| u64::from(it.location.payload_bytes));
-        let priority = match sizes.sum::<u64>() <= SMALL_BYTES_MAX {
+        let bytes: u64 = sizes.sum();
+        let priority = match bytes <= SMALL_BYTES_MAX {
             true => Priority::Urgent,
             false => Priority::Bulk,
         };
         let mut refused: Vec<(ReadInto, ReadFailure)> = Vec::new();
         let mut state = self.shared.state.lock();
-        let reads_max = state.config.reads_queued_max;
+        let (reads_max, now) = (state.config.reads_queued_max, state.now);
+        state.read_contention.note(flow, bytes, now);
         for mut read in reads {
             let failure = if let Err(failure) = check_capacity(&mut read) {
                 failure

@@ -1,6 +1,5 @@
 use crate::PageMemory;
 use crate::disk::Span;
-use crate::encryption::Encryption;
 use crate::layout::{PAGE_BYTES, SegmentHead};
 use crate::state::Pending;
 
@@ -10,8 +9,9 @@ pub(super) struct BatchMemory {
     head: Option<PageMemory>,
     /// Head and entries of the batch.
     entries: PageMemory,
-    /// Copies of encrypted payloads, of unaligned payloads, and of the partial last pages of the
-    /// others.
+    /// All payloads, in an encrypted store.
+    pub(super) sealed: Option<PageMemory>,
+    /// Copies of unaligned payloads, and of the partial last pages of the others.
     copies: Vec<PageMemory>,
     /// The spans of the buffers above and of the payloads that are written in place.
     pub(super) pieces: Vec<Span>,
@@ -26,7 +26,7 @@ impl BatchMemory {
         head: Option<SegmentHead>,
         entries: PageMemory,
         items: &[Pending],
-        encryption: &Encryption,
+        sealed: Option<PageMemory>,
     ) -> Self {
         let head = head.map(|head| {
             let mut page = PageMemory::new(PAGE_BYTES);
@@ -36,6 +36,7 @@ impl BatchMemory {
         let mut memory = Self {
             head,
             entries,
+            sealed,
             copies: Vec::new(),
             pieces: Vec::new(),
         };
@@ -43,17 +44,12 @@ impl BatchMemory {
             memory.pieces.push(Span::of(head));
         }
         memory.pieces.push(Span::of(&memory.entries));
-        for item in items {
-            let Some(payload) = &item.payload else {
-                continue;
-            };
-            match encryption.seal(&item.entry, payload.as_slice()) {
-                Some(sealed) => {
-                    memory.pieces.push(Span::of(&sealed));
-                    memory.copies.push(sealed);
-                }
-                None => memory.add(payload.as_slice()),
-            }
+        if let Some(sealed) = &memory.sealed {
+            memory.pieces.push(Span::of(sealed));
+            return memory;
+        }
+        for payload in items.iter().filter_map(|item| item.payload.as_ref()) {
+            memory.add(payload.as_slice());
         }
         memory
     }

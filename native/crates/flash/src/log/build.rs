@@ -8,6 +8,9 @@ use crate::state::{
     Cleaning, Pending, Queue, RESERVE_SEGMENTS, SegmentState, State, Target, of_kind,
 };
 
+/// The most durable batches in flight while another flow's small writes would wait behind them.
+const CONTENDED_WRITES_MAX: u32 = 4;
+
 impl Log {
     /// Builds batches from the queue whenever no write is in flight or a full batch is waiting.
     pub(super) fn build(&mut self, state: &mut State, kind: SegmentKind) {
@@ -19,7 +22,7 @@ impl Log {
             }
             let flying: usize = self.writers_of(kind).map(Writer::flying).sum();
             let full = queue.fills_batch(state.config.batch_pages_max());
-            if flying > 0 && (!full || flying >= state.config.writes_in_flight_max as usize) {
+            if flying > 0 && (!full || flying >= writes_max(state, kind) as usize) {
                 return;
             }
             if !self.build_one(state, kind) {
@@ -64,25 +67,6 @@ impl Log {
         state.counters.padding_bytes += u64::from(pages) * PAGE_BYTES as u64 - payload_bytes;
         state.counters.batches += 1;
         true
-    }
-
-    /// Assembles the buffers of new batches and starts their writes. This runs without the lock.
-    pub(super) fn load_batches(&mut self) {
-        let geometry = self.geometry;
-        for (segment, number) in std::mem::take(&mut self.unloaded) {
-            let store = self.store;
-            let mut writers = self.writers.iter_mut();
-            let writer = writers.find(|writer| writer.segment == segment);
-            let loaded = writer.and_then(|writer| writer.load(store, number, &self.encryption));
-            let Some((pieces, page)) = loaded else {
-                continue;
-            };
-            let offset = geometry.offset(segment, page);
-            self.fly(
-                Flight::Batch { segment, number },
-                Action::Write { offset, pieces },
-            );
-        }
     }
 
     /// Returns the open segment of this kind if the next record fits there, and otherwise opens a
@@ -195,9 +179,10 @@ impl Log {
 
     /// Fails the waiting records if no operation in progress can make room for them.
     fn refuse_stuck(&mut self, state: &mut State, kind: SegmentKind) {
-        let others = self.flights.len() - self.reads_flying as usize;
-        let is_writing = self.writers.iter().any(Writer::is_busy);
-        if others > 0 || is_writing || !self.unloaded.is_empty() || !self.wiped.is_empty() {
+        let is_moving = self.reclaim.as_ref().is_some_and(|it| it.reading > 0);
+        let is_writing = self.writers.iter().any(Writer::is_busy) || !self.unloaded.is_empty();
+        if self.flights.has_other_than_reads() || is_moving || is_writing || !self.wiped.is_empty()
+        {
             return;
         }
         let moves = std::mem::take(&mut state.queues[of_kind(kind)].moves);
@@ -271,6 +256,14 @@ fn stays_open(writer: &Writer, state: &State, pages: u32) -> bool {
         segments.is_worth_cleaning(segments.get(writer.segment), Cleaning::For { pages });
     // A busy segment cannot be judged yet, because blocks in flight do not count as live.
     !state.may_open_durable() && (writer.is_busy() || !is_victim)
+}
+
+fn writes_max(state: &State, kind: SegmentKind) -> u32 {
+    let configured = state.config.writes_in_flight_max;
+    match kind == SegmentKind::Durable && state.write_contention.is_on(state.now) {
+        true => configured.min(CONTENDED_WRITES_MAX),
+        false => configured,
+    }
 }
 
 fn first(queue: &Queue) -> Option<&Pending> {

@@ -2,10 +2,11 @@ use std::io;
 use std::sync::Arc;
 
 use super::flights::Flight;
+use super::jobs::Job;
 use super::writer::{BatchStage, Stage};
 use super::{Log, WRITE_ERRORS_MAX};
 use crate::disk::Completion;
-use crate::failures::AppendFailure;
+use crate::failures::{AppendFailure, ReadFailure};
 use crate::state::{Health, SegmentState, State};
 
 fn failure_of(error: &io::Error) -> AppendFailure {
@@ -26,7 +27,7 @@ impl Log {
                 queued,
                 segment,
                 sealed,
-            } => self.end_read(&shared, queued, segment, sealed, &result),
+            } => self.end_read(queued, segment, sealed, &result),
             Flight::Batch { segment, number } => {
                 self.end_batch(&mut shared.state.lock(), segment, number, result);
             }
@@ -52,7 +53,20 @@ impl Log {
             Flight::Footing { memory } => {
                 self.end_footing(&mut shared.state.lock(), memory, &result);
             }
-            Flight::Moving { place, memory } => self.end_moving(&shared, place, memory, &result),
+            Flight::Moving { place, memory } => self.end_moving(place, memory, result),
+        }
+    }
+
+    pub(super) fn end_job(&mut self, job: Job) {
+        match job {
+            Job::Seal(job) => self.end_seal(job),
+            Job::CheckRead(job) => {
+                let result = job.is_intact.then_some(()).ok_or(ReadFailure::Corrupt);
+                self.finish_read(job.queued, job.segment, job.sealed, result);
+            }
+            Job::CheckMove(job) => {
+                self.finish_moving(job.place, job.memory, &Ok(job.is_intact));
+            }
         }
     }
 
@@ -69,7 +83,13 @@ impl Log {
         }
     }
 
-    fn end_batch(&mut self, state: &mut State, segment: u32, number: u32, result: io::Result<()>) {
+    pub(super) fn end_batch(
+        &mut self,
+        state: &mut State,
+        segment: u32,
+        number: u32,
+        result: io::Result<()>,
+    ) {
         self.count_write(state, &result);
         let Some(writer) = self
             .writers
@@ -82,7 +102,9 @@ impl Log {
         let Some(batch) = writer.batch(number) else {
             return;
         };
-        batch.memory = None;
+        if let Some(sealed) = batch.memory.take().and_then(|memory| memory.sealed) {
+            self.pool.give(sealed);
+        }
         let mut items = std::mem::take(&mut batch.items);
         for item in &mut items {
             self.let_go.extend(state.release(item, kind));

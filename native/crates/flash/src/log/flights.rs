@@ -42,11 +42,13 @@ pub(super) struct Flights {
 
 impl Flights {
     pub(super) fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.list.len() == self.vacant.len()
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.list.len() - self.vacant.len()
+    /// Returns whether anything but callers' reads is in flight.
+    pub(super) fn has_other_than_reads(&self) -> bool {
+        let mut flights = self.list.iter().flatten();
+        flights.any(|(flight, _)| !matches!(flight, Flight::Read { .. }))
     }
 
     /// Returns how long the oldest operation has been in flight.

@@ -5,11 +5,14 @@ mod batch_memory;
 mod build;
 mod complete;
 mod flights;
+mod jobs;
+mod load;
 mod moving;
 mod reads;
 mod reclaim;
 mod sync;
 mod victim;
+mod workers;
 mod writer;
 
 use std::collections::VecDeque;
@@ -21,20 +24,22 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::PageMemory;
 use crate::disk::{Action, Completion, Disk, Operation};
 use crate::encryption::Encryption;
 use crate::failures::{AppendFailure, ReadFailure};
 use crate::layout::{Geometry, SegmentKind, StoreId};
+use crate::page_memory::PagePool;
 use crate::random::random_number;
 use crate::state::{Ended, Health, Payload, State};
 use crate::types::{ReadDone, ReadEnd};
 use flights::{Flight, Flights};
+use jobs::Job;
 pub(crate) use reads::{check_capacity, end as read_end};
 pub(crate) use reclaim::FOOTER_READ_PAGES;
 use reclaim::Reclaim;
 use victim::Rotation;
-use writer::{Stage, Writer};
+use workers::Workers;
+use writer::{BatchStage, Stage, Writer};
 
 /// The store is disabled after this many consecutive write errors.
 const WRITE_ERRORS_MAX: u32 = 3;
@@ -44,6 +49,10 @@ const READ_ERRORS_MAX: u32 = 64;
 const READ_TRIES_MAX: u32 = 4;
 /// The pause between two steps of an expiry pass.
 const AGING_PAUSE: Duration = Duration::from_millis(1);
+/// A job of at most this many bytes takes less time than handing it to a worker and back.
+const INLINE_BYTES_MAX: usize = 128 << 10;
+/// The pool's buffers are freed once the disk has been idle for this long.
+const POOL_IDLE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Shared {
     pub(crate) state: Mutex<State>,
@@ -63,6 +72,7 @@ pub struct Log {
     /// Operations that the disk had no room for.
     operations: VecDeque<Operation>,
     flights: Flights,
+    workers: Workers,
     /// The batches, as (segment, number), whose buffers have not been assembled yet.
     unloaded: Vec<(u32, u32)>,
     /// The segments being written, oldest first. At most one of each kind accepts new batches.
@@ -76,6 +86,7 @@ pub struct Log {
     /// Set when cleaning had nowhere to move blocks to. It is cleared when a segment is freed.
     cleaning_hopeless: bool,
     sync_flying: bool,
+    /// The callers' reads that the disk or a worker has.
     reads_flying: u32,
     read_bytes_flying: u64,
     write_errors: u32,
@@ -86,8 +97,8 @@ pub struct Log {
     completions: Vec<Completion>,
     /// Written payloads, which are dropped after the lock is released.
     let_go: Vec<Payload>,
-    /// Buffers of moved blocks, kept for the next group. They never exceed one group.
-    spare: Vec<PageMemory>,
+    /// Buffers for encrypted and moved blocks.
+    pool: PagePool,
     /// The marker file of a disk failure. It is created outside the lock, before any caller is
     /// notified.
     failed_file: Option<PathBuf>,
@@ -112,6 +123,7 @@ impl Log {
             (state.geometry, state.store, state.encryption.clone())
         };
         Self {
+            workers: Workers::new(encryption.clone(), disk.waker()),
             disk,
             shared,
             geometry,
@@ -135,11 +147,21 @@ impl Log {
             answered_at: Instant::now(),
             completions: Vec::new(),
             let_go: Vec::new(),
-            spare: Vec::new(),
+            pool: PagePool::default(),
             failed_file: None,
             ended: Ended::new(),
             reads_ended: Vec::new(),
         }
+    }
+
+    /// Starts the threads that compute checksums and ciphers. Without them, turns do that work.
+    pub(crate) fn spawn_workers(&mut self, count: usize) -> io::Result<()> {
+        self.workers.spawn(count)
+    }
+
+    /// Returns whether the disk or a worker will report something.
+    fn awaits_event(&self) -> bool {
+        !self.flights.is_empty() || !self.workers.is_idle()
     }
 
     /// Returns whether an operation is in flight, or whether a turn would start one.
@@ -147,7 +169,7 @@ impl Log {
     pub fn is_busy(&self) -> bool {
         let state = self.shared.state.lock();
         let closing = state.stopping && state.health == Health::Serving;
-        !self.flights.is_empty()
+        self.awaits_event()
             || self.reclaim.is_some()
             || !self.wiped.is_empty()
             || self.writers.iter().any(Writer::is_busy)
@@ -166,6 +188,9 @@ impl Log {
     /// Starts all possible operations, waits up to `timeout` for completions, and handles them.
     /// Returns false once the store is closed and idle, or the disk has failed as a whole.
     pub fn turn(&mut self, timeout: Duration) -> bool {
+        for job in self.workers.collect() {
+            self.end_job(job);
+        }
         let stopping = self.begin();
         if self.disk.submit(&mut self.operations).is_err() {
             self.give_up();
@@ -177,7 +202,7 @@ impl Log {
         }
         // With nothing in flight there is no completion to wait for, so pending work continues at
         // once.
-        let idle = self.flights.is_empty() && self.is_busy();
+        let idle = !self.awaits_event() && self.is_busy();
         let timeout = if idle || self.may_step() {
             Duration::ZERO
         } else {
@@ -273,6 +298,28 @@ impl Log {
             .push_back(unsafe { Operation::new(token, action) });
     }
 
+    /// Runs a small job at once, and passes a large one to the workers. The caller must not hold
+    /// the lock.
+    fn work(&mut self, mut job: Job) {
+        if job.bytes() > INLINE_BYTES_MAX {
+            return self.workers.start(job);
+        }
+        job.run(&self.encryption);
+        self.end_job(job);
+    }
+
+    /// Drops written payloads, and keeps the buffers of moved blocks for reuse.
+    fn reuse_memory(&mut self) {
+        for payload in self.let_go.drain(..) {
+            if let Payload::Moved(memory) = payload {
+                self.pool.give(memory);
+            }
+        }
+        if !self.awaits_event() && self.answered_at.elapsed() >= POOL_IDLE {
+            self.pool = PagePool::default();
+        }
+    }
+
     /// Runs the callers' completion callbacks. This runs without the lock.
     fn tell(&mut self) {
         if let Some(path) = self.failed_file.take() {
@@ -310,6 +357,7 @@ impl Log {
             disk,
             shared,
             flights,
+            mut workers,
             writers,
             mut let_go,
             mut ended,
@@ -317,17 +365,23 @@ impl Log {
         } = self;
         // Dropping the disk ends all I/O, so the operations' memory can be released below.
         drop(disk);
+        let checked = workers.stop().into_iter().filter_map(|job| match job {
+            Job::CheckRead(job) => Some(job.queued),
+            Job::Seal(_) | Job::CheckMove(_) => None,
+        });
+        let mut waiting: Vec<_> = checked.chain(flights.into_reads()).collect();
         let mut state = shared.state.lock();
         for writer in writers {
-            let items = writer.batches.into_iter().flat_map(|batch| batch.items);
-            for mut item in items {
-                if item.payload.is_some() {
-                    let_go.extend(state.release(&mut item, writer.kind));
+            for batch in writer.batches {
+                for mut item in batch.items {
+                    if batch.stage == BatchStage::Flying {
+                        let_go.extend(state.release(&mut item, writer.kind));
+                    }
+                    state.fail(item, writer.kind, AppendFailure::Failed, &mut ended);
                 }
-                state.fail(item, writer.kind, AppendFailure::Failed, &mut ended);
             }
         }
-        let waiting: Vec<_> = state.reads.drain().chain(flights.into_reads()).collect();
+        waiting.extend(state.reads.drain());
         drop(state);
         drop(let_go);
         for (end, result) in ended {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use holdfast_index::Slot;
 
 use super::flights::Flight;
-use super::{Log, READ_TRIES_MAX, Shared};
+use super::jobs::{CheckMove, Job};
+use super::{Log, READ_TRIES_MAX};
 use crate::PageMemory;
 use crate::disk::{Action, Span};
 use crate::layout::{Entry, FLAG_REINSERTED, PAGE_BYTES, SegmentKind};
@@ -39,7 +40,7 @@ impl Moving {
 }
 
 impl Log {
-    /// Starts the reads of a new group. This runs without the lock, because it zeroes their
+    /// Starts the reads of a new group. This runs without the lock, because it may allocate their
     /// buffers.
     pub(super) fn read_group(&mut self) {
         let Some(reclaim) = &mut self.reclaim else {
@@ -54,22 +55,8 @@ impl Log {
             .map(|(place, moving)| (place, moving.entry.payload_pages()))
             .collect();
         for (place, pages) in reads {
-            let bytes = pages as usize * PAGE_BYTES;
-            let spare = self.spare.pop().filter(|memory| memory.len() == bytes);
-            let memory = spare.unwrap_or_else(|| PageMemory::new(bytes));
+            let memory = self.pool.take(pages as usize * PAGE_BYTES);
             self.read_moving(place, memory);
-        }
-    }
-
-    /// Drops written payloads, and keeps the buffers of moved blocks for the next group.
-    pub(super) fn reuse_memory(&mut self) {
-        let moved = self.let_go.drain(..).filter_map(|payload| match payload {
-            Payload::Moved(memory) => Some(memory),
-            Payload::Caller(_) => None,
-        });
-        self.spare.extend(moved);
-        if self.reclaim.is_none() {
-            self.spare = Vec::new();
         }
     }
 
@@ -86,13 +73,28 @@ impl Log {
         );
     }
 
-    /// Handles the read of a block that is being moved. The checksum is verified without the lock.
-    pub(super) fn end_moving(
+    /// Handles the disk's completion of the read of a block that is being moved.
+    pub(super) fn end_moving(&mut self, place: usize, memory: PageMemory, result: io::Result<()>) {
+        let Some(reclaim) = &self.reclaim else {
+            return;
+        };
+        match result {
+            Ok(()) => self.work(Job::CheckMove(CheckMove {
+                place,
+                entry: reclaim.group[place].entry,
+                memory,
+                is_intact: false,
+            })),
+            Err(error) => self.finish_moving(place, memory, &Err(error)),
+        }
+    }
+
+    /// Ends the read of a block that is being moved. `result` tells whether the block is intact.
+    pub(super) fn finish_moving(
         &mut self,
-        shared: &Arc<Shared>,
         place: usize,
-        mut memory: PageMemory,
-        result: &io::Result<()>,
+        memory: PageMemory,
+        result: &io::Result<bool>,
     ) {
         let geometry = self.geometry;
         let Some(reclaim) = &mut self.reclaim else {
@@ -108,13 +110,13 @@ impl Log {
         }
         reclaim.reading -= 1;
         reclaim.unreadable |= stays;
-        let well = result.is_ok() && self.encryption.open_and_check(&moving.entry, &mut memory);
+        let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
-        if well {
+        if matches!(result, Ok(true)) {
             moving.memory = Some(memory);
         } else {
             let counter = match result {
-                Ok(()) => &mut state.counters.corrupt,
+                Ok(_) => &mut state.counters.corrupt,
                 Err(_) => &mut state.counters.read_errors,
             };
             *counter += 1;

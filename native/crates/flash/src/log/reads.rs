@@ -1,10 +1,10 @@
 use std::io;
 use std::sync::Arc;
 
-use holdfast_checksum::Crc32c;
 use holdfast_qos::Priority;
 
 use super::flights::Flight;
+use super::jobs::{CheckRead, Job};
 use super::{Log, READ_ERRORS_MAX, READ_TRIES_MAX, Shared};
 use crate::PageMemory;
 use crate::disk::{Action, Span};
@@ -13,9 +13,10 @@ use crate::layout::{PAGE_BYTES, SegmentKind};
 use crate::state::{Health, QueuedRead, State};
 use crate::types::{ReadEnd, ReadInto};
 
-/// No further read starts while this many bytes are in flight. A deeper queue adds no throughput,
-/// and it delays the first blocks, which could already be on their way to the client.
-const BYTES_FLYING_MAX: u64 = 16 << 20;
+/// No further read starts while the disk and the workers have this many bytes.
+const BYTES_FLYING_MAX: u64 = 64 << 20;
+/// The same limit while another flow's small reads would wait behind them.
+const CONTENDED_BYTES_MAX: u64 = 16 << 20;
 /// The smallest cost of a read in fair queueing, because a disk also limits operations per second.
 const READ_COST_BYTES_MIN: u64 = 16 << 10;
 
@@ -32,7 +33,11 @@ impl Log {
     /// Starts queued reads, up to the limits on operations and bytes in flight.
     pub(super) fn begin_reads(&mut self, state: &mut State) {
         let reads_max = state.config.reads_in_flight_max;
-        while self.reads_flying < reads_max && self.read_bytes_flying < BYTES_FLYING_MAX {
+        let bytes_max = match state.read_contention.is_on(state.now) {
+            true => CONTENDED_BYTES_MAX,
+            false => BYTES_FLYING_MAX,
+        };
+        while self.reads_flying < reads_max && self.read_bytes_flying < bytes_max {
             let Some((flow, _, queued)) = state.reads.pop() else {
                 return;
             };
@@ -59,7 +64,7 @@ impl Log {
         self.read_bytes_flying += location.buffer_bytes() as u64;
         let buffer = &mut queued.read.buffer.as_mut_slice()[..location.buffer_bytes()];
         let pages = state.config.stored_pages(location.payload_bytes) as usize;
-        let mut sealed = (self.encryption.is_on()).then(|| PageMemory::new(pages * PAGE_BYTES));
+        let mut sealed = (self.encryption.is_on()).then(|| self.pool.take(pages * PAGE_BYTES));
         let into = Span::of_mut(sealed.as_deref_mut().unwrap_or(buffer));
         let offset = self.geometry.offset(segment, page);
         self.fly(
@@ -72,42 +77,47 @@ impl Log {
         );
     }
 
-    /// Handles the completion of a caller's read. The checksum is verified without the lock.
+    /// Handles the disk's completion of a caller's read.
     pub(super) fn end_read(
         &mut self,
-        shared: &Arc<Shared>,
         queued: QueuedRead,
         segment: u32,
         sealed: Option<PageMemory>,
         result: &io::Result<()>,
     ) {
+        let Err(error) = result else {
+            return self.work(Job::CheckRead(CheckRead {
+                queued,
+                segment,
+                sealed,
+                is_intact: false,
+            }));
+        };
+        let errno = error.raw_os_error().unwrap_or(libc::EIO);
+        self.finish_read(queued, segment, sealed, Err(ReadFailure::Io { errno }));
+    }
+
+    /// Ends a caller's read that has failed or has been checked.
+    pub(super) fn finish_read(
+        &mut self,
+        queued: QueuedRead,
+        segment: u32,
+        sealed: Option<PageMemory>,
+        result: Result<(), ReadFailure>,
+    ) {
         self.reads_flying -= 1;
         self.read_bytes_flying -= queued.read.location.buffer_bytes() as u64;
-        let Some(queued) = read_again(shared, queued, segment, result.is_err()) else {
+        if let Some(sealed) = sealed {
+            self.pool.give(sealed);
+        }
+        let shared = Arc::clone(&self.shared);
+        let is_disk_error = matches!(result, Err(ReadFailure::Io { .. }));
+        let Some(QueuedRead { read, done, .. }) =
+            read_again(&shared, queued, segment, is_disk_error)
+        else {
             return;
         };
-        let QueuedRead { mut read, done, .. } = queued;
         let location = read.location;
-        let is_authentic = result.is_ok() && sealed.is_none_or(|it| self.decrypt(it, &mut read));
-        let result = match result {
-            Err(error) => Err(ReadFailure::Io {
-                errno: error.raw_os_error().unwrap_or(libc::EIO),
-            }),
-            Ok(()) if !is_authentic => Err(ReadFailure::Corrupt),
-            Ok(()) if read.verify => {
-                let bytes = &read.buffer.as_mut_slice()[..location.payload_bytes as usize];
-                // The streaming checksum reads several places at once, which is faster on uncached
-                // memory.
-                let mut checksum = Crc32c::new();
-                checksum.update(bytes);
-                if checksum.value() == location.crc {
-                    Ok(())
-                } else {
-                    Err(ReadFailure::Corrupt)
-                }
-            }
-            Ok(()) => Ok(()),
-        };
         let mut state = shared.state.lock();
         state.segments.get_mut(segment).readers -= 1;
         match result {
@@ -132,17 +142,6 @@ impl Log {
         }
         drop(state);
         self.reads_ended.push((done, end(read, result)));
-    }
-
-    /// Decrypts a block into the caller's buffer. Returns false if it was changed on the disk.
-    fn decrypt(&self, mut sealed: PageMemory, read: &mut ReadInto) -> bool {
-        let block = (read.location.spec.space, &read.location.id);
-        let length = read.location.payload_bytes as usize;
-        let Some(payload) = self.encryption.open(block, length, &mut sealed) else {
-            return false;
-        };
-        read.buffer.as_mut_slice()[..length].copy_from_slice(payload);
-        true
     }
 }
 

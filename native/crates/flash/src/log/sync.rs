@@ -12,7 +12,7 @@ impl Log {
     /// now.
     pub(super) fn begin_sync(&mut self, state: &mut State) {
         let wanted =
-            !self.wiped.is_empty() || self.writers.iter().any(|writer| writer.wants_sync());
+            self.wipes_want_sync(state) || self.writers.iter().any(|writer| writer.wants_sync());
         if self.sync_flying || !wanted {
             return;
         }

@@ -7,6 +7,13 @@ use crate::state::{Cleaning, State, of_kind};
 
 /// A segment is reclaimed when fewer than this many are free.
 const FREE_SEGMENTS_TARGET: u32 = 2;
+/// Under a backlog of writes, up to this many more segments are prepared, so that writes go on while
+/// a slow sync frees the next ones.
+const SPARE_SEGMENTS_MAX: u32 = 4;
+/// Those spare segments take at most 1/N of the store, because they hold no cache blocks.
+const SPARE_PART: u32 = 10;
+/// The number of batches, queued or in flight, that count as a backlog.
+const BACKLOG_BATCHES: u64 = 4;
 
 /// A pass that cleans every durable segment, oldest first. A tombstone must stay while an older
 /// segment exists, so only this order can drop tombstones when some blocks are never deleted.
@@ -23,17 +30,37 @@ impl Log {
     /// The segment to reclaim now, if any.
     pub(super) fn choose(&self, state: &State) -> Option<u32> {
         let segments = &state.segments;
-        let short = segments.free_count() + (self.wiped.len() as u32) < FREE_SEGMENTS_TARGET;
+        let (free, spares) = (segments.free_count(), self.spares_wanted(state));
+        let short = free + (self.wiped.len() as u32) < FREE_SEGMENTS_TARGET
+            || (spares > 0 && free + segments.wiping_count() < FREE_SEGMENTS_TARGET + spares);
         let cache = (short || state.index.is_short()).then(|| segments.oldest_cache());
         let cache = cache.flatten();
         let in_use = segments.in_use(Durable);
-        let full = in_use + 1 >= state.durable_segments_max();
+        let full = in_use + 1 + spares >= state.durable_segments_max();
         let is_due = short || full || self.rotation.end_sequence != 0;
         // Cleaning needs a free segment to move blocks to.
         if in_use == 0 || !is_due || (cache.is_some() && segments.free_count() == 0) {
             return cache;
         }
         self.choose_durable(state, cache.is_some()).or(cache)
+    }
+
+    /// Returns how many free segments the current load calls for, beyond the usual ones.
+    fn spares_wanted(&self, state: &State) -> u32 {
+        let backlog_bytes = BACKLOG_BATCHES * u64::from(state.config.batch_bytes_max);
+        match state.queued_bytes.iter().sum::<u64>() >= backlog_bytes {
+            true => SPARE_SEGMENTS_MAX.min(self.geometry.segments() / SPARE_PART),
+            false => 0,
+        }
+    }
+
+    /// Returns whether wiped segments call for a sync of their own. While writes go on and segments
+    /// are free, the sync that closes the current segment frees them too.
+    pub(super) fn wipes_want_sync(&self, state: &State) -> bool {
+        let is_writing = self.writers.iter().any(|writer| writer.flying() > 0);
+        let is_short = state.segments.free_count() < FREE_SEGMENTS_TARGET;
+        let holds_up_durable = state.segments.is_wiping(Durable);
+        !self.wiped.is_empty() && (!is_writing || is_short || holds_up_durable)
     }
 
     fn choose_durable(&self, state: &State, may_evict: bool) -> Option<u32> {

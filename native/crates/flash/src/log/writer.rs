@@ -117,12 +117,13 @@ impl Writer {
     }
 
     /// Assembles a batch's buffers. Returns the spans to write and their first page within the
-    /// segment. The first batch includes the segment's head.
+    /// segment. The first batch includes the segment's head. `sealed` replaces the payloads.
     pub(super) fn load(
         &mut self,
         store: StoreId,
         number: u32,
         encryption: &Encryption,
+        sealed: Option<PageMemory>,
     ) -> Option<(Vec<Span>, u32)> {
         let (head, synced) = (self.head, self.synced);
         let page_next = self.page_next;
@@ -148,7 +149,7 @@ impl Writer {
         let mut memory = PageMemory::new(head_pages as usize * PAGE_BYTES);
         encode_batch(&batch_head, &entries, &mut memory);
         let first = number == 0;
-        let memory = BatchMemory::new(first.then_some(head), memory, &batch.items, encryption);
+        let memory = BatchMemory::new(first.then_some(head), memory, &batch.items, sealed);
         let pieces = memory.pieces.clone();
         batch.memory = Some(memory);
         Some((pieces, if first { 0 } else { batch.start }))

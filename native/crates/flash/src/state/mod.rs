@@ -4,6 +4,7 @@
 mod aging;
 mod append;
 mod capacity;
+mod contention;
 mod deletions;
 mod lookup;
 mod packing;
@@ -33,6 +34,7 @@ use crate::types::{ReadDone, ReadInto};
 
 use aging::Aging;
 pub(crate) use append::{NewBlock, Reserved};
+use contention::Contention;
 use deletions::Deletions;
 pub(crate) use packing::GROUP_BYTES_MAX;
 use packing::Packing;
@@ -87,6 +89,9 @@ pub(crate) struct State {
     /// What those blocks are charged, bytes.
     durable_queued_charge_bytes: u64,
     pub(crate) reads: FairQueue<QueuedRead>,
+    pub(crate) read_contention: Contention,
+    /// Among durable writes. No caller waits for the write of a cache block.
+    pub(crate) write_contention: Contention,
     pub(crate) admission: Admission,
     pub(crate) counters: Counters,
     pub(crate) health: Health,
@@ -137,6 +142,8 @@ impl State {
             durable_queued_pages: 0,
             durable_queued_charge_bytes: 0,
             reads: FairQueue::new(READ_CREDIT_BYTES),
+            read_contention: Contention::default(),
+            write_contention: Contention::default(),
             admission: Admission::new(&config.admission),
             counters: Counters::default(),
             health: Health::Serving,

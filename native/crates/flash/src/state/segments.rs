@@ -182,6 +182,11 @@ impl Segments {
         self.wiping[index(kind)] > 0
     }
 
+    /// Returns the number of segments that are about to be free.
+    pub(crate) fn wiping_count(&self) -> u32 {
+        self.wiping.iter().sum()
+    }
+
     /// Opens a free segment, unless only `reserve` free segments remain.
     pub(crate) fn open(&mut self, kind: SegmentKind, reserve: u32) -> Option<u32> {
         if self.free_count() <= reserve {

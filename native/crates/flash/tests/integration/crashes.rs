@@ -227,7 +227,7 @@ impl Work {
 fn settings(random: &mut Random, master_keys: &[Key]) -> FlashConfig {
     FlashConfig {
         master_keys: master_keys.to_vec(),
-        writes_in_flight_max: 1 + random.below(4) as u32,
+        writes_in_flight_max: [1, 2, 3, 4, 24, 24][random.below(6) as usize],
         batch_bytes_max: 64 << (10 + random.below(4)),
         ..config()
     }

@@ -1,8 +1,13 @@
 //! Encrypted stores: their master keys, their trailers, and blocks that cleaning moves.
 
+use std::collections::VecDeque;
+use std::time::Duration;
+
 use holdfast_engine::SpaceSpec;
-use holdfast_flash::disk::CrashImage;
-use holdfast_flash::{Durability, FlashConfig, FlashError, Key, ReadFailure};
+use holdfast_flash::disk::{Action, CrashImage, Disk, Operation, Span};
+use holdfast_flash::{
+    AppendFailure, Durability, FlashConfig, FlashError, Key, PageMemory, ReadFailure,
+};
 
 use crate::support::{BLOCK_BYTES, Stepped, config, spec};
 
@@ -96,4 +101,47 @@ fn blocks_of_every_size_survive_cleaning_and_a_restart() {
     for (space, _) in spaces {
         bed.assert_whole(space, space.into(), "after cleaning");
     }
+}
+
+#[test]
+fn a_reused_buffer_leaves_no_plaintext_on_the_disk() {
+    let mut bed = Stepped::create(with_keys(&[1]), SEGMENTS, 1);
+    let sized = |space, block_bytes| SpaceSpec {
+        block_bytes,
+        ..spec(space)
+    };
+    // Both sizes take 16 pages. The read leaves its plaintext in a buffer, of which the next write
+    // needs 4,000 bytes less.
+    bed.put(&sized(5, 65_504), Durability::Durable, &[1]);
+    let (plaintext, _) = bed.read(5, 1).expect("a block").expect("its bytes");
+    bed.put(&sized(7, 61_504), Durability::Durable, &[2]);
+    let mut image = PageMemory::new(((SEGMENTS + 1) * config().segment_bytes) as usize);
+    let (offset, into) = (0, Span::of_mut(&mut image));
+    // SAFETY: `image` outlives the disk, which is dropped before `image` is read.
+    let read = unsafe { Operation::new(0, Action::Read { offset, into }) };
+    let (mut disk, mut completions) = (bed.image.disk(), Vec::new());
+    disk.submit(&mut VecDeque::from([read])).expect("a disk");
+    disk.wait(Duration::ZERO, &mut completions).expect("a disk");
+    drop(disk);
+    assert!(completions[0].result.is_ok() && image.iter().any(|byte| *byte != 0));
+    let tail = &plaintext[65_472..];
+    assert!(!image.chunks(32).any(|bytes| bytes == tail));
+}
+
+/// Queues blocks that a worker must encrypt, and stops before their write has begun.
+fn sealing() -> Stepped {
+    let mut bed = Stepped::create(with_keys(&[1]), SEGMENTS, 1);
+    bed.put(&spec(DURABLE), Durability::Durable, &[1]);
+    bed.append(&spec(DURABLE), Durability::Durable, &[2, 3, 4, 5, 6], 7);
+    bed.turn();
+    bed
+}
+
+#[test]
+fn a_log_that_is_abandoned_ends_the_blocks_that_it_was_encrypting() {
+    let bed = sealing();
+    bed.log.abandon();
+    let ends: Vec<_> = bed.ends.try_iter().map(|(_, end)| end).collect();
+    assert_eq!(ends, [Err(AppendFailure::Failed); 5]);
+    assert_eq!(bed.store.stats().queued_bytes, 0);
 }

@@ -2,15 +2,23 @@
 
 use std::ops::Range;
 
-use holdfast_flash::{AppendFailure, Appended, Durability, Flow};
+use holdfast_flash::{AppendFailure, Appended, Durability, FlashConfig, Flow};
 
-use crate::support::{Stepped, config, rounds, spec};
+use crate::support::{self, Stepped, rounds, spec};
 
 const SPACE: u32 = 3;
 const FLOOD: Flow = Flow { id: 1, weight: 1 };
 const OTHER: Flow = Flow { id: 2, weight: 3 };
 /// The most blocks in one write.
 const BATCH_BLOCKS: usize = 6;
+
+/// Few writes fly, so that they all lie in one segment and most of a flood waits in the backlog.
+fn config() -> FlashConfig {
+    FlashConfig {
+        writes_in_flight_max: 4,
+        ..support::config()
+    }
+}
 
 fn append(bed: &mut Stepped, flow: Flow, numbers: Range<u64>, write_id: u32) {
     bed.flow = flow;
@@ -100,4 +108,21 @@ fn a_store_that_fails_ends_every_block_of_the_backlog() {
     let ends: Vec<_> = bed.ends.try_iter().map(|(_, end)| end).collect();
     assert_eq!(ends, [Err(AppendFailure::Failed); 200]);
     assert_eq!(bed.store.stats().queued_bytes, 0);
+}
+
+#[test]
+fn a_flood_keeps_less_in_flight_while_another_flow_makes_small_writes() {
+    let batches_in_flight = |small: Flow, pause_ms: u64| {
+        let mut bed = Stepped::create(support::config(), 16, 1);
+        append(&mut bed, small, 1000..1001, 1);
+        bed.settle();
+        bed.now += pause_ms;
+        bed.image.with_faults(|faults| faults.stalled = true);
+        append(&mut bed, FLOOD, 0..200, 1);
+        bed.turn();
+        bed.store.stats().counters.batches - 1
+    };
+    assert_eq!(batches_in_flight(OTHER, 0), 4);
+    assert_eq!(batches_in_flight(OTHER, 1000), 24);
+    assert_eq!(batches_in_flight(FLOOD, 0), 24);
 }

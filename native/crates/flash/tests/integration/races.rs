@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use crate::support::{Folder, block, config, id, spec};
-use holdfast_engine::{BlockId, PutKey, StoredBlock};
+use crate::support::{BLOCK_BYTES, Folder, block, config, id, spec};
+use holdfast_engine::{BlockId, PutKey, SpaceSpec, StoredBlock};
 use holdfast_flash::disk::UringDisk;
 use holdfast_flash::{
-    Append, AppendDone, AppendFailure, Appended, Durability, FlashStore, PageMemory, ReadDone,
-    ReadFailure, ReadInto,
+    Append, AppendDone, AppendFailure, Appended, Durability, FlashConfig, FlashStore, Key,
+    PageMemory, ReadDone, ReadFailure, ReadInto,
 };
 
 const DISK_BYTES: u64 = 64 << 20;
@@ -22,7 +22,7 @@ fn numbers(thread: u64, round: u64) -> Vec<u64> {
     (start..start + 20).collect()
 }
 
-fn append(store: &FlashStore, thread: u64, round: u64) {
+fn append(store: &FlashStore, thread: u64, round: u64, block_bytes: u32) {
     let (sender, ends) = channel();
     let done: AppendDone = Arc::new(move |tag, result| {
         let _ = sender.send((tag, result));
@@ -30,6 +30,10 @@ fn append(store: &FlashStore, thread: u64, round: u64) {
     let (space, durability) = match thread % 2 {
         0 => (spec(2), Durability::Cache),
         _ => (spec(3), Durability::Durable),
+    };
+    let space = SpaceSpec {
+        block_bytes,
+        ..space
     };
     let blocks = numbers(thread, round).into_iter().map(|number| Append {
         tag: number,
@@ -96,17 +100,31 @@ fn read(store: &FlashStore, thread: u64, round: u64) -> usize {
 
 #[test]
 fn appends_reads_and_deletes_at_the_same_time() {
-    let folder = Folder::new("races");
+    race("races", config(), BLOCK_BYTES, ROUNDS);
+}
+
+#[test]
+fn workers_check_and_encrypt_large_blocks_at_the_same_time() {
+    race("races-checked", config(), 140_000, ROUNDS / 4);
+    let encrypted = FlashConfig {
+        master_keys: vec![Key::generate()],
+        ..config()
+    };
+    race("races-encrypted", encrypted, 140_000, ROUNDS / 4);
+}
+
+fn race(name: &str, config: FlashConfig, block_bytes: u32, rounds: u64) {
+    let folder = Folder::new(name);
     let disk = UringDisk::open(&folder.file(0), DISK_BYTES, 64).expect("a ring");
-    let (store, _) = FlashStore::open(config(), Box::new(disk), 1000).expect("an empty file");
+    let (store, _) = FlashStore::open(config, Box::new(disk), 1000).expect("an empty file");
     let found: usize = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..4)
             .map(|thread| {
                 let store = &store;
                 scope.spawn(move || {
                     let mut found = 0;
-                    for round in 0..ROUNDS {
-                        append(store, thread, round);
+                    for round in 0..rounds {
+                        append(store, thread, round, block_bytes);
                         found += read(store, thread, round);
                         if round % 5 == thread {
                             let ids = numbers(thread, round / 2).into_iter().map(id);

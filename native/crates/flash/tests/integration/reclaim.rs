@@ -391,3 +391,44 @@ fn segments_of_dropped_spaces_are_used_again() {
         bed.assert_whole(5, number, "beside dropped spaces");
     }
 }
+
+#[test]
+fn a_backlog_of_writes_gets_spare_segments_that_share_their_syncs() {
+    // The simulated disk ends all writes in one turn, so only this limit makes a segment take time.
+    let config = FlashConfig {
+        writes_in_flight_max: 1,
+        ..config()
+    };
+    let mut bed = Stepped::create(config, 40, 1);
+    let mut batches = chunks(0..60 * PER_SEGMENT).into_iter();
+    for numbers in batches.by_ref().take(110) {
+        bed.put(&spec(2), CACHE, &numbers);
+    }
+    let (before, mut most_free) = (bed.store.stats().counters, 0);
+    for numbers in batches {
+        bed.append(&spec(2), CACHE, &numbers, 7);
+        while bed.store.stats().queued > 40 {
+            bed.turn();
+            most_free = most_free.max(bed.store.stats().segments_free);
+        }
+    }
+    let after = bed.store.stats().counters;
+    let (syncs, reclaimed) = (
+        after.syncs - before.syncs,
+        after.reclaimed - before.reclaimed,
+    );
+    assert!(most_free >= 4, "{most_free}");
+    assert!(
+        reclaimed >= 10 && syncs <= reclaimed + 2,
+        "{syncs} syncs for {reclaimed}"
+    );
+}
+
+#[test]
+fn a_store_without_a_backlog_keeps_its_segments_for_cache_blocks() {
+    let mut bed = Stepped::create(config(), 40, 1);
+    for number in (0..45 * PER_SEGMENT).step_by(10) {
+        bed.put(&spec(2), CACHE, &Vec::from_iter(number..number + 10));
+        assert!(number < 41 * PER_SEGMENT || bed.store.stats().segments_free <= 3);
+    }
+}
