@@ -20,13 +20,15 @@ from bench.batches import (
     places,
 )
 from bench.bed import BATCH, MIB, Bed, keys, load_set, source
-from bench.figure import Figure
+from bench.cpu import cpu_seconds
+from bench.figure import Bound, Figure
 from bench.pairs import Sample, alternate
 from bench.raw_peer import SEED
 
 SET_BYTES = 512 * MIB
 SMALL_BYTES = 64 << 10
 SMALL_GETS = 2_000
+BOUNDS = {"encrypted_put_cpu_vs_plain": Bound(2.3, 1.8, at_least=False)}
 Workload = Callable[[Bed], Callable[[], Sample]]
 
 
@@ -38,10 +40,12 @@ def measure_tls(pairs: int) -> list[Figure]:
 
 
 def measure_flash(pairs: int) -> list[Figure]:
-    """Figures of durable blocks, whose set is four times as large as the node's memory."""
+    """Figures of durable blocks, whose set is four times as large as the node's memory. CPU time
+    is the node's alone."""
     plain = holdfast.LocalLayout(arena_mib=128, flash_mib=2048)
-    workloads = {"encrypted_flash_get": _durable_gets, "encrypted_flash_put": _durable_puts}
-    return _compare(replace(plain, encryption=True), plain, workloads, pairs)
+    workloads = {"encrypted_get": _durable_gets, "encrypted_put": _durable_puts}
+    figures = _compare(replace(plain, encryption=True), plain, workloads, pairs)
+    return [replace(figure, bound=BOUNDS.get(figure.name)) for figure in figures]
 
 
 def _compare(
@@ -85,7 +89,7 @@ def _gets(here: Bed, storage_class: str = "cache") -> Callable[[], Sample]:
 
 
 def _durable_gets(here: Bed) -> Callable[[], Sample]:
-    return _gets(here, "durable")
+    return _with_node_cpu(here, _gets(here, "durable"))
 
 
 def _small_gets(here: Bed) -> Callable[[], Sample]:
@@ -120,4 +124,15 @@ def _puts(here: Bed, storage_class: str = "cache") -> Callable[[], Sample]:
 
 
 def _durable_puts(here: Bed) -> Callable[[], Sample]:
-    return _puts(here, "durable")
+    return _with_node_cpu(here, _puts(here, "durable"))
+
+
+def _with_node_cpu(here: Bed, take: Callable[[], Sample]) -> Callable[[], Sample]:
+    """Leaves out the client's CPU time, which encryption at rest does not change."""
+
+    def sample() -> Sample:
+        before = sum(map(cpu_seconds, here.node_pids))
+        taken = take()
+        return replace(taken, cpu_s=sum(map(cpu_seconds, here.node_pids)) - before)
+
+    return sample

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import struct
 import subprocess
 import tempfile
 import time
@@ -18,6 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import numpy as np
+import numpy.typing as npt
 
 import holdfast
 from bench.batches import (
@@ -48,6 +50,8 @@ LULL_S = 0.25
 """A node that has written nothing for so long has nothing left to write."""
 _SAMPLES_A_FILE = 4
 """Puts go round the file several times, so that they pay for reclaiming segments."""
+_SEGMENT_BYTES_AT = 64
+"""The offset of the segment size in a store's superblock."""
 
 
 def measure(pairs: int, sample_bytes: int) -> list[Figure]:
@@ -58,29 +62,29 @@ def measure(pairs: int, sample_bytes: int) -> list[Figure]:
         flash.parent.mkdir()
         _write_side_by_side(flash, twin, file_mib)
         probe = RawProbe(peer.address)
-        write = _plain(twin, "write", _SAMPLES_A_FILE, sample_bytes)
         layout = holdfast.LocalLayout(arena_mib=ARENA_MIB, flash_mib=file_mib)
         with holdfast.LocalCluster(layout, folder) as local:
             with local.connect(transport="tcp", lanes=1) as cluster:
                 space = cluster.space("bench-flash", block_bytes=BLOCK_BYTES, create=True)
                 (node,) = Bed(local, cluster).node_pids
                 load_set(space, BLOCK_BYTES, sample_bytes, SEED, _disk_keeps_up(node))
-            write()
+            write = _plain(twin, "write", _SAMPLES_A_FILE, sample_bytes)
+            write(_segment_mib(flash))
             read = _plain(twin, "read", 1, sample_bytes)
-            get = _get_pairs(local, read, probe, pairs, sample_bytes)
+            get = _get_pairs(local, lambda: read(0), probe, pairs, sample_bytes)
             with local.connect(transport="tcp", lanes=1) as cluster:
                 # Its blocks were used: they would be written anew, and count as put.
                 cluster.delete_space("bench-flash")
-                put = _put_pairs(Bed(local, cluster), write, probe, pairs, sample_bytes)
+                put = _put_figures(Bed(local, cluster), flash, write, probe, pairs, sample_bytes)
     return [
-        _ratio("flash_get_vs_raw_disk", get, Bound(0.8, 0.95)),
-        _ratio("flash_put_vs_raw_disk", put, Bound(0.75, 0.95)),
+        _ratio("flash_get_vs_raw_disk", get, Bound(0.85, 0.95)),
+        *put,
         _restart(),
         *_amplification(),
     ]
 
 
-def _ratio(name: str, pairs: Pairs, bound: Bound) -> Figure:
+def _ratio(name: str, pairs: Pairs, bound: Bound | None) -> Figure:
     return Figure(name, "", pairs.rate_ratios(), bound, pairs.rates_beside("GB/s", 1e-9))
 
 
@@ -104,17 +108,32 @@ def _limit(disk: Callable[[], float], wire: Callable[[], float], nbytes: int) ->
     return Sample(nbytes, max(disk(), wire()))
 
 
-def _plain(path: Path, what: str, parts: int, nbytes: int) -> Callable[[], float]:
+def _plain(path: Path, what: str, parts: int, nbytes: int) -> Callable[[int], float]:
     """Seconds to read or write the next of the file's first `parts`, as many blocks at a time as
-    the batches under way have."""
+    the batches under way have. The function takes the MiB between two syncs, or 0 for no syncs."""
     count = nbytes // MIB
     firsts = itertools.cycle(range(0, parts * count, count))
 
-    def seconds() -> float:
-        arguments = (what, str(path), str(next(firsts)), str(count), str(IN_FLIGHT * BATCH))
-        return float(_example("raw_disk", *arguments))
+    def seconds(sync_mib: int) -> float:
+        numbers = (next(firsts), count, IN_FLIGHT * BATCH, sync_mib)
+        taken = float(_example("raw_disk", what, str(path), *map(str, numbers)))
+        # The next sample must not pay for what this one left in the drive's cache.
+        _sync(path)
+        return taken
 
     return seconds
+
+
+def _segment_mib(flash: Path) -> int:
+    with flash.open("rb", buffering=0) as file:
+        (segment_bytes,) = struct.unpack("<Q", os.pread(file.fileno(), 8, _SEGMENT_BYTES_AT))
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    return int(segment_bytes) // MIB
+
+
+def _sync(path: Path) -> None:
+    with path.open("rb") as file:
+        os.fdatasync(file.fileno())
 
 
 def _get_pairs(
@@ -142,13 +161,34 @@ def _get_pairs(
     return alternate(ours, lambda: _limit(disk, wire, sample_bytes), pairs)
 
 
-def _put_pairs(
-    here: Bed, disk: Callable[[], float], probe: RawProbe, pairs: int, sample_bytes: int
-) -> Pairs:
-    """New blocks are put as fast as the disk takes them, counted from the first write on: memory
-    takes some before. Faster ones would be stored all the same, but in memory alone."""
-    space = here.cluster.space("bench-flash-put", block_bytes=BLOCK_BYTES, create=True)
+def _put_figures(
+    here: Bed,
+    flash: Path,
+    write: Callable[[int], float],
+    probe: RawProbe,
+    pairs: int,
+    sample_bytes: int,
+) -> list[Figure]:
+    """Puts against direct writes that sync once a segment, and against those that never sync."""
     memory = source(IN_FLIGHT * BATCH_BYTES, SEED)
+    ours = _puts(here, flash, memory, sample_bytes)
+    wire = fastest_stream(probe.send, memory.data, sample_bytes)
+    segment_mib = _segment_mib(flash)
+    synced = alternate(ours, lambda: _limit(lambda: write(segment_mib), wire, sample_bytes), pairs)
+    unsynced = tuple(_limit(lambda: write(0), wire, sample_bytes) for _ in range(pairs))
+    return [
+        _ratio("flash_put_vs_raw_disk", synced, Bound(0.75, 0.9)),
+        _ratio("flash_put_vs_unsynced_disk", Pairs(synced.ours, unsynced), None),
+    ]
+
+
+def _puts(
+    here: Bed, flash: Path, memory: npt.NDArray[np.uint8], sample_bytes: int
+) -> Callable[[], Sample]:
+    """New blocks are put as fast as the disk takes them, counted from the first write on: memory
+    takes some before. Faster ones would be stored all the same, but in memory alone. A sample ends
+    with a sync, as the baseline's does."""
+    space = here.cluster.space("bench-flash-put", block_bytes=BLOCK_BYTES, create=True)
     blocks_of = places(space, memory)
     (node,) = here.node_pids
     put = 0
@@ -168,23 +208,25 @@ def _put_pairs(
                 all_stored(pending.popleft().result())
             pending.append(space.futures.put(keys(put, BATCH), blocks_of[put // BATCH % IN_FLIGHT]))
             put += BATCH
+        _sync(flash)
         seconds = time.perf_counter() - begun
         for last in pending:
             all_stored(last.result())
         _written_bytes_at_rest(node)
+        _sync(flash)
         return Sample(written - uncounted, seconds)
 
-    wire = fastest_stream(probe.send, memory.data, sample_bytes)
-    return alternate(ours, lambda: _limit(disk, wire, sample_bytes), pairs)
+    return ours
 
 
 def _disk_keeps_up(node: int) -> Callable[[int], None]:
-    """Waits until the disk has all but a little of what was put: memory must not evict the rest."""
+    """Waits until the disk has all but a little of what was put. The newest blocks are written
+    first, so under a lasting backlog memory would evict the oldest unwritten."""
     before = _written_bytes(node)
 
     def wait(put_bytes: int) -> None:
         until = time.monotonic() + TIMEOUT_S
-        while put_bytes - (_written_bytes(node) - before) > AHEAD_BYTES:
+        while put_bytes - (_written_bytes(node) - before) > BATCH_BYTES // 2:
             if time.monotonic() > until:
                 raise RuntimeError(f"a disk has not taken {put_bytes} bytes within {TIMEOUT_S} s")
             time.sleep(LOOK_S)
