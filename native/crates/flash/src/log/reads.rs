@@ -13,8 +13,9 @@ use crate::layout::{PAGE_BYTES, SegmentKind};
 use crate::state::{Health, QueuedRead, State};
 use crate::types::{ReadEnd, ReadInto};
 
-/// No further read starts while the disk and the workers have this many bytes.
-const BYTES_FLYING_MAX: u64 = 64 << 20;
+/// No further read starts while the disk and the workers have this many bytes. With more, a client's
+/// batches finish together, and the disk idles while they are sent.
+const BYTES_FLYING_MAX: u64 = 32 << 20;
 /// The same limit while another flow's small reads would wait behind them.
 const CONTENDED_BYTES_MAX: u64 = 16 << 20;
 /// The smallest cost of a read in fair queueing, because a disk also limits operations per second.
