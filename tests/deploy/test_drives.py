@@ -90,6 +90,41 @@ def test_a_host_with_several_nodes_cannot_go_back_to_one_with_another_drive(init
     init('flash.path = "/mnt/0/flash"')
 
 
+def test_a_node_keeps_its_drive_although_its_file_was_deleted(init, host):
+    init('flash.path = "/mnt/2/flash"')
+    (host / "datanode.toml").unlink()
+    init()
+    assert str(nodes(host)["datanode"].flash.path) == "/mnt/2/flash"
+
+
+def test_a_node_keeps_the_drive_that_it_had_last(init, host):
+    init('drives = ["/mnt/old/flash"]')
+    init('flash.path = "/mnt/2/flash"')
+    init()
+    assert set(nodes(host)) == set(STEMS)
+    assert str(nodes(host)["datanode"].flash.path) == "/mnt/2/flash"
+
+
+def test_a_folder_without_recorded_drives_needs_the_file_of_the_node(init, host):
+    init('flash.path = "/mnt/2/flash"')
+    state_file, file = host.parents[1] / "private/state.json", host / "datanode.toml"
+    state, content = json.loads(state_file.read_text()), file.read_bytes()
+    state_file.write_text(json.dumps({key: state[key] for key in state.keys() - {"drives"}}))
+    file.unlink()
+    assert "once with its flash.path" in init(expect=ExitCode.USAGE)
+    file.write_bytes(content)
+    init()
+    assert str(nodes(host)["datanode"].flash.path) == "/mnt/2/flash"
+
+
+def test_a_drive_is_renamed_in_the_state_file(init, host):
+    init('drives = ["/mnt/0/flash", " /mnt/1/flash\t"]')
+    state_file = host.parents[1] / "private/state.json"
+    state_file.write_text(state_file.read_text().replace("/mnt/1/", "/mnt/new/"))
+    init('drives = ["/mnt/0/flash", "/mnt/new/flash"]')
+    assert str(nodes(host)["datanode-1"].flash.path) == "/mnt/new/flash"
+
+
 @pytest.mark.parametrize(
     ("more", "message"),
     [
@@ -98,6 +133,13 @@ def test_a_host_with_several_nodes_cannot_go_back_to_one_with_another_drive(init
         ('drives = "/dev/nvme0n1"', "drives must be a list"),
         ('drives = ["/a/flash", "/a//flash"]', "lists /a/flash twice"),
         ('drives = ["/a/flash", "b c"]', "must be an absolute path"),
+        ('drives = ["/dev/nvme0n1,/dev/nvme1n1"]', "each drive in quotes of its own"),
+        ('drives = ["/dev/nvme0n1,"]', "each drive in quotes of its own"),
+        ('drives = ["/dev/sd[b-e]"]', "one range of numbers"),
+        ('drives = ["/mnt/a/"]', 'such as "/mnt/a/flash"'),
+        ('drives = ["/a/flash", "/a/../a/flash"]', "must be an absolute path"),
+        ('drives = ["/a/flash", "//a/flash"]', "must be an absolute path"),
+        (f'{THREE}listen = "0.0.0.0:8000"\nmetrics.listen = "0.0.0.0:8001"', "both use port 8001"),
         (f'{THREE}flash.path = "/a"', "set only one of the two"),
         (f"{THREE}extent_mib = 0", "extent_mib"),
         ('drives = ["/mnt/[0-4]/flash"]\nextent_mib = 256', "it must be at least 1280"),

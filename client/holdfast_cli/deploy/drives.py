@@ -17,7 +17,7 @@ from holdfast_cli.deploy.cluster_file import (
 )
 from holdfast_cli.deploy.folder import OutputFolder
 from holdfast_cli.deploy.hosts import folder_name
-from holdfast_cli.deploy.node_configs import datanode_settings, setting
+from holdfast_cli.deploy.node_configs import PLAIN_PATH, datanode_settings, setting
 from holdfast_datanode.config import HOST_DRIVES_MAX, DataNodeConfig
 from holdfast_kvstore.settings.config_file import read_toml
 from holdfast_kvstore.settings.units import parse_size
@@ -29,27 +29,46 @@ def with_a_node_for_each_drive(services: Sequence[Service], folder: OutputFolder
     A drive's number decides its node's identity and ports, so the folder keeps it for good.
     """
     result: list[Service] = []
-    known: dict[str, dict[str, int]] = folder.state.get("drives", {})
+    known: dict[str, dict[str, int]] = folder.state.setdefault("drives", {})
     for service in services:
         with located(service):
-            if service.role == DATANODE and "drives" in service.settings:
+            if service.role != DATANODE:
+                result.append(service)
+            elif "drives" in service.settings:
                 if service.host not in known:
                     known[service.host] = _present_drive(service.host, folder)
                 result += _nodes(service, known[service.host])
-                folder.state["drives"] = known
-                continue
-            path = str(setting(service.settings, "flash.path"))
-            if service.role == DATANODE and known.get(service.host, {}).get(path):
-                raise ConfigInvalid(f'{path} has a node of its own: write drives = ["{path}"]')
-            result.append(service)
-    _check_ports(result, known)
+            else:
+                _keep_single_drive(service, known.setdefault(service.host, {}))
+                result.append(service)
+    _check_ports(result, {it.host for it in services if "drives" in it.settings})
     return result
 
 
+def _keep_single_drive(node: Service, numbers: dict[str, int]) -> None:
+    """Records that a host's only node has number 0, for the day on which it gets `drives`."""
+    path = setting(node.settings, "flash.path")
+    if not isinstance(path, str):
+        return
+    drive = str(PurePosixPath(path))
+    if numbers.get(drive):
+        raise ConfigInvalid(f'{drive} has a node of its own: write drives = ["{drive}"]')
+    for former in [it for it, number in numbers.items() if number == 0]:
+        del numbers[former]
+    numbers[drive] = 0
+
+
 def _present_drive(host: str, folder: OutputFolder) -> dict[str, int]:
-    """Gives number 0 to the drive of the one node that a host has had so far."""
-    file = folder.path / "hosts" / folder_name(host) / f"{DATANODE}.toml"
-    path = setting(read_toml(file), "flash.path") if file.exists() else None
+    """Gives number 0 to the drive of a node from 0.2.0, which recorded it only in its file."""
+    name = f"hosts/{folder_name(host)}/{DATANODE}.toml"
+    if not (folder.path / name).exists():
+        if name in folder.state.get("written", {}):
+            raise ConfigInvalid(
+                f"{folder.path / name} is missing, so the drive of the host's present node is "
+                "unknown: run `holdfast init` once with its flash.path in place of drives"
+            )
+        return {}
+    path = setting(read_toml(folder.path / name), "flash.path")
     return {} if path is None else {str(PurePosixPath(str(path))): 0}
 
 
@@ -75,13 +94,28 @@ def _nodes(host: Service, numbers: dict[str, int]) -> Iterator[Service]:
 def _drives(value: object) -> list[str]:
     if not isinstance(value, list) or not all(isinstance(it, str) for it in value):
         raise ConfigInvalid('drives must be a list such as ["/dev/nvme[0-7]n1"]')
-    drives = [str(PurePosixPath(path)) for pattern in value for path in expanded(pattern, "drives")]
+    drives = [_drive(path) for pattern in value for path in expanded(pattern.strip(), "drives")]
     if not 0 < len(drives) <= HOST_DRIVES_MAX:
         raise ConfigInvalid(f"drives must list 1 to {HOST_DRIVES_MAX} devices or files")
     for drive in drives:
         if drives.count(drive) > 1:
             raise ConfigInvalid(f"drives lists {drive} twice")
     return drives
+
+
+def _drive(path: str) -> str:
+    """Returns the one spelling of a drive's path by which its number is kept."""
+    if "," in path:
+        advice = "put each drive in quotes of its own"
+    elif not set(path).isdisjoint("[]{}*?"):
+        advice = 'list each drive, or use one range of numbers, as in "/dev/nvme[0-7]n1"'
+    elif path.endswith("/"):
+        advice = f'name a device or a file, such as "{path}flash"'
+    elif not PLAIN_PATH.fullmatch(path) or "/../" in f"{path}/" or path.startswith("//"):
+        advice = 'it must be an absolute path without "..", spaces or special characters'
+    else:
+        return str(PurePosixPath(path))
+    raise ConfigInvalid(f"drives lists {path!r}: {advice}")
 
 
 def _arena_mib(settings: Settings, nodes: int) -> int:
@@ -130,10 +164,11 @@ def _check_ports(services: Sequence[Service], hosts: Container[str]) -> None:
     users: dict[tuple[str, str], Service] = {}
     for service in (it for it in services if it.host in hosts):
         metrics = (setting(service.settings, it) for it in ("metrics.listen", "metrics_listen"))
-        for port in (str(it).rpartition(":")[2] for it in (service.port, *metrics) if it):
+        addresses = (service.port, service.settings.get("listen"), *metrics)
+        for port in (str(it).rpartition(":")[2] for it in addresses if it):
             other = users.setdefault((service.host, port), service)
             if other is not service and port != "0":
                 raise ConfigInvalid(
                     f"{other} and {service} both use port {port}; each drive takes the next port "
-                    "after `port` and after that of `metrics.listen`"
+                    "after `port` and after those of `listen` and `metrics.listen`"
                 )

@@ -34,7 +34,7 @@ _PATHS = (
     "member.ready_file",
     "backup.directory",
 )
-_PLAIN_PATH = re.compile(r"/[\w@+=:,./-]+", re.ASCII)
+PLAIN_PATH = re.compile(r"/[\w@+=:,./-]+", re.ASCII)
 """A path that needs no quoting in a systemd unit or a shell."""
 
 
@@ -110,7 +110,7 @@ def _own_settings(node: Service) -> Settings:
             raise ConfigInvalid(f"{name} is set by `holdfast init`: {advice}")
     for name in _PATHS:
         path = setting(node.settings, name)
-        if isinstance(path, str) and not _PLAIN_PATH.fullmatch(path):
+        if isinstance(path, str) and not PLAIN_PATH.fullmatch(path):
             raise ConfigInvalid(
                 f"{name} is {path!r}, it must be an absolute path without spaces or special "
                 "characters"
