@@ -200,6 +200,8 @@ class FlashConfig(_Section):
     def _check(self) -> FlashConfig:
         is_file = self.path is not None and not self.path.is_block_device()
         if is_file and self.size_mib < _FLASH_MIB_MIN:
+            if self.path is not None and is_missing_device(self.path):
+                raise ValueError(f"flash.path is {self.path}, but there is no such device")
             raise ValueError(
                 f"flash.size_mib is {self.size_mib}, a file needs {_FLASH_MIB_MIN} or more"
             )
@@ -398,6 +400,11 @@ class DataNodeConfig(_Section):
                 "there is not encrypted: listen on 127.0.0.1, set metrics.token, or set "
                 "metrics.insecure_network = true if everyone on that network may read the metrics"
             )
+
+
+def is_missing_device(path: Path) -> bool:
+    """Whether `path` names a device that this machine does not have."""
+    return path.is_relative_to("/dev") and not path.is_relative_to("/dev/shm") and not path.exists()
 
 
 def load_config(path: Path) -> DataNodeConfig:

@@ -5,6 +5,7 @@ import tomllib
 
 import pytest
 
+from holdfast.errors import ConfigInvalid
 from holdfast_cli.checks.data_nodes import check_data_nodes
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_datanode.config import load_config
@@ -201,6 +202,20 @@ def test_doctor_reports_a_shared_drive(init, doctor, sysfs):
     assert doctor() == ["note: datanode, datanode-1 share the drive nvme3n1"]
 
 
+def test_doctor_reports_a_missing_device_and_checks_the_other_nodes(init, doctor, host):
+    init('drives = ["/dev/holdfast-absent", "/mnt/[1-2]/flash"]', arena="15GiB")
+    expected = [
+        "problem: the drive of datanode, /dev/holdfast-absent, does not exist",
+        "problem: their arenas take 10.0 GiB of 8.0 GiB of memory",
+    ]
+    assert doctor() == expected
+    file = host / "datanode.toml"
+    file.write_text(file.read_text().replace("size_mib = 64", ""))
+    assert doctor() == expected
+    with pytest.raises(ConfigInvalid, match="/dev/holdfast-absent, but there is no such device"):
+        load_config(file)
+
+
 def test_doctor_reports_a_node_off_its_drives_numa_node(init, doctor, sysfs, host):
     init()
     sysfs.write(
@@ -219,3 +234,9 @@ def test_the_command_checks_the_nodes_of_a_folder(init, host):
     done = run_with({}, "doctor", "--json", "--node-configs", str(host), expect=ExitCode.UNHEALTHY)
     problems = [it for it in json.loads(done.stdout) if it["level"] == "problem"]
     assert "data nodes" in [it["subject"] for it in problems]
+
+
+def test_the_command_says_that_a_folder_has_no_nodes(host):
+    done = run_with({}, "doctor", "--json", "--node-configs", str(host), expect=None)
+    found = [it["found"] for it in json.loads(done.stdout) if it["subject"] == "data nodes"]
+    assert found == [f"{host} has no datanode*.toml"]

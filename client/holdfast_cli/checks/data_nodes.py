@@ -13,13 +13,15 @@ from pathlib import Path
 from holdfast.errors import ConfigInvalid
 from holdfast_cli.checks.finding import Finding, fine, note, problem
 from holdfast_cli.output.console import human_bytes
-from holdfast_datanode.config import DataNodeConfig, load_config
+from holdfast_datanode.config import DataNodeConfig, is_missing_device, load_config
 from holdfast_datanode.host.core_share import core_share
 from holdfast_datanode.host.topology import Topology, parse_cores
 from holdfast_kvstore.runtime.cores import default_reactors
 from holdfast_kvstore.runtime.memory_room import meminfo
+from holdfast_kvstore.settings.config_file import read_toml
 
 _SUBJECT = "data nodes"
+_USE_ROOT = "run `holdfast doctor` as root"
 _USE_DRIVES = "list the host's `drives` in the cluster file, and run `holdfast init`"
 
 
@@ -39,11 +41,12 @@ def check_data_nodes(
     """Checks the nodes whose `datanode*.toml` is in `folder`. Without any, it finds nothing."""
     topology = topology or Topology()
     try:
-        configs = {file: load_config(file) for file in _config_files(folder)}
-    except (OSError, ConfigInvalid) as error:
-        return [note(_SUBJECT, f"could not be checked: {error}", "run `holdfast doctor` as root")]
-    if not configs:
+        loaded = {file: _load(file) for file in _config_files(folder)}
+    except OSError as error:
+        return [note(_SUBJECT, f"could not be checked: {error}", _USE_ROOT)]
+    if not loaded:
         return []
+    configs = {file: it for file, it in loaded.items() if isinstance(it, DataNodeConfig)}
     online = topology.online_cores() or os.sched_getaffinity(0)
     running = dict(_affinities(proc))
     nodes = [
@@ -56,6 +59,7 @@ def check_data_nodes(
         for file, config in configs.items()
     ]
     found = [
+        *(it for it in loaded.values() if isinstance(it, Finding)),
         *_check_memory(nodes, meminfo(proc / "meminfo").get("MemTotal"), topology),
         *_check_cores(nodes),
         *_check_drives(nodes, topology),
@@ -73,6 +77,20 @@ def _config_files(folder: Path) -> list[Path]:
     # The installer leaves the files of nodes that were taken off the list.
     installed = re.split(r"[\s=']", (folder / "install.env").read_text())
     return [file for file in files if file.name in installed]
+
+
+def _load(file: Path) -> DataNodeConfig | Finding:
+    """Returns a node's configuration, or the reason why the node cannot be checked."""
+    try:
+        flash = read_toml(file).get("flash")
+        path = flash.get("path") if isinstance(flash, dict) else None
+        if isinstance(path, str) and is_missing_device(Path(path)):
+            found = f"the drive of {file.stem}, {path}, does not exist"
+            return problem(_SUBJECT, found, "attach the drive, or correct its path")
+        return load_config(file)
+    except ConfigInvalid as error:
+        advice = "correct that file" if os.access(file, os.R_OK) else _USE_ROOT
+        return note(_SUBJECT, f"could not be checked: {error}", advice)
 
 
 def _affinities(proc: Path) -> Iterator[tuple[Path, frozenset[int]]]:
@@ -113,10 +131,13 @@ def _check_cores(nodes: Sequence[_Node]) -> Iterator[Finding]:
             node.config.serving.reactors or default_reactors(len(node.cores)) for node in confined
         )
         if reactors > len(cores):
+            is_divided = all(node.config.flash.host_drives for node in confined)
             yield note(
                 _SUBJECT,
                 f"{_names(confined)}: {reactors} reactors share {len(cores)} of the cores",
-                f"lower serving.reactors, use fewer nodes, or {_USE_DRIVES}",
+                "lower serving.reactors, or use fewer nodes"
+                if is_divided
+                else f"lower serving.reactors, use fewer nodes, or {_USE_DRIVES}",
             )
 
 

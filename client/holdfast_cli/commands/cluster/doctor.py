@@ -16,6 +16,8 @@ from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.options import AsJson, home_expanded
 from holdfast_cli.output.console import print_json
 
+_INSTALLED = Path("/etc/holdfast")
+
 
 def doctor(
     context: typer.Context,
@@ -24,12 +26,13 @@ def doctor(
         typer.Option(help="Directory intended for a flash (SSD) file.", callback=home_expanded),
     ] = Path(),
     node_configs: Annotated[
-        Path,
+        Path | None,
         typer.Option(
             help="Directory with the datanode*.toml files of this host's data nodes.",
+            show_default=str(_INSTALLED),
             callback=home_expanded,
         ),
-    ] = Path("/etc/holdfast"),
+    ] = None,
     as_json: AsJson = False,
 ) -> None:
     """Check memory, limits, io_uring, direct I/O, RDMA, GPU, FUSE, clock, ports and the cluster.
@@ -38,11 +41,9 @@ def doctor(
 
     Example: [bold]holdfast doctor[/]
     """
-    from holdfast_cli.checks.data_nodes import check_data_nodes
-
     connection = connection_of(context)
     connection.check_context()
-    found = [*_examine(connection, flash), *check_data_nodes(node_configs), *_ask(connection)]
+    found = [*_examine(connection, flash), *_examine_nodes(node_configs), *_ask(connection)]
     if as_json:
         print_json(finding_values(found))
     else:
@@ -65,6 +66,15 @@ def _examine(connection: ConnectionOptions, flash: Path) -> list[Finding]:
         *checks.check_ports(),
         *checks.check_reachable(connection.address, connection.ca_file),
     ]
+
+
+def _examine_nodes(folder: Path | None) -> list[Finding]:
+    from holdfast_cli.checks.data_nodes import check_data_nodes
+
+    found = check_data_nodes(folder or _INSTALLED)
+    if folder is not None and not found:
+        return [note("data nodes", f"{folder} has no datanode*.toml", "correct --node-configs")]
+    return found
 
 
 def _ask(connection: ConnectionOptions) -> list[Finding]:
