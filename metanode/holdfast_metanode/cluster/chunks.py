@@ -5,11 +5,14 @@ Only the leader deletes chunks: no ticket that a client gets for a pool permits 
 
 from __future__ import annotations
 
+import asyncio
 import os
 from array import array
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
+from threading import Lock
+from typing import TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -32,6 +35,8 @@ _GONE = bytes([KeyStatus.HIT, KeyStatus.MISS])
 _ANSWERED = bytes([KeyStatus.HIT, KeyStatus.MISS, KeyStatus.CORRUPT])
 _STORED = bytes([KeyStatus.STORED, KeyStatus.PRESENT])
 _KEYS_PER_CALL = 512
+_MAP_POLL_S = 0.05
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -93,6 +98,16 @@ class Chunks:
         self._node_ca = node_ca
         self._clients: dict[int, Client] = {}
         self._bound: set[int] = set()
+        self._lock = Lock()
+        """Guards `_map` and `_clients` against `follow`."""
+
+    def follow(self, cluster_map: ClusterMap) -> None:
+        """Routes by a newer map, also the call that another thread is making."""
+        with self._lock:
+            if cluster_map.epoch > self._map.epoch:
+                self._map = cluster_map
+                for client in self._clients.values():
+                    install_map(client, cluster_map)
 
     def delete(self, space: SpaceAccess, slices: Sequence[tuple[bytes, int]]) -> list[bytes]:
         """Takes garbage slices with their numbers of chunks, and returns those that are now gone.
@@ -166,12 +181,14 @@ class Chunks:
         spec = space.spec
         client = self._clients.get(spec.tenant_number)
         if client is None:
-            client = self._clients[spec.tenant_number] = Client(
+            client = Client(
                 cluster=self._map.cluster_id, client=os.urandom(16), lanes=1, transport="tcp"
             )
             client.set_tenant_ticket(space.tenant_ticket)
             install_node_ca(client, self._node_ca)
-            install_map(client, self._map)
+            with self._lock:
+                self._clients[spec.tenant_number] = client
+                install_map(client, self._map)
         if spec.number not in self._bound:
             client.bind_space(
                 tenant=spec.tenant_number,
@@ -191,5 +208,25 @@ class Chunks:
 
     def __exit__(self, *exc_info: object) -> None:
         self._bound.clear()
-        while self._clients:
-            self._clients.popitem()[1].close(0)
+        with self._lock:
+            clients, self._clients = self._clients, {}
+        for client in clients.values():
+            client.close(0)
+
+
+async def run_with_chunks(member: MemberContext, work: Callable[[Chunks], _T]) -> _T:
+    """Runs `work` on a thread, and passes each new cluster map on to its calls.
+
+    Data nodes refuse a call whose map is outdated, and it would wait for a newer one until its
+    deadline. Maps change all the time while groups move.
+    """
+    with member.machine.view() as view:
+        chunks = Chunks(view.map(), member.node_ca())
+    running = asyncio.ensure_future(asyncio.to_thread(work, chunks))
+    try:
+        while not (await asyncio.wait([running], timeout=_MAP_POLL_S))[0]:
+            with member.machine.view() as view:
+                chunks.follow(view.map())
+        return running.result()
+    finally:
+        running.cancel()

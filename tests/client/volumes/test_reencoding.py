@@ -288,6 +288,25 @@ def test_a_change_waits_for_an_absent_node_and_outlasts_its_leader():
         check_files(volume, files)
 
 
+def test_a_change_follows_the_maps_that_a_wider_code_causes():
+    with (
+        holdfast.LocalCluster(layout(data_nodes=6)) as local,
+        local.connect(timeouts=PATIENT) as cluster,
+    ):
+        volume = cluster.volume("v", create=True, redundancy="single")
+        files = {f"{number}": DATA[number:][: SIZES[number % 4 + 1]] for number in range(80)}
+        volume.batch.put(files)
+        volume.update(redundancy="ec:4+2")
+
+        def has_finished():
+            change = volume.info().reencoding
+            assert change is None or not change.problem
+            return change is None
+
+        wait_for("the change", has_finished, 120)
+        check_files(volume, files)
+
+
 def test_a_backup_from_before_the_change_keeps_the_former_copies(tmp_path):
     with holdfast.LocalCluster(layout(data_nodes=2)) as local:
         with local.connect(timeouts=PATIENT) as cluster:

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 
 from holdfast_kvstore.errors import Expired, QuotaExceeded, StorageFull, Unavailable
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES, chunk_key
 from holdfast_kvstore.runtime.backoff import Backoff
-from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, slice_spaces, space_access
+from holdfast_metanode.cluster.chunks import (
+    Chunks,
+    SpaceAccess,
+    run_with_chunks,
+    slice_spaces,
+    space_access,
+)
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.commands.volumes.reencode import keeps_pools_needlessly
@@ -183,7 +189,6 @@ class Reencoder:
         member = self._member
         groups: dict[tuple[tuple[SpaceAccess, ...], int], list[bytes]] = defaultdict(list)
         with member.machine.view() as view:
-            chunks = Chunks(view.map(), member.node_ca())
             pool = catalog.pool_spaces(view.reader, owner.tenant_number, owner.redundancy)
             for sources, slice_ids in slice_spaces(member, view, begun):
                 for slice_id in slice_ids:
@@ -192,7 +197,7 @@ class Reencoder:
                         groups[sources, pool[record.size_class]] += keys
             targets = {n: space_access(member, view, owner.tenant_number, n) for _, n in groups}
         work = {(sources, targets[number]): keys for (sources, number), keys in groups.items()}
-        copied, nbytes, problem = await asyncio.to_thread(_copy_chunks, chunks, work)
+        copied, nbytes, problem = await run_with_chunks(member, partial(_copy_chunks, work=work))
         self._counts["reencoded_bytes"] += nbytes
         return copied, problem
 
