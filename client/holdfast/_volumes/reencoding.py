@@ -16,7 +16,9 @@ class Reencoding:
     """The progress of a change of redundancy. Sizes are those of chunks, before redundancy."""
 
     source: str
-    """The redundancy that the data had. Until the change ends, some may have only this one."""
+    """The redundancy that the data had. Until the change ends, some may have only this one.
+
+    If a change has replaced an unfinished one, it is the weaker of their sources."""
     done_bytes: int
     total_bytes: int
     is_listing: bool

@@ -204,6 +204,15 @@ def test_a_change_waits_for_room_and_can_be_changed_again(tenant):
     tenant.wait_for_stored(4 * 4 * Redundancy.parse("ec:2+2").chunk_bytes(MIB))
 
 
+def test_the_source_of_a_repeated_change_is_the_weakest_that_data_may_have(tenant):
+    volume = tenant.cluster.volume("v", create=True, redundancy="mirror:3")
+    volume.put("first", DATA[:MIB])
+    tenant.local.admin.set_tenant_limits(tenant.name, storage_bytes=3 * MIB)  # No change ends.
+    assert volume.update(redundancy="mirror:2").reencoding.source == "mirror:3"
+    assert volume.update(redundancy="ec:2+2").reencoding.source == "mirror:2"
+    assert volume.update(redundancy="mirror:2").reencoding.source == "ec:2+2"
+
+
 def test_a_topic_is_re_encoded_while_it_is_written_and_merged(tenant):
     topic = tenant.cluster.topic("t", create=True, partitions=1, redundancy="single")
     values = [

@@ -63,7 +63,8 @@ def change_redundancy(
     former = {*record.former, old} - {str(new)}
     record.former[:] = sorted(it for it in former if catalog.find_pool(writer, tenant_number, it))
     _keep_pools(writer, tenant_number, record, record.former)
-    _start(writer, owner, record, record.source or old)
+    sources = [it for it in (record.source, old) if it not in ("", str(new))]
+    _start(writer, owner, record, min(sources, key=lambda it: Redundancy.parse(it).failures))
     owner.redundancy = str(new)
     snapshots = _snapshots_of(writer, owner)
     for snapshot in snapshots:
