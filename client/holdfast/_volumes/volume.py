@@ -314,6 +314,7 @@ class Volume(Files):
 
     def _noted(self, record: ns.VolumeRecord) -> VolumeInfo:
         self._record.redundancy = record.redundancy
+        self._writer.follow(record.redundancy)
         return info_of(record)
 
     def snapshot(self, name: str) -> Volume:

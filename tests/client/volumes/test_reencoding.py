@@ -235,6 +235,29 @@ def test_a_topic_is_re_encoded_while_it_is_written_and_merged(tenant):
         assert [record.value for record in stale.read(0)] == values
 
 
+@pytest.mark.parametrize("way", ["put", "stage"])
+def test_a_client_from_before_the_change_fits_its_small_files_too(tenant, way):
+    volume = tenant.cluster.volume("v", create=True, redundancy="single")
+    small = DATA[: 65 << 10]
+
+    def cost(opened, path):
+        tenant.wait_for_stored(0)
+        if way == "put":
+            opened.put(path, small)
+            nbytes = tenant.stored_bytes()
+            opened.delete(path)
+            return nbytes
+        with opened.posix.stage(path, small):
+            return tenant.stored_bytes()
+
+    with tenant.connect() as other:
+        stale = other.volume("v")
+        volume.update(redundancy="ec:2+2")
+        fitted = cost(tenant.cluster.volume("v"), "fresh")
+        assert cost(stale, "first") > fitted
+        assert (cost(stale, "second"), cost(volume, "updater")) == (fitted, fitted)
+
+
 def test_refusals_change_nothing_and_a_change_is_audited(tenant):
     cluster = tenant.cluster
     volume = cluster.volume("v", create=True, redundancy="mirror:2")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import chain, islice
 from typing import Any
 
@@ -30,7 +31,20 @@ class Writer:
     def __init__(self, namespace: Namespace, volume: ns.VolumeRecord) -> None:
         self.namespace = namespace
         self.volume = volume
-        self.slicing = Slicing(namespace.classes_to_write(volume), volume.redundancy)
+        self._rules = namespace.classes_to_write(volume), volume.redundancy
+        self.slicing = Slicing(*self._rules)
+        """`follow` replaces it at any time, so a write reads it once."""
+
+    def follow(self, redundancy: str) -> None:
+        """Chooses the chunks of later writes for this redundancy and the present feature level."""
+        if (rules := (self.namespace.classes_to_write(self.volume), redundancy)) != self._rules:
+            self._rules, self.slicing = rules, Slicing(*rules)
+
+    def _follow_pool(self, lease: Lease) -> None:
+        """A mount or gateway learns of a change of redundancy only from where it is told to put."""
+        spaces = next(reversed(lease.spaces.values()), None)
+        with suppress(HoldfastError):  # The next write tries again.
+            self.follow(self.namespace.space(spaces[-1]).redundancy if spaces else self._rules[1])
 
     @property
     def _uses_spares(self) -> bool:
@@ -81,18 +95,19 @@ class Writer:
 
     def stage_all(self, path: str, items: Sequence[tuple[ns.WriteOperation, bytes]]) -> Lease:
         """As `stage` for each item, with one allocation. The key must be able to write `path`."""
-        lease = self.namespace.leases.hold((), now_s())
-        lengths = [self.slicing.piece_lengths(len(data)) for _, data in items]
+        lease, slicing = self.namespace.leases.hold((), now_s()), self.slicing
+        lengths = [slicing.piece_lengths(len(data)) for _, data in items]
         like = _Kind(volume=self.volume.id, path=path)
-        request = self.slicing.allocation(like, list(chain.from_iterable(lengths)), 0)
+        request = slicing.allocation(like, list(chain.from_iterable(lengths)), 0)
         try:
             secrets, stored = iter(checked(self.namespace.allocate(lease, [request])[0]).slices), []
             for (operation, data), each in zip(items, lengths, strict=True):
                 stored.append((own := list(islice(secrets, len(each))), Memory(data)))
                 lease.slices += _add_pieces(operation, own, each)
             with Transfer(self.namespace, self.volume.spaces, lease, is_put=True) as transfer:
-                self.slicing.put_pieces(transfer, stored)
+                slicing.put_pieces(transfer, stored)
                 transfer.finish()
+            self._follow_pool(lease)
         except BaseException:
             lease.release()
             raise
@@ -124,14 +139,11 @@ class Writer:
         self, operations: list[ns.WriteOperation], large: dict[int, Memory], lease: Lease
     ) -> dict[int, HoldfastError]:
         """Puts each operation's data and adds its pieces. Returns the failures by index."""
-        lengths = {
-            index: self.slicing.piece_lengths(len(memory.view)) for index, memory in large.items()
-        }
-        secrets = self._take_spares(large, lease)
+        slicing = self.slicing
+        lengths = {i: slicing.piece_lengths(len(memory.view)) for i, memory in large.items()}
+        secrets = self._take_spares(slicing, large, lease)
         missing = [index for index in large if index not in secrets]
-        requests = [
-            self.slicing.allocation(operations[i], lengths[i], sum(lengths[i])) for i in missing
-        ]
+        requests = [slicing.allocation(operations[i], lengths[i], sum(lengths[i])) for i in missing]
         failed: dict[int, HoldfastError] = {}
         for index, outcome in zip(missing, self.namespace.allocate(lease, requests), strict=True):
             if isinstance(outcome, HoldfastError):
@@ -142,17 +154,20 @@ class Writer:
             lease.slices += _add_pieces(operations[index], each, lengths[index])
         try:
             with Transfer(self.namespace, self.volume.spaces, lease, is_put=True) as transfer:
-                self.slicing.put_pieces(transfer, [(each, large[i]) for i, each in secrets.items()])
+                slicing.put_pieces(transfer, [(each, large[i]) for i, each in secrets.items()])
                 transfer.finish()
+            self._follow_pool(lease)
         except HoldfastError as error:
             failed = {index: failed.get(index, error) for index in large}
         return failed
 
-    def _take_spares(self, large: dict[int, Memory], lease: Lease) -> dict[int, Sequence[bytes]]:
+    def _take_spares(
+        self, slicing: Slicing, large: dict[int, Memory], lease: Lease
+    ) -> dict[int, Sequence[bytes]]:
         oldest_s = now_s() - self.namespace.leases.grace_s * RENEW_AT
         secrets: dict[int, Sequence[bytes]] = {}
         for index, memory in large.items() if self._uses_spares else ():
-            shape = self.slicing.spare_shape(self.volume.id, len(memory.view))
+            shape = slicing.spare_shape(self.volume.id, len(memory.view))
             if shape and (spare := self.namespace.spares.take(shape, oldest_s)):
                 secrets[index] = [spare.secret]
                 lease.place([spare.secret], spare.spaces)
