@@ -34,7 +34,8 @@ impl State {
     }
 
     /// Returns whether other extents have enough unpinned slots for an extent's pinned blocks.
-    pub(super) fn can_relocate_pins(&self, number: u32) -> bool {
+    /// Slots that readers and writers hold count only for a put that can wait for them.
+    pub(super) fn can_relocate_pins(&self, number: u32, can_wait: bool) -> bool {
         let mut needed = self.extents.extent(number).pinned;
         if needed == 0 {
             return true;
@@ -43,7 +44,8 @@ impl State {
         let others = hosts.flat_map(|host| &self.classes[host as usize].extents);
         others.filter(|&&other| other != number).any(|&other| {
             let extent = self.extents.extent(other);
-            needed = needed.saturating_sub(extent.slots() - extent.pinned);
+            let held = if can_wait { 0 } else { extent.held };
+            needed = needed.saturating_sub(extent.slots() - extent.pinned - held);
             needed == 0
         })
     }

@@ -66,7 +66,7 @@ impl State {
     /// Returns an extent of a class that can be emptied without ending a pin.
     fn relocatable(&self, class: u32, may_be_held: bool) -> Option<u32> {
         self.emptiest(class, |extent| may_be_held || extent.held == 0)
-            .filter(|&number| self.can_relocate_pins(number))
+            .filter(|&number| self.can_relocate_pins(number, may_be_held))
     }
 
     /// Finds an extent for a class whose blocks are all pinned, being read or being written. The

@@ -80,6 +80,24 @@ fn pinned_blocks_of_more_sizes_than_extents_share_an_extent() {
 }
 
 #[test]
+fn a_batch_fills_all_extents_but_the_one_that_the_pins_need() {
+    let sizes = [4 << 10, 8 << 10, 16 << 10, 32 << 10];
+    for order in [[0, 1, 2, 3], [3, 2, 1, 0], [2, 0, 3, 1], [1, 3, 0, 2]] {
+        let engine = engine(4);
+        let spaces = order.map(|at| space(at as u32 + 1, sizes[at]));
+        for spec in &spaces {
+            let number = spec.space.into();
+            assert!(put(&engine, spec, id(number), number, 0) && pin(&engine, spec, number));
+        }
+        let ids: Vec<_> = (0..40).map(id).collect();
+        let stored = put_prefix(&engine, &space(5, 64 << 10), &ids, 0);
+        assert_eq!(stored, 40, "{order:?}");
+        assert!((spaces.iter()).all(|it| is_intact(&engine, it, it.space.into())));
+        engine.verify();
+    }
+}
+
+#[test]
 fn pins_end_only_if_they_are_few_and_nothing_else_makes_room() {
     for (pinned, is_stored) in [(2, true), (8, false)] {
         let (engine, small) = filled(1);
