@@ -34,7 +34,8 @@ _DELETE_MS = 2_000
 _GONE = bytes([KeyStatus.HIT, KeyStatus.MISS])
 _ANSWERED = bytes([KeyStatus.HIT, KeyStatus.MISS, KeyStatus.CORRUPT])
 _STORED = bytes([KeyStatus.STORED, KeyStatus.PRESENT])
-_KEYS_PER_CALL = 512
+KEYS_PER_CALL = 512
+NOT_SERVED = "data nodes did not serve all chunks"
 _MAP_POLL_S = 0.05
 _T = TypeVar("_T")
 
@@ -135,16 +136,9 @@ class Chunks:
 
     def get(self, space: SpaceAccess, keys: Collection[bytes]) -> dict[bytes, memoryview]:
         """Returns the chunks that exist. Raises Unavailable if that is not known of some."""
-        found, size, ordered = {}, space.spec.block_bytes, list(keys)
-        for first in range(0, len(ordered), _KEYS_PER_CALL):
-            part = ordered[first : first + _KEYS_PER_CALL]
-            buffer = memoryview(bytearray(len(part) * size))
-            statuses = self._run(OperationKind.GET, space, part, buffer)
-            if statuses.strip(_ANSWERED):
-                raise Unavailable("data nodes did not serve all chunks")
-            for index, key in enumerate(part):
-                if statuses[index] == KeyStatus.HIT:
-                    found[key] = buffer[index * size : (index + 1) * size]
+        found, is_definite = self.get_served([space], keys)
+        if not is_definite:
+            raise Unavailable(NOT_SERVED)
         return found
 
     def get_any(
@@ -161,6 +155,29 @@ class Chunks:
         if failure is not None and len(found) < len(keys):
             raise failure
         return found
+
+    def get_served(
+        self, spaces: Sequence[SpaceAccess], keys: Collection[bytes]
+    ) -> tuple[dict[bytes, memoryview], bool]:
+        """Returns the chunks that any space serves, and whether the others are known to be lost.
+
+        A space is asked no further after a call that was not answered in full, which can take long.
+        """
+        found: dict[bytes, memoryview] = {}
+        is_answered = True
+        for space in spaces:
+            size, missing = space.spec.block_bytes, [key for key in keys if key not in found]
+            for first in range(0, len(missing), KEYS_PER_CALL):
+                part = missing[first : first + KEYS_PER_CALL]
+                buffer = memoryview(bytearray(len(part) * size))
+                statuses = self._run(OperationKind.GET, space, part, buffer)
+                for index, key in enumerate(part):
+                    if statuses[index] == KeyStatus.HIT:
+                        found[key] = buffer[index * size : (index + 1) * size]
+                if statuses.strip(_ANSWERED):
+                    is_answered = False
+                    break
+        return found, is_answered or len(found) == len(keys)
 
     def put(self, space: SpaceAccess, keys: Sequence[bytes], data: bytes) -> None:
         """Stores `data`, padded to whole chunks. Raises Unavailable."""

@@ -320,6 +320,22 @@ def test_a_change_waits_for_an_absent_node_and_outlasts_its_leader():
         check_files(volume, files)
 
 
+def test_a_change_copies_what_an_absent_node_does_not_hold(tenant):
+    volume = tenant.cluster.volume("v", create=True, redundancy="single")
+    files = {f"{number}": DATA[number:][: 16 << 10] for number in range(80)}
+    volume.batch.put(files)
+    tenant.local.data_nodes[0].stop()
+    volume.update(redundancy="mirror:2")
+    wait_for("the problem", lambda: volume.info().reencoding.problem, 90)
+    change = volume.info().reencoding
+    assert "nodes that are down" in change.problem
+    assert change.total_bytes // 3 < change.done_bytes < change.total_bytes
+    shared_cluster.restore(tenant.local)
+    finish(volume.info)
+    tenant.local.data_nodes[1].kill()
+    check_files(volume, files)
+
+
 def test_a_change_follows_the_maps_that_a_wider_code_causes():
     with (
         holdfast.LocalCluster(layout(data_nodes=6)) as local,

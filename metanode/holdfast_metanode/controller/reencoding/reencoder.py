@@ -13,6 +13,8 @@ from holdfast_kvstore.errors import Expired, QuotaExceeded, StorageFull, Unavail
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES, chunk_key
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_metanode.cluster.chunks import (
+    KEYS_PER_CALL,
+    NOT_SERVED,
     Chunks,
     SpaceAccess,
     run_with_chunks,
@@ -50,6 +52,7 @@ _BUSY_S = 0.02
 _LOST = (
     "some data cannot be read: run `holdfast scan`, and write the lost files again or delete them"
 )
+_SEE_STATUS = "see `holdfast status` for nodes that are down or full"
 _NOT_BEGUN = (
     "some data waits for room within the tenant's storage limit, or until garbage collection has "
     "finished with an earlier copy, which takes a few minutes"
@@ -227,19 +230,20 @@ def _copy_chunks(
     nbytes, problem = 0, ""
     with chunks:
         for (sources, target), keys in work.items():
-            count = _STEP_BYTES // target.spec.block_bytes
+            count = min(KEYS_PER_CALL, _STEP_BYTES // target.spec.block_bytes)
             for first in range(0, len(keys), count):
                 part = keys[first : first + count]
                 try:
-                    if found := chunks.get_any(sources, part):
+                    found, is_definite = chunks.get_served(sources, part)
+                    if found:
                         chunks.put(target, list(found), data := b"".join(found.values()))
                         nbytes += len(data)
                 except (NativeError, Unavailable) as error:
                     failed.update(key[:SLICE_ID_BYTES] for key in keys[first:])
-                    problem = f"{error}: see `holdfast status` for nodes that are down or full"
+                    problem = f"{error}: {_SEE_STATUS}"
                     break
                 if len(found) < len(part):
                     failed.update(key[:SLICE_ID_BYTES] for key in part if key not in found)
-                    problem = _LOST
+                    problem = _LOST if is_definite else f"{NOT_SERVED}: {_SEE_STATUS}"
     tried = {key[:SLICE_ID_BYTES] for keys in work.values() for key in keys}
     return sorted(tried - failed), nbytes, problem
