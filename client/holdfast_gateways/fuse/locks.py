@@ -25,6 +25,7 @@ _LOG = structlog.get_logger("mount")
 _END = 1 << 63
 """Behind the last byte that the kernel can lock."""
 _WAITERS_MAX = 1024
+_MUTEXES = 256
 _BACKOFF = Backoff(0.005, 0.25)
 Answer = Callable[[FuseRequest, str, Callable[[], object]], None]
 """Answers a request for the named operation with the outcome of a function."""
@@ -66,6 +67,7 @@ class Locks:
         self._answer = answer
         self._lock = Lock()
         self._session_lock = Lock()
+        self._mutexes = [Lock() for _ in range(_MUTEXES)]
         self._session: LockSession | None = None
         self._held: dict[Node, _Holdings] = {}
         self._waiters: dict[int, _Waiter] = {}
@@ -130,7 +132,7 @@ class Locks:
         if (holdings := self._held.get(node)) is not None:
             for (owner, is_flock), used in list(holdings.handles.items()):
                 if used == handle:
-                    self._unlock(node, FileLock("shared", owner, 0, _END, is_flock))
+                    self._unlock(node, FileLock("shared", owner, 0, _END, is_flock), handle)
 
     def close(self) -> None:
         """Releases all locks."""
@@ -168,28 +170,42 @@ class Locks:
             waiter.wake.clear()
             if waiter.is_interrupted:
                 raise failure(errno.EINTR)
-            session, conflict, entry = self._ask(node, wanted, test_only=False)
-            if conflict is None:
-                break
+            with self._mutex(node, wanted):
+                session, conflict, entry = self._ask(node, wanted, test_only=False)
+                if conflict is None:
+                    is_first = self._record(file, session, wanted, waiter.handle)
+                    break
             if not wait:
                 raise failure(errno.EAGAIN)
             if wanted.is_flock:  # as on Linux, so that two upgrades do not wait for each other
                 self._unlock(node, wanted)
             waiter.wake.wait(next(pauses))
-        with self._lock:
-            is_first = node not in self._held
-            holdings = self._held.setdefault(node, _Holdings(session))
-            key = wanted.owner, wanted.is_flock
-            others = _without(holdings.ranges.get(key, []), wanted)
-            holdings.ranges[key] = [*others, (wanted.start, wanted.end)]
-            holdings.handles[key] = waiter.handle
-            file.fence = holdings.session
         try:
             self._revalidate(file, entry, is_first)
         except HoldfastError:
             self._unlock(node, wanted)
             raise
         self._wake(node)  # it may have been a downgrade
+
+    def _mutex(self, node: Node, lock: FileLock) -> Lock:
+        """Keeps an owner's changes in the same order here and in the cluster.
+
+        They overlap when threads share the owner, and when the kernel gives a new description the
+        owner of one whose release is still under way.
+        """
+        return self._mutexes[hash((node, lock.owner)) % _MUTEXES]
+
+    def _record(self, file: OpenFile, session: LockSession, lock: FileLock, handle: int) -> bool:
+        """Notes a granted lock. Returns whether it is this mount's first on the file."""
+        with self._lock:
+            is_first = file.node not in self._held
+            holdings = self._held.setdefault(file.node, _Holdings(session))
+            key = lock.owner, lock.is_flock
+            others = _without(holdings.ranges.get(key, []), lock)
+            holdings.ranges[key] = [*others, (lock.start, lock.end)]
+            holdings.handles[key] = handle
+            file.fence = holdings.session
+        return is_first
 
     def _revalidate(self, file: OpenFile, entry: FileStat | None, is_first: bool) -> None:
         node = file.node
@@ -245,12 +261,21 @@ class Locks:
 
     # ------------------------------------------------------------------------ releasing
 
-    def _unlock(self, node: Node, released: FileLock) -> None:
+    def _unlock(self, node: Node, released: FileLock, handle: int | None = None) -> None:
+        """With `handle`, the locks stay if their owner has since locked through another one."""
         holdings, key = self._held.get(node), (released.owner, released.is_flock)
         if holdings is None or key not in holdings.ranges:
             return
         file = self._file(node)
         file.commit()
+        with self._mutex(node, released):
+            holdings = self._held.get(node)
+            if holdings and key in holdings.handles and handle in (None, holdings.handles[key]):
+                self._release(file, holdings, released)
+        self._wake(node)
+
+    def _release(self, file: OpenFile, holdings: _Holdings, released: FileLock) -> None:
+        node, key = file.node, (released.owner, released.is_flock)
         try:
             holdings.session.unlock(node.entry.inode, released)
         except HoldfastError:  # ending the session is the only other way to release it
@@ -263,7 +288,6 @@ class Locks:
             if not holdings.ranges and self._held.get(node) is holdings:
                 del self._held[node]
                 file.fence = None
-        self._wake(node)
 
     def _wake(self, node: Node) -> None:
         for waiter in list(self._waiters.values()):

@@ -8,6 +8,10 @@ import fcntl
 import os
 import signal
 import struct
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from itertools import cycle
 
 import pytest
 
@@ -80,6 +84,27 @@ def test_a_waiter_gets_the_lock_with_the_data_and_loses_it_when_killed(files, ca
         assert waiter.stdout.readline() == "new\n"
         assert errno_of(lock, first, TRY) == errno.EAGAIN
     lock(first, fcntl.LOCK_EX)
+
+
+@pytest.mark.parametrize("call", ["flock", "lockf"])
+def test_no_lock_is_left_behind_when_one_owner_locks_and_unlocks_at_once(shared, call):
+    """The kernel also gives a new description the owner of one whose release is still under way."""
+    names, lock = [f"f{number}" for number in range(16)], getattr(fcntl, call)
+
+    def is_granted(file):
+        return not errno_of(lock, file, TRY)
+
+    with ThreadPoolExecutor(2 * len(names)) as threads:
+        for _ in range(6):
+            with ExitStack() as stack:
+                opened = [stack.enter_context((shared.a / it).open("ab", 0)) for it in names]
+                list(threads.map(lock, opened, cycle([fcntl.LOCK_EX])))
+                twice = [file for file in opened for _ in range(2)]
+                list(threads.map(lock, twice, cycle([fcntl.LOCK_UN, fcntl.LOCK_EX])))
+            for name in names:
+                with (shared.b / name).open("ab", 0) as other:
+                    wait_for("the release", partial(is_granted, other), WAIT_S)
+                    lock(other, fcntl.LOCK_UN)
 
 
 def test_a_signal_ends_the_wait_for_a_lock(files):
