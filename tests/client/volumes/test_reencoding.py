@@ -62,6 +62,21 @@ def finish(describe):
     wait_for("the change", lambda: describe().reencoding is None, 120)
 
 
+def kill_after_repair(local, *indices):
+    """Puts end at their write quorum, so a slow node may lack a copy until the next repair."""
+
+    def is_whole():
+        found = local.admin.scan().summary
+        return not (found.degraded_chunks or found.unavailable_chunks)
+
+    if not is_whole():
+        local.data_nodes[indices[0]].restart()  # A new cluster map starts a repair.
+        local.wait_for_nodes(len(local.data_nodes), 120)
+        wait_for("the repair", is_whole, 120)
+    for index in indices:
+        local.data_nodes[index].kill()
+
+
 def check_files(volume, files=FILES):
     assert volume.batch.get(list(files)) == list(files.values())
 
@@ -117,8 +132,7 @@ def test_everything_in_a_volume_survives_two_lost_nodes_afterwards(tenant):
             assert reader.read() == FILES["d/300000"]
         assert [it.redundancy for it in volume.snapshots()] == ["ec:2+2"]
         assert not tenant.local.admin.scan().summary.lost_chunks
-        for node in tenant.local.data_nodes[:2]:
-            node.kill()
+        kill_after_repair(tenant.local, 0, 1)
         check_files(stale, FILES | {"d/5000": DATA[:6_000], "streamed": DATA * 2})
         check_files(stale, {"late": DATA[:700_000], "run/4": DATA[:9_000]})
     check_files(snapshot)
@@ -151,8 +165,7 @@ def test_a_clone_keeps_its_own_redundancy_and_the_tenant_pays_for_what_is_stored
     finish(volume.info)
     tenant.wait_for_stored((7 + 3 * 6) * MIB)
     assert (volume.info().used_bytes, clone.info().redundancy) == (7 * MIB, "mirror:3")
-    for node in tenant.local.data_nodes[:2]:
-        node.kill()
+    kill_after_repair(tenant.local, 0, 1)
     with client_of_release_2(tenant) as old:
         assert old.volume("clone").get("shared") == DATA[: 2 * MIB]
         assert old.volume("sibling").get("copy") == DATA[: 4 * MIB]
@@ -178,7 +191,7 @@ def test_what_a_client_of_release_2_writes_to_the_former_pool_is_re_encoded(tena
         files = {n: DATA[at * MIB :][:MIB] for at, n in enumerate(("first", "stale", "fresh"))}
         check_files(volume, files)
         tenant.wait_for_stored(6 * MIB)
-        tenant.local.data_nodes[0].kill()
+        kill_after_repair(tenant.local, 0)
         check_files(fresh, files)
 
 
@@ -230,8 +243,7 @@ def test_a_topic_is_re_encoded_while_it_is_written_and_merged(tenant):
         assert [record.value for record in topic.read(0)] == values
         assert [record.value for record in stale.read(0)] == values
         finish(partial(tenant.cluster.streams.describe, "t"))
-        for node in tenant.local.data_nodes[:2]:
-            node.kill()
+        kill_after_repair(tenant.local, 0, 1)
         assert [record.value for record in stale.read(0)] == values
 
 
@@ -316,7 +328,7 @@ def test_a_change_waits_for_an_absent_node_and_outlasts_its_leader():
         local.leader().kill()
         local.data_nodes[0].start()
         finish(volume.info)
-        local.data_nodes[1].kill()
+        kill_after_repair(local, 1)
         check_files(volume, files)
 
 
@@ -332,7 +344,7 @@ def test_a_change_copies_what_an_absent_node_does_not_hold(tenant):
     assert change.total_bytes // 3 < change.done_bytes < change.total_bytes
     shared_cluster.restore(tenant.local)
     finish(volume.info)
-    tenant.local.data_nodes[1].kill()
+    kill_after_repair(tenant.local, 1)
     check_files(volume, files)
 
 
