@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from array import array
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -22,6 +23,7 @@ from holdfast_kvstore.cluster.native_map import install_map, install_node_ca
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import Unavailable
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.namespace.catalog import spaces_holding
 from holdfast_metanode.state.namespace.slices import find_slice
@@ -37,6 +39,8 @@ _STORED = bytes([KeyStatus.STORED, KeyStatus.PRESENT])
 KEYS_PER_CALL = 512
 NOT_SERVED = "data nodes did not serve all chunks"
 _MAP_POLL_S = 0.05
+_PUT_RETRY_S = 5.0
+_BACKOFF = Backoff(0.02, 0.5)
 _T = TypeVar("_T")
 
 
@@ -180,10 +184,16 @@ class Chunks:
         return found, is_answered or len(found) == len(keys)
 
     def put(self, space: SpaceAccess, keys: Sequence[bytes], data: bytes) -> None:
-        """Stores `data`, padded to whole chunks. Raises Unavailable."""
+        """Stores `data`, padded to whole chunks. Raises Unavailable.
+
+        It tries again for a moment, because nodes refuse puts while they are busy or groups move.
+        """
         padded = memoryview(data.ljust(len(keys) * space.spec.block_bytes, b"\0"))
-        if self._run(OperationKind.PUT, space, keys, padded).strip(_STORED):
-            raise Unavailable("data nodes did not store all chunks")
+        until_s, pauses = time.monotonic() + _PUT_RETRY_S, _BACKOFF.pauses()
+        while failed := self._run(OperationKind.PUT, space, keys, padded).translate(None, _STORED):
+            if KeyStatus.FULL in failed or time.monotonic() > until_s:
+                raise Unavailable("data nodes did not store all chunks")
+            time.sleep(next(pauses))
 
     def _run(
         self, kind: int, space: SpaceAccess, keys: Sequence[bytes], memory: memoryview | None = None
