@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import holdfast
 from holdfast._volumes.namespace import Namespace
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.objects.extents import slice_ids
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, chunk_key, slice_id_of
 from holdfast_metanode.commands.files.batch import set_error
@@ -57,6 +58,12 @@ class InProcess(Namespace):
 
     def delete_volume(self, name, force=False):
         self._manage("Delete", ns.VolumeRequest(name=name, force=force))
+
+    def space(self, number):
+        with self.rig.machine.view() as view:
+            tenant = view.tenant_of_number(self.principal.tenant_number)
+            spec = SpaceSpec.decode(view.space_of_number(tenant, number).spec)
+        return SimpleNamespace(redundancy=str(spec.redundancy))
 
     def call(self, method, request):
         name = method.path.rpartition("/")[2]

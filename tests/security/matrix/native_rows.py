@@ -190,6 +190,7 @@ _READS = {
         read("VERIFY", "in/file"), "read in/file", "Verify in/file", shows="marked-bytes"
     ),
     "RESOLVE": Row(read("RESOLVE", "in/file"), "any volume", "Resolve in/file"),
+    "LOCATE": Row(read("LOCATE"), given=_slice),  # The id of a slice is the permission.
     "LEASE": Row(read("LEASE", lease=7), "any volume", "Lease"),
     "LIST": Row(read("LIST", "in/"), "list in/", "List in/", shows="marked-name"),
     "LIST: all": Row(read("LIST", recursive=True), "list volume", "List", shows="hidden-name"),
