@@ -140,24 +140,15 @@ class Chunks:
 
     def get(self, space: SpaceAccess, keys: Collection[bytes]) -> dict[bytes, memoryview]:
         """Returns the chunks that exist. Raises Unavailable if that is not known of some."""
-        found, is_definite = self.get_served([space], keys)
-        if not is_definite:
-            raise Unavailable(NOT_SERVED)
-        return found
+        return self.get_any([space], keys)
 
     def get_any(
         self, spaces: Sequence[SpaceAccess], keys: Collection[bytes]
     ) -> dict[bytes, memoryview]:
         """As `get`, and takes each chunk from the first space that serves it."""
-        found: dict[bytes, memoryview] = {}
-        failure = None
-        for space in spaces:
-            try:
-                found |= self.get(space, [key for key in keys if key not in found])
-            except Unavailable as error:
-                failure = error
-        if failure is not None and len(found) < len(keys):
-            raise failure
+        found, is_definite = self.get_served(spaces, keys)
+        if not is_definite:
+            raise Unavailable(NOT_SERVED)
         return found
 
     def get_served(

@@ -56,9 +56,7 @@ class Leader(WithTopics):
     def __exit__(self, *_):
         pass
 
-    get_any = chunks.Chunks.get_any
-
-    def get(self, space, keys):
+    def get_any(self, spaces, keys):
         if self.is_down:
             raise Unavailable("data nodes did not serve all chunks")
         return {key: self.chunks[key] for key in keys if key not in self.hidden}
