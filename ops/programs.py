@@ -46,8 +46,9 @@ class CondaForge:
         return f"{self.package} {self.version} from conda-forge"
 
     def locate(self, name: str) -> Path | None:
-        """Returns the pinned build."""
-        return self._prefix() / "bin" / name if (self._prefix() / "installed").exists() else None
+        """Returns the pinned build. A second version of a program is named `PROGRAM@VERSION`."""
+        program = self._prefix() / "bin" / name.partition("@")[0]
+        return program if (self._prefix() / "installed").exists() else None
 
     def install(self) -> None:
         """Creates the environment, replacing one whose installation was interrupted."""
@@ -243,6 +244,7 @@ _KAFKA_APPLICATIONS = (
 _KAFKA = Maven(
     "kafka-4.4.0", ("org.apache.kafka:kafka_2.13:4.4.0", "org.apache.kafka:kafka-tools:4.4.0")
 )
+_KUBECTL = ("kubernetes-client",)
 _SPARK = (
     "org.apache.spark:spark-sql_2.13:4.1.4",
     "org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:1.12.0",
@@ -255,7 +257,9 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "confluent-kafka-old": ("full", Wheel("confluent-kafka", "2.0.2")),
     "coreutils": ("test", CondaForge("coreutils", "9.11")),
     "daft": ("full", Wheel("daft", "0.7.26")),
+    "debootstrap": ("full", Debian("debootstrap")),
     "docker-compose": ("test", CondaForge("docker-compose", "5.5.1")),
+    "etcd": ("test", CondaForge("etcd", "3.4.16")),
     "fio": ("peers", Debian("fio")),
     "franz-go": ("full", GoModules("franz-go-1.22.3", _FRANZ_GO)),
     "fusermount3": ("test", Debian("fuse3")),
@@ -270,6 +274,8 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "kafkajs": ("full", Npm("kafkajs", "2.2.4")),
     "kafkajs-old": ("full", Npm("kafkajs", "1.16.0")),
     "kcat": ("test", CondaForge("kafkacat", "1.7.1")),
+    "kube-apiserver": ("test", CondaForge("kubernetes-server", "1.33.4", _KUBECTL)),
+    "kube-apiserver@1.34": ("full", CondaForge("kubernetes-server", "1.34.3", _KUBECTL)),
     "minio": ("peers", CondaForge("minio-server", "2025.01.20.14.49.07")),
     "prometheus": ("test", CondaForge("prometheus", "2.34.0")),
     "promtool": ("test", UnpackedDebian("prometheus")),
