@@ -236,6 +236,7 @@ _FRANZ_GO = (
     "github.com/twmb/franz-go/pkg/kgo@v1.22.3",
     "github.com/twmb/franz-go/pkg/kadm@v1.20.0",
 )
+_CSI_SANITY = ("github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.6.0",)
 _KAFKA_APPLICATIONS = (
     "org.apache.kafka:kafka-streams:4.4.0",
     "org.apache.kafka:connect-runtime:4.4.0",
@@ -256,6 +257,7 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "chromium": ("full", Debian("chromium")),
     "confluent-kafka-old": ("full", Wheel("confluent-kafka", "2.0.2")),
     "coreutils": ("test", CondaForge("coreutils", "9.11")),
+    "csi-sanity": ("full", GoModules("csi-sanity-5.6.0", _CSI_SANITY)),
     "daft": ("full", Wheel("daft", "0.7.26")),
     "debootstrap": ("full", Debian("debootstrap")),
     "docker-compose": ("test", CondaForge("docker-compose", "5.5.1")),
