@@ -5,3 +5,5 @@ type: application
 version: 0.3.0
 appVersion: 0.3.0
 kubeVersion: ">=1.27.0-0"
+dependencies:
+  - {name: csi, version: "*", condition: csi.enabled}

@@ -1,0 +1,67 @@
+# See docs/guides/kubernetes-volumes.md. In the parent chart, these values are under `csi`.
+
+enabled: false
+
+# The tenant whose volumes the driver serves. It cannot be changed.
+tenant: ""
+# A Secret that you create, with the tenant's own API key as `key`, and the cluster's `ca.pem`.
+secretName: holdfast-csi
+# The metadata nodes, with commas. By default, this release's Service in the domain cluster.local.
+address: ""
+
+# Each installation in a Kubernetes cluster needs its own name. Neither value can be changed.
+driverName: csi.holdfast
+kubeletDir: /var/lib/kubelet
+
+# The image of Holdfast. Helm does not pass the parent chart's on.
+image:
+  repository: holdfast
+  tag: ""  # The chart's appVersion by default.
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+storageClass:
+  # With an empty name, the class is left out.
+  name: holdfast
+  # Kubernetes does not let these two change, unless you delete the class first.
+  reclaimPolicy: Delete
+  parameters: {}
+  mountOptions: []
+
+# Needs the VolumeSnapshot definitions and the snapshot controller in your Kubernetes cluster.
+snapshots:
+  enabled: true
+  className: holdfast
+  deletionPolicy: Delete
+
+controller:
+  resources:
+    requests: {cpu: 100m, memory: 192Mi}
+  priorityClassName: system-cluster-critical
+  annotations: {}
+  affinity: {}
+  nodeSelector: {}
+  tolerations: []
+
+# Except for `resources`, these apply to the mounter as well.
+node:
+  resources:
+    requests: {cpu: 50m, memory: 192Mi}
+  priorityClassName: system-node-critical
+  annotations: {}
+  affinity: {}
+  nodeSelector: {kubernetes.io/os: linux}
+  tolerations: [{operator: Exists}]
+
+mounter:
+  # For all mounts of a node together. Reaching a memory limit would kill them all.
+  resources:
+    requests: {cpu: 500m, memory: 1Gi}
+
+sidecars:
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.2.0
+  registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.14.0
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
