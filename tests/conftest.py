@@ -23,6 +23,7 @@ SESSION_CLUSTERS = {
         "sites",
     ),
     "engines": ("engine_cluster",),
+    "security": ("trusting_cluster",),
 }
 """By top folder, the fixtures whose cluster several files share."""
 

@@ -57,6 +57,7 @@ from holdfast._meta.audit.values import (
 from holdfast._meta.gateway_client import GatewayClient, GatewayInfo
 from holdfast._meta.space_binding import FaultTolerance, Survival
 from holdfast._meta.tls import Tls
+from holdfast._meta.web_identity import WebIdentity
 from holdfast._session import Transport
 from holdfast._sql import SqlStats
 from holdfast._streams.appending import StagedBatches
@@ -100,6 +101,7 @@ from holdfast._volumes.posix.posix import Posix
 from holdfast._volumes.posix.values import FileRef, FileStat, FileWrite, NameRef, StagedData
 from holdfast._volumes.prefetch import PrefetchReport
 from holdfast._volumes.reencoding import Reencoding
+from holdfast._volumes.roles import Role, Roles, TokenExchange
 from holdfast._volumes.sharing import Sharing, SharingStatus, SiteCopy
 from holdfast._volumes.uploads import Upload
 from holdfast._volumes.values import (
@@ -199,6 +201,8 @@ __all__ = [
     "Record",
     "Reencoding",
     "Region",
+    "Role",
+    "Roles",
     "Segments",
     "Sharing",
     "SharingStatus",
@@ -216,6 +220,7 @@ __all__ = [
     "Survival",
     "Timeouts",
     "Tls",
+    "TokenExchange",
     "Topic",
     "TopicInfo",
     "Transport",
@@ -233,6 +238,7 @@ __all__ = [
     "VolumeAio",
     "VolumeBatch",
     "VolumeInfo",
+    "WebIdentity",
     "WritableFile",
     "WrongCluster",
     "WrongNode",

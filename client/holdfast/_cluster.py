@@ -35,6 +35,7 @@ from holdfast._vectors.indexes import VectorIndexes
 from holdfast._volumes.access_keys import AccessKeys
 from holdfast._volumes.namespace import Namespace, set_audit_level, volume_request
 from holdfast._volumes.reencoding import set_redundancy
+from holdfast._volumes.roles import Roles
 from holdfast._volumes.sharing import Sharing
 from holdfast._volumes.values import VolumeInfo, info_of
 from holdfast._volumes.volume import Volume
@@ -316,6 +317,11 @@ class Cluster(SqlClient, VectorIndexes):
         return AccessKeys(self._namespace())
 
     @property
+    def roles(self) -> Roles:
+        """The tenant's roles, which exchange OIDC tokens for access keys."""
+        return Roles(self._namespace(), self.tenant)
+
+    @property
     def audit(self) -> AuditLog:
         """The tenant's audit records. Reading them needs the tenant's own API key."""
         return AuditLog(self._namespace().call, "TenantAudit")
@@ -396,6 +402,9 @@ class Cluster(SqlClient, VectorIndexes):
         if session is not None:
             _sessions.discard(session)
             session.close(seconds)
+
+    def _key(self) -> str:
+        return self._target.credential.key or self._live().role_key()
 
     def _live(self) -> Session:
         session = self._session

@@ -10,11 +10,13 @@ from holdfast._context import Context
 from holdfast._limits import Limits, Timeouts
 from holdfast._meta.credentials import TenantCredential, checked_key
 from holdfast._meta.tls import Tls
+from holdfast._meta.web_identity import WebIdentity
 from holdfast._session import Target, Transport
 from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.objects.access import ANY_TENANT, split_token
+from holdfast_kvstore.security.roles import read_token
 from holdfast_kvstore.security.secret import load_api_key
 from holdfast_kvstore.settings.addresses import split_addresses
 from holdfast_kvstore.settings.config_section import both_names_given
@@ -38,6 +40,8 @@ def connect(
     lanes: int | None = None,
     protocol: str = "native",
     gateway_token: Callable[[], str] | None = None,
+    role: str | None = None,
+    token_file: str | Path | None = None,
 ) -> Cluster:
     """Returns a client of one cluster. Nothing is sent until it is first used.
 
@@ -48,8 +52,7 @@ def connect(
     HOLDFAST_KEY, or else from the context file that `holdfast up` writes.
 
     Args:
-        address: The metadata nodes as `host:port`, in a sequence or separated by commas. One
-            reachable node is enough.
+        address: The metadata nodes as `host:port`, in a sequence or with commas. One is enough.
         tenant: The tenant's name. An access key needs none. With "*", the key identifies it.
         key: The tenant's API key, an access key's token, or "file:PATH" or "env:NAME".
         transport: "tcp", "shm", "rdma" or "auto". "auto" uses shared memory on this host, RDMA
@@ -66,6 +69,8 @@ def connect(
         lanes: The name of `connections_per_node` in earlier releases.
         protocol: The protocol that audit records name, for a program that serves another one.
         gateway_token: Returns a gateway token, with which `on_behalf_of` counts as observed.
+        role: Instead of a key: a role as `TENANT/NAME` or as an ARN. The default is HOLDFAST_ROLE.
+        token_file: The OIDC token for `role`, read at each renewal; else HOLDFAST_TOKEN_FILE.
 
     Raises:
         InvalidArgument: An argument is out of range, or the key is malformed.
@@ -74,9 +79,8 @@ def connect(
     """
     _check_transport(transport, spin_us, rdma_device)
     _check_types(tls=(tls, Tls), timeouts=(timeouts, Timeouts), limits=(limits, Limits))
-    address, tenant, key, tls = _with_defaults(address, tenant, key, tls)
-    addresses = split_addresses(_texts(address))
-    Members(addresses)  # checks them
+    addresses, tls = _destination(address, tls)
+    tenant, key, identity = _caller(tenant, key, role, token_file)
     target = Target(
         addresses=addresses,
         credential=TenantCredential(tenant, key, protocol, gateway_token),
@@ -87,26 +91,46 @@ def connect(
         connections_per_node=_connection_count(connections_per_node, lanes),
         spin_us=spin_us,
         rdma_device=rdma_device,
+        identity=identity,
     )
     return Cluster(target)
 
 
-def _with_defaults(
-    address: str | Sequence[str] | None, tenant: str | None, key: str | None, tls: Tls | None
-) -> tuple[str | Sequence[str], str, str, Tls | None]:
+def _destination(
+    address: str | Sequence[str] | None, tls: Tls | None
+) -> tuple[tuple[str, ...], Tls | None]:
+    if address is None:
+        known = Context.from_environment()
+        address = _needed("address", known.address)
+        tls = tls or (Tls(Path(known.ca_file)) if known.ca_file else None)
+    addresses = split_addresses(_texts(address))
+    Members(addresses)  # checks them
+    return addresses, tls
+
+
+def _caller(
+    tenant: str | None, key: str | None, role: str | None, token_file: str | Path | None
+) -> tuple[str, str | None, WebIdentity | None]:
+    """Returns the tenant, and either its key or the identity that gets one."""
+    identity = None
+    if key is not None:
+        if role is not None or token_file is not None:
+            raise InvalidArgument("pass either a key, or a role and a token file")
+    elif (identity := WebIdentity.configured(role, token_file)) is None:
+        if reference := Context.from_environment().key:
+            key = load_api_key(reference)
+        else:
+            identity = WebIdentity.of_aws_variables()
+    if identity is not None:
+        if tenant not in (None, ANY_TENANT, identity.tenant):
+            raise InvalidArgument(f"role {identity.role} does not belong to tenant {tenant!r}")
+        read_token(identity.token_file)
+        return identity.tenant, None, identity
     if tenant is None and key is not None and split_token(checked_key(key)):
         tenant = ANY_TENANT
-    if address is None or tenant is None or key is None:
-        known = Context.from_environment()
-        if address is None:
-            address = _needed("address", known.address)
-            tls = tls or (Tls(Path(known.ca_file)) if known.ca_file else None)
-        if key is None and known.key:
-            key = load_api_key(known.key)
-        if tenant is None:
-            tenant = ANY_TENANT if key and split_token(key) else _needed("tenant", known.tenant)
-        key = _needed("key", "") if key is None else key
-    return address, tenant, key, tls
+    elif tenant is None:
+        tenant = _needed("tenant", Context.from_environment().tenant)
+    return tenant, _needed("key", "") if key is None else key, None
 
 
 def _check_transport(transport: str, spin_us: int | None, rdma_device: str) -> None:

@@ -20,6 +20,7 @@ from holdfast._meta.credentials import TenantCredential
 from holdfast._meta.metadata_methods import AUTHENTICATE, GET_MAP, OPEN_SPACE
 from holdfast._meta.space_binding import FaultTolerance, SpaceBinding
 from holdfast._meta.tls import Tls, pems_of
+from holdfast._meta.web_identity import RoleClient, WebIdentity
 from holdfast._native_errors import translated
 from holdfast._rdma import RdmaDriver, Verbs, find_verbs
 from holdfast.errors import (
@@ -61,6 +62,14 @@ class Target:
     connections_per_node: int
     spin_us: int | None
     rdma_device: str
+    identity: WebIdentity | None = None
+    """With it, `credential` has no key."""
+
+    def metadata_client(self) -> MetadataClient:
+        """Returns a new client that calls as this tenant."""
+        if self.identity is None:
+            return MetadataClient(self.addresses, self.credential, pems_of(self.tls))
+        return RoleClient(self.addresses, self.credential, pems_of(self.tls), self.identity)
 
 
 class Session:
@@ -74,7 +83,7 @@ class Session:
         """Authenticates and reads the map. Raises Unauthenticated, Unavailable,
         DeadlineExceeded."""
         self.timeouts = target.timeouts
-        self.metadata = MetadataClient(target.addresses, target.credential, pems_of(target.tls))
+        self.metadata = target.metadata_client()
         self._process = os.getpid()
         self._lock = Lock()
         self._bindings: dict[int, SpaceBinding] = {}
@@ -225,6 +234,12 @@ class Session:
         install_node_ca(self.native, who.node_ca)
         self.native.set_tenant_ticket(who.ticket.bytes)
         return who.ticket.lifetime_ms / 1000
+
+    def role_key(self) -> str:
+        """Returns the key of the role, once the cluster has confirmed or renewed it."""
+        assert isinstance(self.metadata, RoleClient)
+        self.metadata.call(AUTHENTICATE, pb.AuthenticateRequest(), self._metadata_s)
+        return self.metadata.credential.key
 
     def fail(self, error: HoldfastError) -> None:
         """Makes every later call raise `error`: tenant or key are no longer known."""

@@ -75,6 +75,10 @@ class SqlClient(ABC):
     def gateways(self, protocol: str) -> list[GatewayInfo]:
         """Returns the running gateways of a protocol."""
 
+    @abstractmethod
+    def _key(self) -> str:
+        """Returns the key to present to a gateway."""
+
     def sql(
         self,
         statement: str,
@@ -118,7 +122,7 @@ class SqlClient(ABC):
             raise InvalidArgument("parameters must be a list or tuple, with one value for each ?")
         target, defaults = self._target, {VOLUME_HEADER: volume, NAMESPACE_HEADER: namespace}
         call = _Call(
-            target.credential.key,
+            self._key(),
             target.tls,
             defaults,
             deadline or _DEADLINE_S,

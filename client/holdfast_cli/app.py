@@ -26,13 +26,14 @@ from holdfast_cli.commands.cluster import (
 from holdfast_cli.commands.running import completion, daemons, env, init, local, up
 from holdfast_cli.commands.sites import policy, site
 from holdfast_cli.commands.streams import function, topic, trigger
-from holdfast_cli.commands.tenants import audit, tenant
+from holdfast_cli.commands.tenants import audit, role, tenant
 from holdfast_cli.commands.tenants import key as access_key
 from holdfast_cli.commands.volumes import copy, files, mount, volume, volume_sites
 from holdfast_cli.connection import ConnectionOptions
 from holdfast_cli.exit_codes import HELP as EXIT_CODES
 from holdfast_cli.options import (
     Address,
+    AssumedRole,
     CaCertificate,
     ClusterSecret,
     ContextPath,
@@ -41,6 +42,7 @@ from holdfast_cli.options import (
     Key,
     ShowVersion,
     Tenant,
+    TokenFile,
     home_expanded,
 )
 
@@ -79,6 +81,7 @@ _PANELS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
     "Tenants and access": {
         "tenant": tenant.app,
         "key": access_key.app,
+        "role": role.app,
         "admin-token": admin_token.admin_token,
         "audit": audit.app,
     },
@@ -129,6 +132,8 @@ def shared_options(
     address: Address = None,
     tenant: Tenant = None,
     key: Key = None,
+    assumed_role: AssumedRole = None,
+    token_file: TokenFile = None,
     secret: ClusterSecret = None,
     ca_file: CaCertificate = None,
     context_file: ContextPath = None,
@@ -155,6 +160,9 @@ def shared_options(
         address_from=path if address is None else None,
         key_tenant=key_tenant,
         is_tenant_given=tenant is not None,
+        is_key_option=key not in (None, os.environ.get("HOLDFAST_KEY")),
+        role=assumed_role,
+        token_file=token_file,
     )
 
 

@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import typer
 
-from holdfast import AdminClient, Cluster, Context, Timeouts, Tls, Transport, connect
+from holdfast import (
+    AccessKey,
+    AdminClient,
+    Cluster,
+    Context,
+    Timeouts,
+    Tls,
+    TokenExchange,
+    Transport,
+    WebIdentity,
+    connect,
+)
 from holdfast.errors import ConfigInvalid, Unavailable
 from holdfast_kvstore.objects.access import ANY_TENANT, split_token
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.security.roles import read_token
 from holdfast_kvstore.security.secret import load_api_key
 
 _MISSING = {
@@ -41,12 +53,34 @@ class ConnectionOptions:
     """The tenant that was configured together with the key, if any."""
     is_tenant_given: bool = False
     """Whether the tenant comes from an option or a variable instead of the context file."""
+    is_key_option: bool = False
+    """Whether the key comes from --key, which takes precedence over a role in the environment."""
+    role: str | None = None
+    token_file: Path | None = None
+
+    def identity(self) -> WebIdentity | None:
+        """Returns the role that takes the place of a key, if any. Raises ConfigInvalid."""
+        if self.is_key_option:
+            if self.role is not None or self.token_file is not None:
+                raise ConfigInvalid("pass either --key, or --role and --token-file")
+            return None
+        configured = WebIdentity.configured(self.role, self.token_file)
+        return configured or (None if self.key else WebIdentity.of_aws_variables())
+
+    def assume_role(self) -> AccessKey:
+        """Returns a new key of the role. Raises ConfigInvalid without one."""
+        if (identity := self.identity()) is None:
+            raise ConfigInvalid("this command needs --role and --token-file")
+        address = self.required("address")
+        exchange = TokenExchange(address, tls=self._tls, deadline_s=self.deadline_s)
+        with self._explaining_errors(), closing(exchange):
+            return exchange.assume_role(identity.role, read_token(identity.token_file))
 
     @property
     def acts_as_operator(self) -> bool:
         """Whether the cluster secret has to stand in for the tenant's missing API key."""
         has_key = bool(self.key) and self.key_tenant in ("", self.tenant)
-        return bool(self.secret) and not has_key
+        return bool(self.secret) and not has_key and not self.identity()
 
     def check_context(self) -> None:
         """Raises ConfigInvalid if the user named a context file that does not exist."""
@@ -86,16 +120,19 @@ class ConnectionOptions:
     ) -> Iterator[Cluster]:
         """Connects as a tenant. Raises ConfigInvalid without an address, a tenant or its key."""
         address = self.required("address")
-        if not self.key:
+        identity = self.identity()
+        if not self.key and not identity:
             self.required("tenant")
         # Only a reference is accepted, because other users can see a command line.
-        key = load_api_key(self.required("key"))
+        key = None if identity else load_api_key(self.required("key"))
         # An access key identifies its tenant, which need not be that of the context file.
-        needs_tenant = self.is_tenant_given or not split_token(key)
+        needs_tenant = self.is_tenant_given or (key is not None and not split_token(key))
         opened = connect(
             address,
             tenant=self.required("tenant") if needs_tenant else ANY_TENANT,
             key=key,
+            role=identity.role if identity else None,
+            token_file=identity.token_file if identity else None,
             transport=transport,
             connections_per_node=connections_per_node,
             rdma_device=rdma_device,

@@ -108,6 +108,21 @@ Key = Annotated[
     str | None,
     _option("An API key or access key, as file:PATH or env:NAME.", ["--key"], ["HOLDFAST_KEY"]),
 ]
+AssumedRole = Annotated[
+    str | None,
+    typer.Option(
+        "--role",
+        help="Instead of a key: a role, as TENANT/NAME or an ARN. Variable: HOLDFAST_ROLE.",
+        rich_help_panel=CONNECTION_PANEL,
+    ),
+]
+TokenFile = Annotated[
+    Path | None,
+    typer.Option(
+        help="The OIDC token for --role. Variable: HOLDFAST_TOKEN_FILE.",
+        rich_help_panel=CONNECTION_PANEL,
+    ),
+]
 ClusterSecret = Annotated[
     str | None,
     _option(

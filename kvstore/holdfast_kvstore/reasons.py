@@ -23,6 +23,12 @@ class Reason(StrEnum):
     SUSPENDED = "suspended"
     WORKER_ENDED = "worker_ended"
 
+    # Exchanging an OIDC token
+    TOKEN_INVALID = "token_invalid"
+    TOKEN_EXPIRED = "token_expired"
+    NOT_TRUSTED = "not_trusted"
+    """The token is valid, but the role does not exist or is not for its subject."""
+
     # Limits
     METADATA_LIMIT = "metadata_limit"
     STORAGE_LIMIT = "storage_limit"

@@ -14,6 +14,7 @@ from pydantic import AfterValidator, AliasChoices, Field, ValidationError, model
 from holdfast_kvstore.errors import ConfigInvalid
 from holdfast_kvstore.policies import LIMITS, TIMES
 from holdfast_kvstore.security.master_keys import EncryptionSection, resolve_key_paths
+from holdfast_kvstore.security.oidc import checked_url
 from holdfast_kvstore.security.secret import reference_beside
 from holdfast_kvstore.settings.addresses import is_loopback, split_address
 from holdfast_kvstore.settings.config_faults import config_faults
@@ -252,6 +253,24 @@ class MetricsSection(ConfigSection):
         return self
 
 
+class IssuerSection(ConfigSection):
+    """An OIDC issuer, and how to fetch its keys."""
+
+    url: Annotated[str, AfterValidator(checked_url)]
+    jwks_url: Annotated[str, AfterValidator(checked_url)] | None = None
+    ca_file: Path | None = None
+    token: str | None = None
+
+
+class IdentitySection(ConfigSection):
+    """Workload identity and sign-on."""
+
+    issuers: tuple[IssuerSection, ...] = ()
+    """The only [OIDC issuers](../operations/identity.md#permitting-an-issuer) that the node
+    contacts, and that roles may trust. Each has a `url`, and optionally `jwks_url`, `ca_file` and
+    `token`."""
+
+
 class MetanodeConfig(ConfigSection):
     """Everything that one member needs to know before it starts."""
 
@@ -263,6 +282,7 @@ class MetanodeConfig(ConfigSection):
     backup: BackupSection = BackupSection()
     scan: ScanSection = ScanSection()
     qos: QosSection = QosSection()
+    identity: IdentitySection = IdentitySection()
     ticket_life_s: int = Field(default=TIMES.ticket_life_s, ge=5, le=86_400)
     """Lifetime of a ticket."""
     tls: TlsSection | None = None
@@ -336,6 +356,7 @@ def load_config(path: Path) -> MetanodeConfig:
     if (text := _text_of(values, "backup", "directory")) is not None:
         values["backup"]["directory"] = resolve_path(path, text)
     resolve_key_paths(path, values)
+    _resolve_issuer_paths(path, values.get("identity"))
     # Earlier releases started these paths at the working directory.
     for section, field, marker in (
         ("member", "data", IDENTITY_FILE),
@@ -348,6 +369,14 @@ def load_config(path: Path) -> MetanodeConfig:
             name = f"{section}.{field}"
             values[section][field] = resolve_moved_path(path, name, text, Path(), marker)
     return parse_config(values, str(path))
+
+
+def _resolve_issuer_paths(path: Path, identity: object) -> None:
+    issuers = identity.get("issuers") if isinstance(identity, dict) else None
+    for issuer in issuers if isinstance(issuers, list) else ():
+        for field, resolve in (("ca_file", resolve_path), ("token", reference_beside)):
+            if isinstance(issuer, dict) and isinstance(issuer.get(field), str):
+                issuer[field] = resolve(path, issuer[field])
 
 
 def _text_of(values: dict[str, Any], section: str, field: str) -> str | None:

@@ -73,13 +73,14 @@ class TenantCredential:
 
     key: the key itself, or where it lies: "file:PATH" or "env:NAME". White space around it, such
     as the line break at the end of a file, is dropped. Raises InvalidArgument for what is no key
-    or no name, ConfigInvalid for a file or variable that cannot be read.
+    or no name, ConfigInvalid for a file or variable that cannot be read. It is None until a token
+    has been exchanged for one.
     """
 
     def __init__(
         self,
         tenant: str,
-        key: str,
+        key: str | None,
         protocol: str = "native",
         gateway_token: Callable[[], str] | None = None,
     ) -> None:
@@ -89,10 +90,14 @@ class TenantCredential:
         else:
             check_name("tenant", tenant)
         self.tenant = tenant
-        self.key = checked_key(key)
-        self._headers: Headers = (("holdfast-tenant", tenant), ("holdfast-key", self.key))
         self._gateway_token = gateway_token
-        self._headers += _protocol(protocol)
+        self._protocol = _protocol(protocol)
+        self.use_key("" if key is None else checked_key(key))
+
+    def use_key(self, key: str) -> None:
+        """Makes later calls carry `key`."""
+        self._headers = (("holdfast-tenant", self.tenant), ("holdfast-key", key), *self._protocol)
+        self.key = key
 
     def headers(self, method: str, body: bytes) -> Headers:
         """The same for every call, apart from the client that it is made for."""

@@ -8,6 +8,7 @@ from holdfast_proto import (
     audit_pb2,
     clock_pb2,
     gateway_pb2,
+    identity_pb2,
     recovery_pb2,
     reencoding_pb2,
     residency_pb2,
@@ -46,6 +47,11 @@ CREATE_ACCESS_KEY = Method(_PREFIX + "Namespace/CreateAccessKey", ns.AccessKeyRe
 DERIVE_ACCESS_KEY = Method(_PREFIX + "Namespace/DeriveAccessKey", ns.AccessKeyReply)
 LIST_ACCESS_KEYS = Method(_PREFIX + "Namespace/ListAccessKeys", ns.AccessKeyList)
 REVOKE_ACCESS_KEY = Method(_PREFIX + "Namespace/RevokeAccessKey", ns.AccessKeyReply)
+
+PUT_ROLE = Method(_PREFIX + "Roles/PutRole", identity_pb2.RoleInfo)
+DELETE_ROLE = Method(_PREFIX + "Roles/DeleteRole", identity_pb2.RoleInfo)
+LIST_ROLES = Method(_PREFIX + "Roles/ListRoles", identity_pb2.RolePage)
+ASSUME_ROLE = Method(_PREFIX + "TokenExchange/AssumeRole", ns.AccessKeyReply)
 
 CREATE_TOPIC = Method(_PREFIX + "Streams/CreateTopic", streams.TopicRecord)
 DESCRIBE_TOPIC = Method(_PREFIX + "Streams/DescribeTopic", streams.TopicRecord)

@@ -65,12 +65,12 @@ class AccessKeys:
         lists |= {"topics": topics, "groups": groups}
         if rules is not None and any(names is not None for names in lists.values()):
             raise InvalidArgument("pass either rules, or actions and names: put those in a rule")
-        scope = _scope(**lists) if rules is None else _scope_of_rules(rules)
+        scope = _scope(**lists) if rules is None else scope_of_rules(rules)
         request = ns.AccessKeyRequest(description=description, scope=scope)
         if expires_in is not None:
-            request.lifetime_ms = _lifetime_ms(expires_in)
+            request.lifetime_ms = lifetime_ms("expires_in", expires_in)
         reply = self._namespace.change(methods.CREATE_ACCESS_KEY, request)
-        return _key_of(reply.key, reply.secret)
+        return key_of(reply.key, reply.secret)
 
     def derive(
         self,
@@ -96,7 +96,7 @@ class AccessKeys:
         scope = _scope(volumes=[volume], prefixes=[prefix], actions=actions)
         request = ns.AccessKeyRequest(scope=scope, inherit_reads=bool(inherit_reads))
         reply = self._namespace.call(methods.DERIVE_ACCESS_KEY, request)
-        return _key_of(reply.key, reply.secret)
+        return key_of(reply.key, reply.secret)
 
     def list(self) -> list[AccessKey]:
         """Returns the tenant's keys by id, without secrets. An access key sees only itself."""
@@ -104,7 +104,7 @@ class AccessKeys:
         while True:
             request = ns.AccessKeyRequest(id=keys[-1].id if keys else "")
             page = self._namespace.call(methods.LIST_ACCESS_KEYS, request)
-            keys += map(_key_of, page.keys)
+            keys += map(key_of, page.keys)
             if not page.more:
                 return keys
 
@@ -116,9 +116,10 @@ class AccessKeys:
         self._namespace.change(methods.REVOKE_ACCESS_KEY, ns.AccessKeyRequest(id=key_id))
 
 
-def _lifetime_ms(seconds: object) -> int:
+def lifetime_ms(what: str, seconds: object) -> int:
+    """Converts the argument `what`. Raises InvalidArgument."""
     if not isinstance(seconds, int | float) or not 0 < seconds <= _LIFETIME_S_MAX:
-        raise InvalidArgument(f"expires_in is {seconds!r}, it must be above 0 s, up to 100 years")
+        raise InvalidArgument(f"{what} is {seconds!r}, it must be above 0 s, up to 100 years")
     return max(1, round(seconds * 1000))
 
 
@@ -129,7 +130,8 @@ def _scope(**lists: Iterable[str] | None) -> ns.AccessScope:
     return scope
 
 
-def _scope_of_rules(rules: Iterable[AccessRule | str]) -> ns.AccessScope:
+def scope_of_rules(rules: Iterable[AccessRule | str]) -> ns.AccessScope:
+    """Returns rules as a request carries them. Raises InvalidArgument."""
     scope = ns.AccessScope(actions=[RULES_MARKER])
     for each in [rules] if isinstance(rules, AccessRule | str) else rules:
         rule = AccessRule.parse(each) if isinstance(each, str) else each
@@ -141,7 +143,8 @@ def _scope_of_rules(rules: Iterable[AccessRule | str]) -> ns.AccessScope:
     return scope
 
 
-def _key_of(info: ns.AccessKeyInfo, secret: str = "") -> AccessKey:
+def key_of(info: ns.AccessKeyInfo, secret: str = "") -> AccessKey:
+    """Returns the key in a response."""
     scopes = list(info.scope.rules) or [info.scope]
     only = scopes[0] if len(scopes) == 1 else ns.AccessScope()
     return AccessKey(
@@ -162,4 +165,6 @@ def _key_of(info: ns.AccessKeyInfo, secret: str = "") -> AccessKey:
             for scope in scopes
         ),
         info.last_used_at_ms,
+        info.role.name,
+        info.subject,
     )

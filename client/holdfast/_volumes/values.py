@@ -255,3 +255,7 @@ class AccessKey:
     """At least one. If there are several, the key's own lists of names and actions are empty."""
     last_used_at_ms: int = field(default=0, compare=False)
     """To within a minute. 0 means that no use is known."""
+    role: str = ""
+    """The name of the role that has issued it or its parent, if any."""
+    subject: str = ""
+    """The subject of the token for which that role has issued it."""

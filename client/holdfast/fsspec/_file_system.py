@@ -43,7 +43,7 @@ class HoldfastFileSystem(AbstractFileSystem):
         fs.ls("datasets/images")
 
     Args:
-        address, tenant, key, transport, timeouts: As for `holdfast.connect`, with its defaults.
+        address, tenant, key, role, token_file, transport, timeouts: As for `holdfast.connect`.
         ca_file: The PEM certificate of the CA that signed the metadata nodes' certificates.
         options: Those of `fsspec.AbstractFileSystem`.
     """
@@ -57,6 +57,8 @@ class HoldfastFileSystem(AbstractFileSystem):
         *,
         tenant: str | None = None,
         key: str | None = None,
+        role: str | None = None,
+        token_file: str | Path | None = None,
         ca_file: str | Path | None = None,
         transport: Transport = "auto",
         timeouts: Timeouts | None = None,
@@ -68,6 +70,8 @@ class HoldfastFileSystem(AbstractFileSystem):
             address,
             tenant=tenant,
             key=key,
+            role=role,
+            token_file=token_file,
             tls=Tls(Path(ca_file)) if ca_file else None,
             transport=transport,
             timeouts=timeouts,

@@ -36,9 +36,11 @@ def member_config(
         for number, port in enumerate(ports.metadata, start=1)
     ]
     tls = {"require_tls": True, "ca_file": str(directory.path / CA_FILE)} if layout.tls else {}
+    identity = {"identity": {"issuers": list(map(dict, layout.issuers))}} if layout.issuers else {}
     text = tomli_w.dumps(
         {
             "ticket_life_s": layout.ticket_life_s,
+            **identity,
             "member": {
                 "id": member,
                 "data": str(folder / "state"),

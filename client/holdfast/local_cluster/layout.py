@@ -6,7 +6,7 @@ import contextlib
 import os
 import socket
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -77,6 +77,8 @@ class LocalLayout:
     directory keeps the choice with which it was created."""
     network_mib_per_s: int = 0
     """Holds each data node to the speed of such a network link; 0 means no limit."""
+    issuers: Sequence[Mapping[str, str]] = ()
+    """The OIDC issuers that roles may trust, as in the metadata nodes' `identity.issuers`."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "serve", select_gateways(self.serve))

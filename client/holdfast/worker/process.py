@@ -42,13 +42,17 @@ class Connection:
     key: str = field(repr=False)
     ca_file: str = ""
     deadline_s: float = 5.0
+    role: str | None = None
+    token_file: str | None = None
 
     def open(self) -> Cluster:
         """Returns a client."""
         return connect(
             self.address,
             tenant=self.tenant,
-            key=self.key,
+            key=None if self.role else self.key,
+            role=self.role,
+            token_file=self.token_file,
             tls=Tls(Path(self.ca_file)) if self.ca_file else None,
             timeouts=Timeouts(metadata_s=self.deadline_s),
             protocol="function",

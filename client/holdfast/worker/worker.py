@@ -113,7 +113,10 @@ class Worker:
                         delivery.step()
 
     def _find_gateways(self, cluster: Cluster) -> None:
-        """Replaces the settings, unless one of the gateways that they name still runs."""
+        """Replaces the settings if the key has changed, or none of their gateways still runs."""
+        key = cluster._key()  # That of a role changes with the role.
+        if self._settings.get("sasl.password", key) != key:
+            self._settings = self._settings | {"sasl.password": key}
         addresses, has_tls = [self._kafka.address], self._kafka.tls
         if not self._kafka.address:
             # A new metadata leader first has to hear from the gateways.
@@ -138,7 +141,7 @@ class Worker:
             "security.protocol": "SASL_SSL" if has_tls else "SASL_PLAINTEXT",
             "sasl.mechanism": "PLAIN",
             "sasl.username": cluster.tenant,
-            "sasl.password": self._connection.key,
+            "sasl.password": key,
             **({"ssl.ca.location": ca_file} if has_tls and ca_file else {}),
         }
 

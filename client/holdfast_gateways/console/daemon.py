@@ -23,6 +23,7 @@ from holdfast_gateways.console.api.account import identity
 from holdfast_gateways.console.api.call import Arguments
 from holdfast_gateways.console.backend import Backend
 from holdfast_gateways.console.sessions import Session, SessionLimits, Sessions
+from holdfast_gateways.console.sign_on import SignOn
 from holdfast_gateways.runtime.call_slots import QueuedCallSlots
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.http_gateway import HttpGateway, Record
@@ -35,6 +36,9 @@ _PIECE_BYTES = 1 << 20
 _CALLS_PER_OWNER_MAX = 32
 _LOGINS = "(logins)"
 """The owner of requests that have no session yet."""
+_SIGN_ONS = "(sign-ons)"
+"""They have slots of their own, so that a slow issuer keeps nobody from logging in with a key."""
+_WITHOUT_SESSION = ("POST login", "GET sign-on", "POST sign-on", "POST sign-on/finish")
 _DOWNLOAD = "/download/"
 _STATUSES = {
     "INVALID_ARGUMENT": 400,
@@ -55,11 +59,17 @@ class Console(HttpGateway):
 
     name, unknown_operation = "console", "unknown"
 
-    def __init__(self, config: GatewayConfig, limits: SessionLimits | None = None) -> None:
+    def __init__(
+        self,
+        config: GatewayConfig,
+        limits: SessionLimits | None = None,
+        sign_on: SignOn | None = None,
+    ) -> None:
         super().__init__(config)
         self.slots = QueuedCallSlots(config.calls_max, 0, _CALLS_PER_OWNER_MAX)
         self._sessions = Sessions(limits or SessionLimits())
         self._backend = Backend(self.upstream, self.clients, self._sessions)
+        self._sign_on = sign_on
         self._static = browser.static_files()
         self.running.callback(self._sessions.end_all)
 
@@ -92,8 +102,10 @@ class Console(HttpGateway):
         if (error := _refusal(exchange, operation, session)) is not None:
             self._report(exchange, operation, session, error)
             raise error
-        if session is None or operation == "POST login":
+        if operation == "POST login":
             return await self._log_in(record, session)
+        if session is None or operation in _WITHOUT_SESSION:
+            return await self._serve_sign_on(record, session)
         if operation == "download":
             return await self._download(record, session)
         self._sessions.touch(session)
@@ -132,6 +144,29 @@ class Console(HttpGateway):
             malformed = Unauthenticated("the key or the tenant's name is malformed")
             self._report(exchange, "POST login", None, malformed)
             raise
+        return await self._enter(exchange, session, previous)
+
+    async def _serve_sign_on(self, record: Record, previous: Session | None) -> Response:
+        sign_on, arguments = self._sign_on, await _arguments(record)
+        if record.operation == "GET sign-on":
+            return _json(200, sign_on and {"role": sign_on.config.role})
+        if sign_on is None:
+            raise NotFound("this console has no single sign-on: see its option --oidc-issuer")
+        await self.admit(record.held, _SIGN_ONS)
+        if record.operation == "POST sign-on":
+            return _json(200, await on_loop(lambda: sign_on.begin(arguments)))
+        try:
+            token = await on_loop(lambda: sign_on.finish(arguments))
+        except Unauthenticated as error:
+            self._report(record.exchange, record.operation, None, error)
+            raise
+        key = await on_loop(lambda: self.token_exchange.assume_role(arguments.text("role"), token))
+        session = await _in_thread(lambda: self._backend.log_in(Arguments({"key": key.token})))
+        return await self._enter(record.exchange, session, previous)
+
+    async def _enter(
+        self, exchange: Exchange, session: Session, previous: Session | None
+    ) -> Response:
         if previous is not None:
             await _in_thread(lambda: self._sessions.end(previous))
         _LOG.info("logged in", role=session.role.value, tenant=session.tenant, peer=exchange.peer)
@@ -167,14 +202,14 @@ def _operation_of(exchange: Exchange) -> str:
     if exchange.method == "GET" and exchange.path.startswith(_DOWNLOAD):
         return "download"
     name = f"{exchange.method} {exchange.path.removeprefix('/api/')}"
-    return name if name in ROUTES or name in ("POST login", "POST logout") else "unknown"
+    return name if name in ROUTES or name in (*_WITHOUT_SESSION, "POST logout") else "unknown"
 
 
 def _refusal(exchange: Exchange, operation: str, session: Session | None) -> HoldfastError | None:
     """Returns why the request may not proceed. Only a login proceeds without a session."""
     if not browser.is_own_origin(exchange):
         return PermissionDenied("the console does not take requests from other sites")
-    if operation == "POST login":
+    if operation in _WITHOUT_SESSION:
         return None
     if session is None:
         return Unauthenticated("your session has ended: log in again")

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import time
 from abc import abstractmethod
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import ClassVar
 
 import structlog
 
-from holdfast import on_behalf_of
+from holdfast import TokenExchange, on_behalf_of
 from holdfast.errors import HoldfastError, Internal, InvalidArgument
 from holdfast_gateways.runtime.call_slots import QueuedCallSlots
 from holdfast_gateways.runtime.config import GatewayConfig
@@ -82,6 +82,19 @@ class HttpGateway(Gateway):
     def keys(self) -> KeyLookup:
         """The secrets of access keys, for a protocol whose requests are signed."""
         return KeyLookup(self.connect_as_gateway(self.upstream.metadata_s))
+
+    @cached_property
+    def token_exchange(self) -> TokenExchange:
+        """Gets the keys of roles, for callers that bring an OIDC token."""
+        upstream = self.upstream
+        exchange = TokenExchange(
+            upstream.address,
+            tls=upstream.tls,
+            deadline_s=upstream.metadata_s,
+            protocol=upstream.protocol,
+            gateway_token=upstream.token,
+        )
+        return self.running.enter_context(closing(exchange))
 
     def listen(self) -> str:
         """See `Gateway.listen`."""

@@ -11,6 +11,7 @@ from holdfast import on_behalf_of
 from holdfast.errors import HoldfastError, Unauthenticated
 from holdfast_gateways.runtime.http_gateway import HttpGateway, Record
 from holdfast_gateways.runtime.refusals import Refusal
+from holdfast_gateways.s3 import sts
 from holdfast_gateways.s3.auth.authenticator import Identity, authenticate, authenticate_form
 from holdfast_gateways.s3.auth.public_access import serve_unsigned
 from holdfast_gateways.s3.call import Call
@@ -24,6 +25,8 @@ from holdfast_kvstore.objects.access import KEY_ID
 from holdfast_kvstore.runtime.http import Exchange, Response
 
 _REQUEST_ID = "x-amz-request-id"
+_EXCHANGES = "(sts)"
+"""The owner of requests that have no key yet."""
 
 
 class S3Gateway(HttpGateway):
@@ -56,6 +59,11 @@ class S3Gateway(HttpGateway):
     async def handle(self, record: Record) -> Response:
         """See `HttpGateway.handle`."""
         request, identity = Request(record.exchange, self._s3.domains), None
+        if sts.is_sts(request):
+            record.operation = sts.OPERATION
+            values = await sts.read_parameters(record, request, self._s3.gateway.stall_s)
+            await self.admit(record.held, _EXCHANGES)
+            return await sts.assume_role(self.token_exchange, record, values)
         try:
             if request.method == "OPTIONS":
                 return await self._preflight(record, request)
@@ -71,6 +79,8 @@ class S3Gateway(HttpGateway):
 
     def error_response(self, record: Record, error: Exception) -> tuple[str, Response]:
         """See `HttpGateway.error_response`."""
+        if record.operation == sts.OPERATION and isinstance(error, HoldfastError):
+            return sts.error_response(record, error)
         found = translate(error) if isinstance(error, HoldfastError) else error
         assert isinstance(found, S3Error)
         return found.code, found.response(record.exchange.path, record.headers[_REQUEST_ID])

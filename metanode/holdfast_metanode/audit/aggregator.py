@@ -16,7 +16,7 @@ _WAITING_MAX = 8192
 """In all logs. Beyond it, each log has only its counting record."""
 _BATCH_RECORDS = 128
 _OBJECT = ("volume", "path", "source", "target", "claimed_address")
-_CALLER = ("actor", "key", "action", "code", "protocol", "address", "gateway", "node")
+_CALLER = ("actor", "key", "subject", "action", "code", "protocol", "address", "gateway", "node")
 _Log = tuple[int, str]
 
 

@@ -30,6 +30,7 @@ class AuditCall:
         self.actor = ""
         """Empty until the caller is authenticated."""
         self.key = ""
+        self.subject = ""
         self.tenant: records.TenantRecord | None = None
         self.is_from_gateway = False
         """Whether the call has a valid gateway token, which vouches for its client's address."""
@@ -45,6 +46,7 @@ class AuditCall:
         record = audit.AuditRecord(
             actor=self.actor,
             key=self.key,
+            subject=self.subject,
             protocol=protocol if _PROTOCOL.fullmatch(protocol) else "native",
             address=address,
             gateway=address if self.is_from_gateway else "",

@@ -29,27 +29,31 @@ def new_access_key(
     secret: Secret, tenant_number: int, request: ns.AccessKeyRequest, now_ms: int
 ) -> records.AccessKeyRecord:
     """Returns the record of a new key. Raises InvalidArgument."""
+    return record_of(secret, tenant_number, new_key_info(request, now_ms))
+
+
+def new_key_info(request: ns.AccessKeyRequest, now_ms: int) -> ns.AccessKeyInfo:
+    """Returns the id and the rules of a new key or role. Raises InvalidArgument."""
     if len(request.description) > _DESCRIPTION_CHARACTERS_MAX:
         raise InvalidArgument(
             f"the description is longer than {_DESCRIPTION_CHARACTERS_MAX} characters"
         )
     if request.lifetime_ms > _LIFETIME_MS_MAX:
         raise InvalidArgument("the lifetime of an access key must be at most 100 years")
-    info = ns.AccessKeyInfo(
+    return ns.AccessKeyInfo(
         id="HF" + base64.b32encode(os.urandom(15)).decode()[:18],
         description=request.description,
         scope=stored_scope(checked_rules(request.scope)),
         created_at_ms=now_ms,
         expires_at_ms=request.lifetime_ms and now_ms + request.lifetime_ms,
     )
-    return record_of(secret, tenant_number, info)
 
 
 def record_of(
-    secret: Secret, tenant_number: int, info: ns.AccessKeyInfo
+    secret: Secret, tenant_number: int, info: ns.AccessKeyInfo, salt: bytes = b""
 ) -> records.AccessKeyRecord:
-    """Returns the record of a key, with a new secret."""
-    salt = os.urandom(api_keys.SALT_BYTES)
+    """Returns the record of a key, with a new secret unless its `salt` is given."""
+    salt = salt or os.urandom(api_keys.SALT_BYTES)
     stored = api_keys.hash_key(_derive(secret, info.id, salt), salt)
     return records.AccessKeyRecord(tenant_number=tenant_number, info=info, secret=stored)
 

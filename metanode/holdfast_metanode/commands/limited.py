@@ -23,6 +23,7 @@ _EXEMPT = frozenset(
         "collect_garbage",
         "delete_offsets",
         "delete_records",
+        "delete_role",
         "delete_space",
         "delete_tenant",
         "compact_segments",

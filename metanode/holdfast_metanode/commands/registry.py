@@ -14,7 +14,7 @@ from holdfast_metanode.commands.operation import Operation
 from holdfast_metanode.commands.recovery import apply as recovery
 from holdfast_metanode.commands.sites import apply as sites
 from holdfast_metanode.commands.spaces import manage as spaces
-from holdfast_metanode.commands.tenants import access_keys, delete_tenant
+from holdfast_metanode.commands.tenants import access_keys, delete_tenant, roles
 from holdfast_metanode.commands.tenants import manage as tenants
 from holdfast_metanode.commands.topics import manage as topics
 from holdfast_metanode.commands.triggers import manage_triggers
@@ -45,6 +45,7 @@ _MODULES = (
     reencode,
     remove_node,
     rewind_time,
+    roles,
     sites,
     snapshots,
     spaces,

@@ -24,6 +24,7 @@ from holdfast_metanode.services.tenants.audit import (
 )
 from holdfast_metanode.services.tenants.gateway import GatewayService
 from holdfast_metanode.services.tenants.namespace import NamespaceService
+from holdfast_metanode.services.tenants.roles import RolesService, TokenExchangeService
 from holdfast_metanode.services.tenants.streams import StreamsService
 from holdfast_metanode.services.tenants.tenancy import TenancyService
 from holdfast_metanode.services.tenants.triggers import TriggersService
@@ -31,6 +32,7 @@ from holdfast_proto import (
     audit_pb2,
     clock_pb2,
     gateway_pb2,
+    identity_pb2,
     namespace_pb2,
     recovery_pb2,
     sites_pb2,
@@ -50,6 +52,8 @@ _SERVICERS: dict[str, Callable[[MemberContext], object]] = {
     "MemberKeys": MemberKeysService,
     "Streams": StreamsService,
     "Triggers": TriggersService,
+    "Roles": RolesService,
+    "TokenExchange": TokenExchangeService,
     "Sites": SitesService,
     "SiteAdmin": SiteAdminService,
     "SiteLink": SiteLinkService,
@@ -62,6 +66,7 @@ _DESCRIPTORS = {
     **audit_pb2.DESCRIPTOR.services_by_name,
     **clock_pb2.DESCRIPTOR.services_by_name,
     **recovery_pb2.DESCRIPTOR.services_by_name,
+    **identity_pb2.DESCRIPTOR.services_by_name,
     **meta.DESCRIPTOR.services_by_name,
     **sites_pb2.DESCRIPTOR.services_by_name,
     **namespace_pb2.DESCRIPTOR.services_by_name,
@@ -71,7 +76,7 @@ _DESCRIPTORS = {
 }
 SERVICES = tuple(_DESCRIPTORS[name].full_name for name in _SERVICERS)
 """Full names of this project's services."""
-_SCHEDULED = ("Tenancy", "Namespace", "Streams", "Triggers", "TenantAudit")
+_SCHEDULED = ("Tenancy", "Namespace", "Streams", "Triggers", "TenantAudit", "Roles")
 """Operators and daemons are never queued behind tenants."""
 
 

@@ -31,10 +31,12 @@ def api_key_id(stored: records.KeyHash) -> str:
 def find_access_key(reader: Reader, key_id: str) -> records.AccessKeyRecord | None:
     """Returns an access key of any tenant, or None if there is none or it was revoked.
 
-    A derived key is revoked with its parent.
+    A derived key is revoked with its parent, and the key of a role with that version of the role.
     """
     key = stored_access_key(reader, key_id)
-    if key is None or not key.info.parent:
+    if key is None or key.is_revoked or not has_current_role(reader, key.info):
+        return None
+    if not key.info.parent:
         return key
     if key.info.parent.startswith("api-"):
         tenant = reader.get(tables.u32_key(tables.TENANTS, key.tenant_number)) or b""
@@ -42,8 +44,31 @@ def find_access_key(reader: Reader, key_id: str) -> records.AccessKeyRecord | No
             api_key_id, records.TenantRecord.FromString(tenant).keys
         )
     else:
-        has_parent = stored_access_key(reader, key.info.parent) is not None
-    return key if has_parent and not key.is_revoked else None
+        has_parent = find_access_key(reader, key.info.parent) is not None
+    return key if has_parent else None
+
+
+def has_current_role(reader: Reader, key: ns.AccessKeyInfo) -> bool:
+    """Returns False if a key comes from a role that has been changed or deleted since."""
+    if not key.subject:
+        return True
+    role = stored_access_key(reader, key.role.id)
+    return role is not None and role.info.role == key.role
+
+
+def find_role(reader: Reader, tenant_number: int, name: str) -> records.AccessKeyRecord | None:
+    """Returns the record of a role, or None."""
+    return stored_access_key(reader, (reader.get(_role_row(tenant_number, name)) or b"").decode())
+
+
+def role_ids(reader: Reader, tenant_number: int, after: str = "") -> Iterator[str]:
+    """Yields the ids of a tenant's roles whose names sort behind `after`."""
+    for _, role_id in reader.scan(_role_row(tenant_number, ""), after.encode() + b"\0"):
+        yield role_id.decode()
+
+
+def _role_row(tenant_number: int, name: str) -> bytes:
+    return tables.u32_key(tables.ROLE_NAMES, tenant_number) + name.encode()
 
 
 def stored_access_key(reader: Reader, key_id: str) -> records.AccessKeyRecord | None:
@@ -65,10 +90,14 @@ def put_access_key(writer: Writer, key: records.AccessKeyRecord) -> None:
     key_id = key.info.id.encode()
     writer.put(tables.ACCESS_KEYS + key_id, key.SerializeToString())
     writer.put(tables.u32_key(tables.TENANT_ACCESS_KEYS, key.tenant_number) + key_id, b"")
+    if key.HasField("trust"):
+        writer.put(_role_row(key.tenant_number, key.info.role.name), key_id)
 
 
 def delete_access_key(writer: Writer, tenant_number: int, key_id: str) -> None:
-    """Removes an access key."""
+    """Removes an access key or a role."""
+    if (key := stored_access_key(writer, key_id)) and key.HasField("trust"):
+        writer.delete(_role_row(tenant_number, key.info.role.name))
     writer.delete(tables.ACCESS_KEYS + key_id.encode())
     writer.delete(tables.u32_key(tables.TENANT_ACCESS_KEYS, tenant_number) + key_id.encode())
     key_history.forget_use(writer, tenant_number, key_id)
@@ -122,6 +151,13 @@ class Caller:
             )
         key_id = self.key.id if self.key else ""
         return records.Principal(tenant_number=self.tenant_number, access_key=key_id)
+
+    @property
+    def owner_id(self) -> str:
+        """The key that owns the caller's triggers. A role outlives the keys that it issues."""
+        if self.key is None or self.site:
+            return ""
+        return self.key.role.id if self.key.subject and not self.key.parent else self.key.id
 
     @cached_property
     def session_prefix(self) -> bytes:

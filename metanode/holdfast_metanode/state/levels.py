@@ -22,7 +22,7 @@ VOLUMES = 8
 """Volumes and their files, access keys, quotas for volumes, and audit records."""
 RECOVERY = 9
 """Backups and recovery mode; accounts of tenants; keys with rules; the audit archive;
-compacted topics; the fitted size classes."""
+compacted topics; the fitted size classes; roles."""
 
 LEVEL_MAX = RECOVERY
 """Highest level that this build supports; commands carry the level that they need."""

@@ -23,10 +23,16 @@ from tests.security.matrix.native_calls import (
     volume_id,
     write,
 )
-from tests.security.matrix.tenant import BLOCK, membership
+from tests.security.matrix.tenant import BLOCK, ISSUER, membership
 
-_FOR_TENANTS = ("Tenancy", "Namespace", "Streams", "Triggers", "Sites", "TenantAudit")
+_FOR_TENANTS = ("Tenancy", "Namespace", "Streams", "Triggers", "Sites", "TenantAudit", "Roles")
 _BATCH = encode_batch([Record(b"new")])
+_TRUST = {
+    "issuer": ISSUER,
+    "audience": "holdfast",
+    "claims": [{"claim": "sub", "patterns": ["*"]}],
+    "lifetime_ms": 60_000,
+}
 _SHAPES = [{"chunks": 1}]
 
 
@@ -241,6 +247,17 @@ def _spare_key(cell):
     return {"id": given.spare_key(cell)}
 
 
+def _assume_role(cell):
+    """No key stands in for a token. tests/security/identity has the calls with tokens."""
+    fields = {"tenant": cell.tenant.name, "name": "new", "session": bytes(16)}
+    return send(cell, "TokenExchange.AssumeRole", fields | {"token": cell.key.token})
+
+
+def _role(cell):
+    trust = {"issuer": ISSUER, "audience": "holdfast", "claims": {"sub": "*"}}
+    cell.tenant.cluster.roles.create("hidden-key", rules=["read"], replace=True, **trust)
+
+
 @cache
 def _link(deployment, tenant):
     """Links the tenant with a second site, and gives it volumes in each state of sharing."""
@@ -384,6 +401,9 @@ _CALLS = {
     "Namespace.DeriveAccessKey": Row(
         _derive, "underived; read|list|create|delete-current in/", "DeriveAccessKey"
     ),
+    **_act("Roles.PutRole", "tenant", "roles", name="new", trust=_TRUST),
+    **_act("Roles.DeleteRole", "tenant", "roles", _role, name="hidden-key"),
+    **_query("Roles.ListRoles", "tenant", "hidden-key", _role),
     **_act("Streams.CreateTopic", "manage topic=lake-new", "topics", topic="lake-new"),
     **_query("Streams.DescribeTopic", "any topic", topic="lake"),
     **_query("Streams.ListTopics", "", "hidden-topic"),
@@ -453,6 +473,7 @@ _FOR_OPERATORS = [name for name in METHODS if name.partition(".")[0] not in _FOR
 OPERATOR = Protocol(
     "operator",
     _FOR_OPERATORS,
-    {name: Row(rpc(name), "operator") for name in _FOR_OPERATORS},
+    {name: Row(rpc(name), "operator") for name in _FOR_OPERATORS}
+    | {"TokenExchange.AssumeRole": Row(_assume_role, "operator")},
     audited_as="native",
 )

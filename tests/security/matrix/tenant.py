@@ -15,6 +15,8 @@ from tests.security.matrix.keys import DERIVED, EVERYTHING, RULES, Key
 SETUP = "setup"
 """The protocol under which the audit log records the preparations."""
 ROWS = pa.table({"marked-column": ["marked-row"], "id": [1]})
+ISSUER = "https://127.0.0.1:1"
+"""Roles name it, and no token does, so it is never contacted."""
 BLOCK = b"marked-block".ljust(4096)
 _KEPT = {"hidden-topic", "hidden-space", "hidden-trigger", "other"}
 _YEAR_MS = 365 * 86_400_000
@@ -175,6 +177,7 @@ _OBSERVE = {
     "topics": Tenant._topics,
     "membership": lambda it: it.cluster.streams.membership("stored"),
     "triggers": lambda it: [(each.name, each.prefix) for each in it.cluster.triggers.list()],
+    "roles": lambda it: [each.name for each in it.cluster.roles.list()],
     "spaces": lambda it: it.cluster.spaces(),
     "blocks": Tenant._blocks,
     # Derived and expired keys come and go.
@@ -184,6 +187,7 @@ _OBSERVE = {
 _RESTORE = {
     "triggers": Tenant._restore_triggers,
     **dict.fromkeys(("files", "versions", "uploads", "volumes"), Tenant._restore_volumes),
+    "roles": lambda it: [it.cluster.roles.delete(each.name) for each in it.cluster.roles.list()],
     "topics": Tenant._restore_topics,
     "membership": lambda it: it.cluster.streams.store_membership("stored", b""),
     **dict.fromkeys(("spaces", "blocks"), Tenant._restore_spaces),

@@ -50,6 +50,7 @@ class Filters(TypedDict, total=False):
     category: str | None
     actor: str | None
     key: str | None
+    subject: str | None
     action: str | None
     volume: str | None
     prefix: str | None
@@ -85,7 +86,7 @@ class AuditLog:
             cursor: The `cursor` of the previous page, or the `position` of a record.
             newest_first: Whether to go back in time.
             limit: The most records to return, up to 1,000.
-            tenant, category, actor, key, outcome: The value of that field of the record.
+            tenant, category, actor, key, subject, outcome: The value of that field of the record.
             action: The action in any letter case, such as "put".
             volume: A volume, which includes its snapshots.
             prefix: What the path or the source starts with.

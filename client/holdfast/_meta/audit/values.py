@@ -51,6 +51,8 @@ class AuditRecord:
     """How many refusals the record stands for."""
     first_seen_ms: int
     last_seen_ms: int
+    subject: str = ""
+    """The subject of the OIDC token behind the key, such as a Kubernetes service account."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -225,6 +225,8 @@ def _cluster_of(settings: EngineSettings) -> Cluster:
         settings.address,
         tenant=settings.tenant,
         key=settings.key,
+        role=settings.role,
+        token_file=settings.token_file,
         transport=settings.transport,
         connections_per_node=settings.connections_per_node,
         rdma_device=settings.rdma_device,

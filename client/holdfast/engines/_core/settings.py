@@ -27,6 +27,10 @@ class EngineSettings(AliasedModel):
     """The tenant's name. The default is that of `connect`."""
     key: str | None = Field(default=None, repr=False)
     """A reference to the API key: "file:PATH" or "env:NAME". The default is that of `connect`."""
+    role: str | None = None
+    """Instead of a key: a role as `TENANT/NAME`. The default is that of `connect`."""
+    token_file: Path | None = None
+    """The OIDC token for `role`. The default is that of `connect`."""
     ca_file: Path | None = Field(
         default=None, validation_alias=AliasChoices("ca_file", "authority")
     )

@@ -51,7 +51,7 @@ def top(
 @contextmanager
 def _sampler(context: typer.Context) -> Iterator[Callable[[], Sample]]:
     connection = connection_of(context)
-    if connection.key and not connection.secret:
+    if not connection.secret and (connection.key or connection.identity()):
         with connection.cluster() as cluster:
             yield lambda: _of_tenant(cluster)
     else:

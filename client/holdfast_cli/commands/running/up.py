@@ -64,6 +64,12 @@ Serve = Annotated[
         show_default=False,
     ),
 ]
+Issuers = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--issuer", help="An OIDC issuer that roles may trust. Repeatable.", metavar="URL"
+    ),
+]
 ContextOutput = Annotated[
     Path | None,
     typer.Option(
@@ -90,6 +96,7 @@ def up(
         str, typer.Option(help="Serve RDMA on this device; clients must name it too.")
     ] = "",
     serve: Serve = None,
+    issuers: Issuers = None,
     context: ContextOutput = None,
     detach: Annotated[
         bool,
@@ -115,6 +122,7 @@ def up(
         tenant=tenant,
         rdma_device=rdma_device,
         serve=serve or (),
+        issuers=[{"url": url} for url in issuers or ()],
     )
     check_arenas(layout)
     for reason in left_out(serve or ()):

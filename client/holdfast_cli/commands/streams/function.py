@@ -54,9 +54,11 @@ def run(
         raise NotFound(f"{file} is not a file")
     options = connection_of(context)
     with options.cluster() as cluster:
-        tenant, key = cluster.tenant, load_api_key(options.key)
+        tenant, identity = cluster.tenant, options.identity()
     ca_file = options.ca_file and str(Path(options.ca_file).absolute())
-    connection = Connection(options.address, tenant, key, ca_file, options.deadline_s)
+    key = "" if identity else load_api_key(options.key)
+    role = (identity.role, str(identity.token_file)) if identity else ()
+    connection = Connection(options.address, tenant, key, ca_file, options.deadline_s, *role)
     kafka_ca_file = str(home_expanded(kafka_ca_cert) or "")
     worker = Worker(path, connection, KafkaOptions(kafka, kafka_tls, kafka_ca_file))
 

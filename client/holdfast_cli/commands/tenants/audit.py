@@ -78,7 +78,7 @@ def _audit_log(context: typer.Context) -> Iterator[tuple[AuditLog, str]]:
     """Yields the log, and the tenant that an operator has asked for."""
     connection = connection_of(context)
     is_key_given = context.find_root().params.get("key") is not None
-    if connection.secret and not is_key_given:
+    if connection.secret and not is_key_given and not connection.identity():
         with connection.admin() as admin:
             yield admin.audit, connection.tenant if connection.is_tenant_given else ""
     else:
@@ -96,6 +96,7 @@ def list_records(
     action: Annotated[str, _filter("Such as Put or CreateTenant.")] = "",
     actor: Annotated[str, _filter("Such as tenant:NAME or cluster.")] = "",
     key_id: Annotated[str, _filter("The id of a key or token.")] = "",
+    subject: Annotated[str, _filter("The subject of an OIDC token.")] = "",
     volume: Annotated[str, _filter("A volume, with its snapshots.")] = "",
     prefix: Annotated[str, _filter("What the path starts with.")] = "",
     last: Annotated[
@@ -119,6 +120,7 @@ def list_records(
             "action": action,
             "actor": actor,
             "key": key_id,
+            "subject": subject,
             "volume": volume,
             "prefix": prefix,
             "since_ms": since,
@@ -162,6 +164,8 @@ def _cells(record: AuditRecord) -> tuple[str, ...]:
     actor, source, subject = record.actor, record.address, record.target
     if actor == "unauthenticated" and record.key:
         actor = f"claims {record.key}"
+    if record.subject:
+        actor += f" ({record.subject})"
     if record.claimed_address:
         source += f" (claims {record.claimed_address})"
     if not subject.startswith("topic=") and (record.path or (record.volume and not subject)):

@@ -10,7 +10,7 @@ from holdfast_kvstore.security.audit import check_choice
 
 _RECORDS = 100
 _SEARCH_S = 2.0
-_FILTERS = ("tenant", "category", "outcome", "actor", "action", "volume", "prefix")
+_FILTERS = ("tenant", "category", "outcome", "actor", "subject", "action", "volume", "prefix")
 
 
 def page(call: Call) -> object:

@@ -2,6 +2,8 @@
 // the same host cannot read, unlike the cookie.
 
 const TOKEN = "csrf-token";
+const SIGN_ON = "sign-on";
+const LOGINS = ["api/login", "api/sign-on/finish"];
 const DEADLINE_MS = 60_000;
 
 export const hasToken = () => localStorage.getItem(TOKEN) !== null;
@@ -14,10 +16,30 @@ export function post(route, values = {}) {
   return request(`api/${route}`, { method: "POST", body: JSON.stringify(values) });
 }
 
-export async function logIn(values) {
-  const session = await post("login", values);
+export async function logIn(values, route = "login") {
+  const session = await post(route, values);
   localStorage.setItem(TOKEN, session.csrf_token);
   return session;
+}
+
+/** Leaves for the issuer. Only this tab has the verifier, so only it can finish the sign-on. */
+export async function beginSignOn({ role }) {
+  const values = { role, redirect_uri: location.origin + location.pathname };
+  const { url, verifier } = await post("sign-on", values);
+  sessionStorage.setItem(SIGN_ON, JSON.stringify({ ...values, verifier, hash: location.hash }));
+  location.assign(url);
+}
+
+export const isBackFromIssuer = () => new URLSearchParams(location.search).has("state");
+
+export async function finishSignOn() {
+  const { code, state, error } = Object.fromEntries(new URLSearchParams(location.search));
+  const begun = JSON.parse(sessionStorage.getItem(SIGN_ON));
+  sessionStorage.removeItem(SIGN_ON);
+  history.replaceState(null, "", location.pathname + (begun?.hash ?? ""));
+  if (!begun) throw new Error("This sign-on was not started in this tab: start it again.");
+  if (error) throw new Error(`The issuer refused the sign-on: ${error.slice(0, 64)}.`);
+  return logIn({ ...begun, code, state }, "sign-on/finish");
 }
 
 export async function logOut() {
@@ -37,7 +59,7 @@ async function request(url, options) {
   }
   if (response.ok) return body;
   const message = body.message[0].toUpperCase() + body.message.slice(1).replace(/\.?$/, ".");
-  if (response.status === 401 && url !== "api/login" && token === localStorage.getItem(TOKEN)) {
+  if (response.status === 401 && !LOGINS.includes(url) && token === localStorage.getItem(TOKEN)) {
     localStorage.removeItem(TOKEN);
     dispatchEvent(new CustomEvent("session-ended", { detail: message }));
   }

@@ -2,7 +2,7 @@
 //
 // A page is {title, parent, isLive, load(parameters), render(data, parameters, session)}.
 
-import { get, hasToken, logOut } from "./api.js";
+import { finishSignOn, get, hasToken, isBackFromIssuer, logOut } from "./api.js";
 import { toast } from "./dialogs.js";
 import { h, patch } from "./dom.js";
 import { clock } from "./format.js";
@@ -66,9 +66,9 @@ function enter(identity) {
       (error) => session && toast(error.message),
     );
   const skip = button("Skip to content", () => root.querySelector("h1").focus(), "skip");
-  const role = { operator: "Admin token", tenant: "Tenant", access_key: "Access key" }[
-    session.role
-  ];
+  const role =
+    session.access_key?.subject ||
+    { operator: "Admin token", tenant: "Tenant", access_key: "Access key" }[session.role];
   root.replaceChildren(
     h(
       "div.frame",
@@ -203,9 +203,10 @@ addEventListener("storage", () => location.reload()); // Another tab has logged 
 addEventListener("keydown", onKey);
 document.addEventListener("visibilitychange", () => document.hidden || load());
 
-if (hasToken()) {
+if (isBackFromIssuer() || hasToken()) {
   root.replaceChildren(h("div.loading", { role: "status" }, "Loading…"));
-  get("session").then(enter, (error) => showLogin(error.message));
+  const entering = isBackFromIssuer() ? finishSignOn() : get("session");
+  entering.then(enter, (error) => showLogin(error.message));
 } else {
   showLogin();
 }

@@ -100,6 +100,7 @@ def audit_rows(scope: Scope, bounds: Sequence[Bound]) -> Rows:
     for record in scope.cluster.audit.records(
         key=_only(bounds, "key"),
         actor=_only(bounds, "actor"),
+        subject=_only(bounds, "subject"),
         volume=_only(bounds, "volume"),
         category=category if category in tuple(Category) else None,
         since_ms=max(0, int(since.timestamp()) * 1000) if since else None,

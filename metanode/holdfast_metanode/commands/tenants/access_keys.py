@@ -7,6 +7,7 @@ from itertools import islice
 from holdfast_kvstore.errors import AlreadyExists, NotFound, QuotaExceeded
 from holdfast_kvstore.objects.limits import ACCESS_KEYS_MAX, DERIVED_KEY_PERIOD_MS, DERIVED_KEYS_MAX
 from holdfast_kvstore.objects.names import shortened
+from holdfast_kvstore.security.roles import ROLE_KEYS_MAX
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.state import access, key_history, levels
 from holdfast_metanode.state.change import Change
@@ -29,6 +30,8 @@ def create_access_key(change: Change, key: records.AccessKeyRecord) -> records.R
         raise AlreadyExists(f"access key {key.info.id} already exists")
     if parent := access.stored_access_key(writer, key.info.parent):
         _count_derived(change, parent)
+    if role := access.stored_access_key(writer, key.info.role.id):
+        _count_issued(change, role)
     # Ids are random, so the ones behind the new id are a random sample.
     ids = access.access_key_ids(writer, tenant.number, after=key.info.id)
     for key_id in list(islice(ids, _SEARCHED_FOR_EXPIRY)):
@@ -49,15 +52,30 @@ def create_access_key(change: Change, key: records.AccessKeyRecord) -> records.R
 
 def _count_derived(change: Change, parent: records.AccessKeyRecord) -> None:
     """Keeps one access key from using up its tenant's limit."""
-    period = change.now_ms // DERIVED_KEY_PERIOD_MS
-    count = parent.derived_keys if parent.derived_period == period else 0
-    if count >= DERIVED_KEYS_MAX:
+    if not _count(change, parent, DERIVED_KEY_PERIOD_MS, DERIVED_KEYS_MAX):
         raise QuotaExceeded(
             f"access key {parent.info.id} has derived {DERIVED_KEYS_MAX} keys in this half hour, "
             "which is the limit"
         )
-    parent.derived_period, parent.derived_keys = period, count + 1
-    access.put_access_key(change.writer, parent)
+
+
+def _count_issued(change: Change, role: records.AccessKeyRecord) -> None:
+    if not _count(change, role, role.trust.lifetime_ms, ROLE_KEYS_MAX):
+        raise QuotaExceeded(
+            f"role {role.info.role.name!r} has issued {ROLE_KEYS_MAX} keys within the lifetime of "
+            "one, which is the limit: reuse clients, or shorten the lifetime"
+        )
+
+
+def _count(change: Change, source: records.AccessKeyRecord, period_ms: int, limit: int) -> bool:
+    """Counts a new key against its source, and returns False if that has reached its limit."""
+    period = change.now_ms // period_ms
+    count = source.derived_keys if source.derived_period == period else 0
+    if count >= limit:
+        return False
+    source.derived_period, source.derived_keys = period, count + 1
+    access.put_access_key(change.writer, source)
+    return True
 
 
 @declare("revoke_access_key", level=levels.VOLUMES)
@@ -65,9 +83,9 @@ def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand)
     """Revokes an access key. Raises NotFound."""
     tenant = change.tenant_of_number(operation.tenant_number)
     key = access.find_access_key(change.reader, operation.id)
-    if key is None or key.tenant_number != tenant.number:
+    if key is None or key.tenant_number != tenant.number or key.HasField("trust"):
         raise NotFound(f"tenant {tenant.name!r} has no access key {shortened(operation.id)}")
-    if key.info.parent:  # Deriving it again must not bring it back.
+    if key.info.parent or key.info.subject:  # Deriving or renewing it must not bring it back.
         key.is_revoked = True
         access.put_access_key(change.writer, key)
         return records.Result(access_key=key)
@@ -88,13 +106,14 @@ def retire(change: Change, tenant: records.TenantRecord, key_id: str, *, is_revo
 def note_key_uses(change: Change, command: namespace_pb2.KeyUses) -> records.Result:
     """Stores when access keys were last used.
 
-    The use of a derived key is also one of its parent. A refused attempt is not a use.
+    The use of a key is also one of its parent and its role. A refusal is not a use.
     """
     for key_id, at_ms in sorted(command.used_at_ms.items()):
         key = access.find_access_key(change.reader, key_id)
         if key is None or 0 < key.info.expires_at_ms <= at_ms:
             continue
         key_history.note_use(change.writer, key.tenant_number, key_id, at_ms)
-        if access.stored_access_key(change.reader, key.info.parent) is not None:
-            key_history.note_use(change.writer, key.tenant_number, key.info.parent, at_ms)
+        for source in (key.info.parent, key.info.role.id):
+            if access.stored_access_key(change.reader, source) is not None:
+                key_history.note_use(change.writer, key.tenant_number, source, at_ms)
     return records.Result()

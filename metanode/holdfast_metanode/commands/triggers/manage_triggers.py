@@ -59,7 +59,7 @@ def put(change: Change, command: records.TriggerCommand) -> records.Result:
     if trigger.spec.schedule != spec.schedule:
         trigger.progress.due_at_ms = command.due_at_ms
     trigger.spec.CopyFrom(spec)
-    trigger.access_key, trigger.problem = command.principal.access_key, ""
+    trigger.access_key, trigger.problem = caller.owner_id, ""
     triggers.store_trigger(change.writer, trigger)
     return records.Result(trigger=trigger)
 
@@ -129,7 +129,7 @@ def _controlled_trigger(change: Change, command: records.TriggerCommand) -> Trig
 def _require_control(change: Change, caller: Caller, trigger: TriggerRecord) -> None:
     """Raises PermissionDenied unless the caller may change or delete the trigger."""
     triggers.require_rights(caller, trigger.spec)
-    is_owner = caller.principal.access_key == trigger.access_key
+    is_owner = caller.owner_id == trigger.access_key
     is_manager = caller.covers_topic(trigger.spec.topic, Action.MANAGE)
     if not (is_owner or is_manager) and _has_owner(change, trigger):
         raise PermissionDenied(

@@ -15,7 +15,7 @@ from holdfast_kvstore.qos import WEIGHT_DEFAULT
 from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.services.calls.callers import SITE_CALLER, Identity, authenticate
+from holdfast_metanode.services.calls.callers import ADMITTED_CALLER, Identity, authenticate
 from holdfast_metanode.state.audit.archive import statements_key
 from holdfast_metanode.state.audit.bounds import Bounds
 from holdfast_metanode.state.audit.files import audit_level
@@ -48,7 +48,7 @@ _LOGS_OF_REQUEST: dict[type, tuple[Category, ...]] = {
 }
 _UNAUDITED_KNOWN_MAX = 64
 _APPEND_RECORDS = ns.WriteOperation.APPEND_RECORDS
-_NEVER_REFUSED = ("RevokeAccessKey", "DeleteVolume", "DeleteTopic", "DeleteSpace")
+_NEVER_REFUSED = ("RevokeAccessKey", "DeleteRole", "DeleteVolume", "DeleteTopic", "DeleteSpace")
 """They end a flood or free flash, and each needs an earlier call that can be refused."""
 
 
@@ -125,7 +125,7 @@ def is_known_unaudited(member: MemberContext, request: Any) -> bool:
     The present call must be authenticated. A change of a level ends its connection's `Identity`.
     """
     identity, is_write = CALL.get().connection.identity, isinstance(request, ns.WriteBatch)
-    if not isinstance(identity, Identity) or SITE_CALLER.get() is not None:
+    if not isinstance(identity, Identity) or ADMITTED_CALLER.get() is not None:
         return False
     if isinstance(request, streams_pb2.FetchRequest):
         return all(_is_unaudited_topic(member, identity, it.topic) for it in request.items)

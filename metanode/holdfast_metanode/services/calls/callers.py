@@ -22,10 +22,10 @@ SITE_GATEWAY = "site-gateway"
 """The actor of the site gateway's own calls, with which it moves a tenant's chunks."""
 _SEARCHED_TENANTS_MAX = 256
 """A tenant's own key does not name its tenant, so without a name it is tried against each."""
-SITE_CALLER: ContextVar[tuple[records.TenantRecord, Caller] | None] = ContextVar(
-    "site_caller", default=None
+ADMITTED_CALLER: ContextVar[tuple[records.TenantRecord, Caller] | None] = ContextVar(
+    "admitted_caller", default=None
 )
-"""Who makes the present call, if it has been admitted from another site."""
+"""Who makes the present call, if it has been admitted from another site or by a token."""
 
 
 @dataclass(slots=True)
@@ -36,6 +36,7 @@ class Identity:
     caller: Caller
     actor: str
     key_id: str
+    subject: str = ""
     basis: tuple[tuple[str, str], int] | None = None
     """The credential and the `StateMachine.cluster_changes` for which it holds."""
     unaudited: set[int | str] = field(default_factory=set)
@@ -47,7 +48,7 @@ def authenticate(
 ) -> tuple[records.TenantRecord, Caller]:
     """Returns who makes the present call. Raises Unauthenticated, with the same message for a
     wrong name and a wrong key, and PermissionDenied for a tenant that is suspended."""
-    tenant, caller = SITE_CALLER.get() or _identify(member, view)
+    tenant, caller = ADMITTED_CALLER.get() or _identify(member, view)
     # The site gateway goes on replicating the data of a suspended tenant.
     if tenant.state != accounts_pb2.TENANT_STATE_ACTIVE and CALL.get().actor != SITE_GATEWAY:
         is_suspended = tenant.state == accounts_pb2.TENANT_STATE_SUSPENDED
@@ -71,6 +72,7 @@ def _identify(member: MemberContext, view: StateView | None) -> tuple[records.Te
         found.basis, connection.is_authenticated = basis, True
         connection.has_tenant_key |= found.actor != SITE_GATEWAY
     call.tenant, call.actor, call.key = found.tenant, found.actor, found.key_id
+    call.subject = found.subject
     return found.tenant, found.caller
 
 
@@ -122,9 +124,10 @@ def _by_access_key(
     # The record of an expired key's refusal names the key.
     call = CALL.get()
     call.tenant, call.actor, call.key = tenant, f"key:{key_id}", key_id
+    call.subject = record.info.subject
     principal = records.Principal(tenant_number=tenant.number, access_key=key_id)
     caller = Caller.of(view.reader, principal, member.clock.unix_ms())
-    return Identity(tenant, caller, call.actor, key_id)
+    return Identity(tenant, caller, call.actor, key_id, call.subject)
 
 
 async def authenticate_writer(member: MemberContext) -> tuple[records.TenantRecord, Caller]:

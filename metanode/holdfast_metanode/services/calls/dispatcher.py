@@ -3,7 +3,7 @@
 The tenants' services require a tenant's API key or an access key. The others require a signature
 made with the cluster secret, or else an admin token for `Admin` and `AdminAudit` and a gateway
 token for `Gateway`. A key or token may come as `authorization: Bearer TOKEN`. Health and reflection
-are open, because they reveal nothing about tenants.
+are open, because they reveal nothing about tenants. `TokenExchange` verifies an OIDC token itself.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from holdfast_metanode.services.calls.refusals import claim, count_event
 from holdfast_proto.audit_pb2 import AuditRecord
 
 _LOG = structlog.get_logger("services")
-_TENANT_SERVICES = ("Tenancy", "Namespace", "Sites", "Streams", "Triggers", "TenantAudit")
+_TENANT_SERVICES = ("Tenancy", "Namespace", "Sites", "Streams", "Triggers", "TenantAudit", "Roles")
 _TOKEN_OF_SERVICE = {
     "Admin": ADMIN_TOKEN,
     "AdminAudit": ADMIN_TOKEN,
@@ -64,6 +64,7 @@ _CATEGORY_OF_SERVICE = {
     **dict.fromkeys(_TENANT_SERVICES, Category.ADMIN),
     "Gateway": Category.AUTHENTICATION,  # Strangers can make a gateway call it.
     "SiteLink": Category.AUTHENTICATION,
+    "TokenExchange": Category.AUTHENTICATION,
 }
 TENANT = "holdfast-tenant"
 KEY = "holdfast-key"
@@ -192,7 +193,9 @@ class Dispatcher:
                 f"the request to {route.path} has {len(body)} bytes, the limit is "
                 f"{REQUEST_BYTES_MAX}"
             )
-        if route.service not in _TENANT_SERVICES:
+        if route.service == "TokenExchange":
+            call.actor = "unauthenticated"
+        elif route.service not in _TENANT_SERVICES:
             call.actor = self._check_token(route, call) or self._check_signature(route, call, body)
             call.key = call.actor.partition(":")[2]
             call.connection.is_authenticated = True
@@ -297,6 +300,9 @@ def _act(route: Route, rule: AuditRule, request: Any) -> AuditRecord:
         act.volume = cleaned(getattr(request, "name", ""))
     elif route.service == "Admin":
         act.tenant = getattr(request, "tenant", "") or getattr(request, "name", "")
+    elif route.service == "TokenExchange":
+        # A stranger may have put a secret into any field, so the service adds the others later.
+        act.tenant, act.detail = request.tenant, ""
     elif route.service == "SiteAdmin":
         act.tenant, act.volume = request.tenant, cleaned(getattr(request, "volume", ""))
     return act

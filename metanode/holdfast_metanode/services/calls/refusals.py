@@ -68,6 +68,8 @@ def count_reported(
             # A data node knows only the ticket, and a tenant's own key has no id.
             keyless = f"tenant:{record.tenant}" if record.gateway and record.tenant else "ticket"
             record.actor = f"key:{record.key}" if record.key else keyless
+            if key := stored_access_key(view.reader, record.key):
+                record.subject = key.info.subject
         count_event(refusals, view, record)
 
 

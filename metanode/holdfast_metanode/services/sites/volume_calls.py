@@ -15,7 +15,7 @@ from holdfast_metanode.audit.text import cleaned
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.sites import exports, leases
 from holdfast_metanode.services.calls.admission import schedule_calls
-from holdfast_metanode.services.calls.callers import SITE_CALLER
+from holdfast_metanode.services.calls.callers import ADMITTED_CALLER
 from holdfast_metanode.services.sites import calls
 from holdfast_metanode.services.tenants.namespace import NamespaceService, require_known
 from holdfast_metanode.state.access import Caller
@@ -58,6 +58,7 @@ class VolumeCalls:
             tenant = present.tenant = view.tenant_of_number(number)
             key = call.key if call.HasField("key") else None
             present.actor += f"/key:{cleaned(key.id[:32])}" if key else ""
+            present.subject = cleaned(call.key.subject)
             volume, shared = find_admitted(view, peer, tenant, call)
             local = records.local_site(view.reader)
             caller = Caller(number, key, site, volume.name)
@@ -81,7 +82,7 @@ class VolumeCalls:
             return await propose(self._member, command)
         if kind not in calls.NAMESPACE_CALLS:
             raise InvalidArgument("the call is not known: upgrade the home")
-        SITE_CALLER.set((tenant, caller))
+        ADMITTED_CALLER.set((tenant, caller))
         calls.translate_call(call, lambda each: records.stored_id(local, each))
         # A site's cache gives a result to all keys with the same prefixes.
         paths, rights = (it.path for it in call.read.operations), caller.rights_in(volume.name)

@@ -71,4 +71,4 @@ class GatewayService(GatewayServicer):
         key = find_access_key(view.reader, key_id)
         if key is None or 0 < key.info.expires_at_ms <= self._member.clock.unix_ms():
             return None
-        return key
+        return None if key.HasField("trust") else key

@@ -357,7 +357,8 @@ def _list_access_keys(
     request: ns.AccessKeyRequest, view: StateView, caller: Caller
 ) -> ns.AccessKeyList:
     ids = access_key_ids(view.reader, caller.tenant_number, request.id)
-    valid = (key.info for key_id in ids if (key := find_access_key(view.reader, key_id)))
+    found = (find_access_key(view.reader, key_id) for key_id in ids)
+    valid = (key.info for key in found if key and not key.HasField("trust"))
     page = ns.AccessKeyList(keys=islice(valid, PAGE_MAX) if caller.key is None else [caller.key])
     for info in page.keys:
         info.last_used_at_ms = last_use(view.reader, caller.tenant_number, info.id)
@@ -416,6 +417,8 @@ def derived_info(
         description=description,
         scope=scope,
         expires_at_ms=min(end_ms, (caller.key and caller.key.expires_at_ms) or end_ms),
+        role=caller.key.role if caller.key and caller.key.subject else None,
+        subject=caller.key.subject if caller.key else "",
     )
 
 

@@ -118,6 +118,7 @@ RULES: dict[bytes, Rule | None] = {
     tables.REENCODINGS: _tenant_at(2),
     tables.REPLICAS: _id_at(2),
     tables.REVOKED_KEYS: _ACCESS_KEY,
+    tables.ROLE_NAMES: _tenant_at(1),
     tables.SESSIONS: Rule(
         lambda _, value: records.SessionRecord.FromString(value).tenant_number,
         extra_bytes=_session_bytes,

@@ -65,8 +65,10 @@ def stored_bytes(segment: audit.AuditSegment) -> int:
 
 
 def account_of(reader: Reader, actor: str) -> str:
-    """Returns who is charged for an actor's records. Deriving keys gains a key no room."""
+    """Returns who is charged for an actor's records. Further keys gain no further room."""
     key = stored_access_key(reader, actor.removeprefix("key:"))
+    if key is not None and key.info.subject:
+        return f"role:{key.info.role.id}"
     return f"key:{key.info.parent}" if key is not None and key.info.parent else actor
 
 

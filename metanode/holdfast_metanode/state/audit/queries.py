@@ -112,6 +112,7 @@ def matches(record: audit.AuditRecord, query: audit.AuditQuery) -> bool:
         query.since_ms <= record.time_ms < (query.until_ms or POSITION_MAX)
         and query.tenant in ("", record.tenant)
         and query.actor in ("", record.actor)
+        and query.subject in ("", record.subject)
         and query.key in ("", record.key)
         and query.action.lower() in ("", record.action.lower())
         and query.volume in ("", record.volume, record.volume.partition("@")[0])

@@ -94,6 +94,7 @@ function filterForm(filters, isOperator) {
     { onsubmit: apply, role: "search", "data-key": "filters" },
     isOperator && text("Tenant", "tenant"),
     text("Actor", "actor"),
+    text("Subject", "subject"),
     text("Action", "action"),
     text("Volume", "volume"),
     text("Path starts with", "prefix"),
@@ -118,7 +119,7 @@ function columns(isOperator) {
     {
       name: "Actor",
       style: "name.optional",
-      cell: (it) => [it.actor, h("small.muted", dotted(it.protocol, it.address))],
+      cell: (it) => [it.subject || it.actor, h("small.muted", dotted(it.protocol, it.address))],
     },
     {
       name: "Action",
@@ -146,6 +147,7 @@ function details(it) {
       ["Repeated", it.count > 1 && repeats],
       ["Tenant", it.tenant],
       ["Actor", it.actor],
+      ["Subject", it.subject],
       ["Key", it.key],
       ["Object", it.category === "query" ? dotted(it.volume, it.target) : objectOf(it)],
       ["Source", it.source],

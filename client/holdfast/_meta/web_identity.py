@@ -1,0 +1,128 @@
+"""Calls to the metadata cluster with the key of a role, which is renewed from a token file."""
+
+from __future__ import annotations
+
+import copy
+import logging
+import os
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from threading import Event
+from time import monotonic
+from typing import Any
+
+from holdfast._meta.credentials import TenantCredential
+from holdfast._meta.metadata_methods import ASSUME_ROLE, AUTHENTICATE
+from holdfast.errors import Closed, ConfigInvalid, HoldfastError, InvalidArgument, Unauthenticated
+from holdfast_kvstore.checks import check_text
+from holdfast_kvstore.metadata.calls import Method, Reply, TlsPems
+from holdfast_kvstore.metadata.client import MetadataClient
+from holdfast_kvstore.objects.access import token_of
+from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.security.roles import SESSION_BYTES, read_token, split_role
+from holdfast_kvstore.settings.config_file import expand_home
+from holdfast_proto import identity_pb2 as pb
+
+_LOG = logging.getLogger("holdfast")
+
+
+@dataclass(frozen=True, slots=True)
+class WebIdentity:
+    """A role, and the file of the OIDC token with which a client assumes it."""
+
+    tenant: str
+    name: str
+    token_file: Path
+
+    @property
+    def role(self) -> str:
+        """The role as `connect` takes it."""
+        return f"{self.tenant}/{self.name}"
+
+    @classmethod
+    def configured(
+        cls, role: str | None = None, token_file: str | Path | None = None
+    ) -> WebIdentity | None:
+        """Returns the identity in the arguments, or in HOLDFAST_ROLE and HOLDFAST_TOKEN_FILE.
+
+        Without arguments, HOLDFAST_KEY takes precedence. Raises ConfigInvalid and InvalidArgument.
+        """
+        variables = os.environ
+        is_in_variables = variables.get("HOLDFAST_ROLE") and not variables.get("HOLDFAST_KEY")
+        if role is None and token_file is None and not is_in_variables:
+            return None
+        role = variables.get("HOLDFAST_ROLE") if role is None else role
+        token_file = variables.get("HOLDFAST_TOKEN_FILE") if token_file is None else token_file
+        if not role or not token_file:
+            raise ConfigInvalid(
+                "a role and a token file go together: pass both, or set HOLDFAST_ROLE and "
+                "HOLDFAST_TOKEN_FILE"
+            )
+        check_text("role", role)
+        if not isinstance(token_file, Path):
+            check_text("token_file", token_file)
+        return cls(*split_role(role), expand_home(token_file).absolute())
+
+    @classmethod
+    def of_aws_variables(cls) -> WebIdentity | None:
+        """Returns the identity in AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE, if any.
+
+        A role in a numbered account is ignored, because its token is a credential for AWS.
+        """
+        with suppress(KeyError, InvalidArgument):
+            role, path = os.environ["AWS_ROLE_ARN"], os.environ["AWS_WEB_IDENTITY_TOKEN_FILE"]
+            if not split_role(role)[0].isdigit():
+                return cls.configured(role, path)
+        return None
+
+
+class RoleClient(MetadataClient):
+    """Renewals keep the key's id, and concurrent ones return the same key. So none takes a lock."""
+
+    def __init__(
+        self,
+        addresses: Iterable[str],
+        credential: TenantCredential,
+        tls: TlsPems | None,
+        identity: WebIdentity,
+    ) -> None:
+        self.credential = copy.copy(credential)
+        super().__init__(addresses, self.credential, tls)
+        self._identity = identity
+        self._session = os.urandom(SESSION_BYTES)
+        self._renew_at_s = 0.0
+
+    def call(
+        self, method: Method[Reply], request: Any, deadline_s: float, cancelled: Event | None = None
+    ) -> Reply:
+        """As in the base class. A call whose key is refused is repeated after a renewal."""
+        if not self.credential.key:
+            self._renew(deadline_s)
+        elif method.path == AUTHENTICATE.path and monotonic() >= self._renew_at_s:
+            # The background thread makes this call for its ticket, so no caller waits for this.
+            try:
+                self._renew(deadline_s)
+            except Closed:
+                raise
+            except HoldfastError as error:
+                _LOG.warning("failed to renew the key of role %s: %s", self._identity.role, error)
+        with suppress(Unauthenticated):
+            return super().call(method, request, deadline_s, cancelled)
+        self._renew(deadline_s)
+        return super().call(method, request, deadline_s, cancelled)
+
+    def _renew(self, deadline_s: float) -> None:
+        identity, started_s = self._identity, monotonic()
+        try:
+            token = read_token(identity.token_file)
+        except ConfigInvalid as error:
+            raise Unauthenticated(error.message, reason=Reason.TOKEN_INVALID) from None
+        request = pb.AssumeRoleRequest(
+            tenant=identity.tenant, name=identity.name, token=token, session=self._session
+        )
+        reply = super().call(ASSUME_ROLE, request, deadline_s)
+        self.credential.use_key(token_of(reply.key.id, reply.secret))
+        life_s = (reply.key.expires_at_ms - reply.key.last_used_at_ms) / 1000
+        self._renew_at_s = started_s + life_s / 2

@@ -1,0 +1,65 @@
+"""Decides whether a role trusts a token, from the token's verified claims."""
+
+from __future__ import annotations
+
+import json
+import re
+from fnmatch import fnmatchcase
+from typing import Any
+
+from holdfast_kvstore.errors import InvalidArgument
+from holdfast_kvstore.reasons import Reason
+from holdfast_metanode.auth.issuers import refusal
+from holdfast_proto import identity_pb2 as pb
+
+_PATTERNS_MAX = 32
+_CHARACTERS_MAX = 256
+_LIFETIME_MS_MIN = 2_000
+_LIFETIME_MS_MAX = 12 * 3_600_000
+
+
+def check_trust(trust: pb.RoleTrust) -> None:
+    """Raises InvalidArgument unless a role may have `trust`."""
+    if not trust.claims or not all(each.patterns for each in trust.claims):
+        raise InvalidArgument(
+            "a role needs at least one claim, such as sub, and a pattern for each: to trust every "
+            "subject of the issuer, give sub the pattern '*'"
+        )
+    patterns = [pattern for each in trust.claims for pattern in each.patterns]
+    if len(patterns) > _PATTERNS_MAX:
+        raise InvalidArgument(f"a role can have at most {_PATTERNS_MAX} patterns")
+    for text in (trust.audience, *(each.claim for each in trust.claims), *patterns):
+        if not 0 < len(text) <= _CHARACTERS_MAX:
+            raise InvalidArgument(
+                f"a role's audience, claims and patterns have 1 to {_CHARACTERS_MAX} characters"
+            )
+    if not _LIFETIME_MS_MIN <= trust.lifetime_ms <= _LIFETIME_MS_MAX:
+        raise InvalidArgument("the lifetime of a role's keys must be from 2 seconds to 12 hours")
+
+
+def check_claims(trust: pb.RoleTrust, claims: dict[str, Any]) -> None:
+    """Raises Unauthenticated. The message names the claim, and not what the role expects."""
+    if trust.audience not in (audiences := _values(claims, "aud")):
+        raise refusal(f"its audience {audiences!r:.200} is not the role's")
+    for each in trust.claims:
+        values = _values(claims, each.claim)
+        patterns = [re.sub(r"([?[])", r"[\1]", it) for it in each.patterns]  # Only "*" is special.
+        if not any(fnmatchcase(value, pattern) for value in values for pattern in patterns):
+            raise refusal(
+                f"its claim {each.claim!r} matches none of the role's patterns", Reason.NOT_TRUSTED
+            )
+
+
+def _values(claims: dict[str, Any], name: str) -> list[str]:
+    """Returns a claim, or the items of a list. Numbers and Booleans are written as in JSON."""
+    steps = [name]
+    if name.startswith("/"):
+        steps = [step.replace("~1", "/").replace("~0", "~") for step in name[1:].split("/")]
+    found: Any = claims
+    for step in steps:
+        found = found.get(step) if isinstance(found, dict) else None
+    return [
+        item if isinstance(item, str) else json.dumps(item)
+        for item in (found if isinstance(found, list) else [found])
+        if isinstance(item, str | int)
+    ]

@@ -1,0 +1,70 @@
+"""The operations on a tenant's roles, and on the keys that they issue.
+
+A role is stored as an access key that has a `trust` and no secret. So it is accounted, restored
+and deleted with its tenant as keys are, and it can own triggers.
+"""
+
+from __future__ import annotations
+
+from holdfast_kvstore.errors import AlreadyExists, Busy, NotFound, QuotaExceeded, Unauthenticated
+from holdfast_kvstore.security.roles import ROLES_MAX
+from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.tenants.access_keys import create_access_key, retire
+from holdfast_metanode.state import access, levels
+from holdfast_metanode.state.change import Change
+from holdfast_proto import command_pb2 as records
+
+
+@declare("put_role", level=levels.RECOVERY)
+def put_role(change: Change, command: records.PutRole) -> records.Result:
+    """Creates or replaces a role. A change of its trust or its rules ends its keys."""
+    role, name = command.role, command.role.info.role.name
+    stored = access.find_role(change.reader, role.tenant_number, name)
+    if stored is None:
+        if sum(1 for _ in access.role_ids(change.reader, role.tenant_number)) >= ROLES_MAX:
+            raise QuotaExceeded(f"the tenant has {ROLES_MAX} roles, which is the limit")
+        return create_access_key.handler(change, role)
+    if not command.replace:
+        raise AlreadyExists(f"role {name!r} already exists: replace it, or use another name")
+    if (stored.trust, stored.info.scope) != (role.trust, role.info.scope):
+        stored.info.role.version += 1
+        stored.trust.CopyFrom(role.trust)
+        stored.info.scope.CopyFrom(role.info.scope)
+    stored.info.description, stored.is_restored = role.info.description, False
+    access.put_access_key(change.writer, stored)
+    return records.Result(access_key=stored)
+
+
+@declare("delete_role", level=levels.RECOVERY)
+def delete_role(change: Change, command: records.DeleteRole) -> records.Result:
+    """Deletes a role, which ends its keys. Raises NotFound."""
+    tenant = change.tenant_of_number(command.tenant_number)
+    role = access.find_role(change.reader, tenant.number, command.name)
+    if role is None:
+        raise NotFound(f"tenant {tenant.name!r} has no role {command.name!r}")
+    retire(change, tenant, role.info.id, is_revoked=True)
+    change.put_tenant(tenant)
+    return records.Result(access_key=role)
+
+
+@declare("assume_role", level=levels.RECOVERY)
+def assume_role(change: Change, key: records.AccessKeyRecord) -> records.Result:
+    """Creates the key of a session, or renews it. A repetition does no harm."""
+    if not access.has_current_role(change.reader, key.info):
+        raise Busy(f"role {key.info.role.name!r} has just changed: try again")
+    stored = access.stored_access_key(change.reader, key.info.id)
+    if stored is None:
+        return create_access_key.handler(change, key)
+    if (stored.tenant_number, stored.info.subject) != (key.tenant_number, key.info.subject):
+        raise AlreadyExists(f"access key {key.info.id} already exists")
+    if stored.is_revoked:
+        raise Unauthenticated(f"access key {key.info.id} was revoked")
+    change.audit_note = f"id={key.info.id}"
+    if stored.info.role == key.info.role:
+        stored.info.expires_at_ms = max(stored.info.expires_at_ms, key.info.expires_at_ms)
+        # With another salt, a concurrent call has created the key, and its secret is in use.
+        if stored.secret.salt == key.secret.salt:
+            stored.secret.CopyFrom(key.secret)  # It follows a rotation of the cluster secret.
+        key, change.is_audited = stored, False
+    access.put_access_key(change.writer, key)
+    return records.Result(access_key=key)
