@@ -28,7 +28,7 @@ from holdfast_cli.commands.sites import policy, site
 from holdfast_cli.commands.streams import function, topic, trigger
 from holdfast_cli.commands.tenants import audit, role, tenant
 from holdfast_cli.commands.tenants import key as access_key
-from holdfast_cli.commands.volumes import copy, files, mount, volume, volume_sites
+from holdfast_cli.commands.volumes import copy, csi, files, mount, volume, volume_sites
 from holdfast_cli.connection import ConnectionOptions
 from holdfast_cli.exit_codes import HELP as EXIT_CODES
 from holdfast_cli.options import (
@@ -90,6 +90,7 @@ _PANELS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
         "metanode": daemons.metanode,
         "datanode": daemons.datanode,
         "gateway": gateway.app,
+        "csi": csi.app,
         "validate": validate.validate,
     },
     "Operating": {

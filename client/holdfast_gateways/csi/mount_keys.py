@@ -1,0 +1,58 @@
+"""The access keys of mounts. Their descriptions are the only record, so no crash can lose one."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from holdfast import AccessKey, Cluster
+from holdfast.errors import NotFound
+from holdfast_gateways.csi.names import digest
+
+_MARK = "holdfast-csi:"
+_NODE_CHARACTERS_MAX = 160
+
+
+class MountKeys:
+    """The keys of one node. A random id in `id_file` tells nodes of equal names apart."""
+
+    def __init__(self, cluster: Cluster, node: str, id_file: Path) -> None:
+        self._cluster = cluster
+        self._node = node[:_NODE_CHARACTERS_MAX]
+        with id_file.open("a") as file:
+            if not file.tell():
+                print(secrets.token_hex(8), file=file, flush=True)
+                os.fsync(file.fileno())
+        self._prefix = f"{_MARK}{id_file.read_text().strip()}:"
+
+    def description(self, path: str) -> str:
+        """Returns the description of the keys for a mount point."""
+        return f"{self._prefix}{digest(path, 16)} on {self._node}"
+
+    def create(self, volume_id: str, path: str, *, read_only: bool) -> AccessKey:
+        """Creates a key for the files of one volume."""
+        return self._cluster.keys.create(
+            volumes=[volume_id.partition("@")[0]],
+            actions=["read", "list"] if read_only else ["read", "list", "write", "delete"],
+            description=self.description(path),
+        )
+
+    def list(self) -> list[AccessKey]:
+        """Returns this node's keys."""
+        return [it for it in self._cluster.keys.list() if it.description.startswith(self._prefix)]
+
+
+def revoke(cluster: Cluster, keys: Iterable[AccessKey]) -> None:
+    """Revokes those of the keys that still exist."""
+    for key in keys:
+        with suppress(NotFound):
+            cluster.keys.revoke(key.id)
+
+
+def revoke_keys_of_volume(cluster: Cluster, name: str) -> None:
+    """Revokes the keys of a volume's mounts, which nodes that never came back have left."""
+    of_mounts = (it for it in cluster.keys.list() if it.description.startswith(_MARK))
+    revoke(cluster, (it for it in of_mounts if it.volumes == (name,)))

@@ -1,0 +1,82 @@
+"""The directory at which the kubelet expects a volume.
+
+An empty read-only file system, the guard, lies beneath each mount. Without it, a container that
+starts after its mount has ended would write to the node's own disk, and lose that data.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import re
+from collections import defaultdict
+from contextlib import suppress
+from pathlib import Path
+
+from holdfast.errors import FailedPrecondition
+
+_GUARD = b"holdfast-guard"
+_MS_RDONLY, _MNT_DETACH = 1, 2
+_LIBC = ctypes.CDLL(None, use_errno=True)
+
+MountTable = defaultdict[bytes, list[bytes]]
+"""The sources of the mounts at each path."""
+
+
+def mount_table() -> MountTable:
+    """Reads the kernel's table. Unlike `stat`, that cannot hang on a mount."""
+    table: MountTable = defaultdict(list)
+    for line in Path("/proc/self/mounts").read_bytes().splitlines():
+        source, path, _ = line.split(b" ", 2)
+        table[re.sub(rb"\\([0-7]{3})", lambda it: bytes([int(it[1], 8)]), path)].append(source)
+    return table
+
+
+class MountPoint:
+    """One such directory, which need not exist."""
+
+    def __init__(self, path: str) -> None:
+        self.path = Path(path).parent.resolve() / Path(path).name
+
+    def has_volume(self, table: MountTable) -> bool:
+        """Returns whether a volume is mounted here, whether or not its process still runs."""
+        return any(source.startswith(b"holdfast://") for source in table[bytes(self.path)])
+
+    def create(self) -> bool:
+        """Creates the directory and its guard. Returns False if both were there already."""
+        if self._is_guarded():
+            return False
+        self.path.mkdir(exist_ok=True)
+        flags = ctypes.c_ulong(_MS_RDONLY)
+        self._check(_LIBC.mount(_GUARD, bytes(self.path), b"tmpfs", flags, b"size=4k,mode=0"))
+        return True
+
+    def unmount_volume(self) -> None:
+        """Unmounts a working mount. Raises FailedPrecondition if it is in use."""
+        self._check(_LIBC.umount2(bytes(self.path), 0))
+
+    def detach_volume(self) -> bool:
+        """Removes the mount of a process that has ended. Returns whether there was one."""
+        if found := self.has_volume(mount_table()):
+            self._check(_LIBC.umount2(bytes(self.path), _MNT_DETACH))
+        return found
+
+    def remove(self) -> None:
+        """Removes the guard and the directory. It never deletes a file."""
+        if self._is_guarded():
+            self._check(_LIBC.umount2(bytes(self.path), _MNT_DETACH))
+        with suppress(FileNotFoundError):
+            self.path.rmdir()
+
+    def _is_guarded(self) -> bool:
+        sources = mount_table()[bytes(self.path)]
+        if set(sources) - {_GUARD} or self.path.is_symlink():
+            raise FailedPrecondition(f"{self.path} is a link, or has another program's mount")
+        return bool(sources)
+
+    def _check(self, result: int) -> None:
+        if result and ctypes.get_errno() == errno.EBUSY:
+            raise FailedPrecondition(f"{self.path} is in use: end the programs that have it open")
+        if result:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(self.path))

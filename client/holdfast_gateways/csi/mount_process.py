@@ -1,0 +1,121 @@
+"""One `holdfast mount`, as a child of the mounter."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import subprocess
+import sys
+from collections import deque
+from collections.abc import Sequence
+from concurrent.futures import Future
+from threading import Event, Thread
+
+import structlog
+
+from holdfast.errors import FailedPrecondition, Unavailable
+from holdfast_gateways.csi.mount_point import MountPoint
+from holdfast_proto import csi_pb2 as pb
+
+FLUSH_XATTR = "security.holdfast.flush"
+"""A mount that is asked for it commits its changes, and then responds with EOPNOTSUPP."""
+_LOG = structlog.get_logger("csi")
+_HOLDFAST = (sys.executable, "-m", "holdfast")
+_START_S, _FLUSH_S, _KILL_S = 90.0, 20.0, 10.0
+_LINE_CHARACTERS_MAX, _ERROR_CHARACTERS_MAX, _ERROR_LINES_MAX = 1 << 20, 1000, 5
+
+
+class MountProcess:
+    """Its log becomes part of the mounter's.
+
+    It inherits `lock`, so that no second mounter starts while it runs, and takes it for dead.
+    """
+
+    def __init__(self, request: pb.MountRequest, connection: Sequence[str], lock: int) -> None:
+        self.info = request.mount
+        self.point = MountPoint(self.info.path)
+        self.has_mounted = False
+        self._start_ended = Event()
+        self._flushed: Future[int] | None = None
+        self._errors: deque[str] = deque(maxlen=_ERROR_LINES_MAX)
+        command = [*_HOLDFAST, "mount", f"holdfast://{self.info.volume_id}", str(self.point.path)]
+        command += ["--foreground", "--allow-other", "--key=env:HOLDFAST_MOUNT_KEY"]
+        inherited = {name: it for name, it in os.environ.items() if not name.startswith("HOLDFAST")}
+        self.child = subprocess.Popen(
+            [*command, *connection, *self.info.arguments],
+            env=inherited | {"HOLDFAST_MOUNT_KEY": request.token},
+            stdin=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            errors="replace",
+            pass_fds=[lock],
+        )
+        self._relay = Thread(target=self._relay_log, daemon=True)
+        self._relay.start()
+
+    def wait_until_mounted(self) -> None:
+        """Returns once the mount works. Otherwise it ends the process, and raises the reason."""
+        is_in_time = self._start_ended.wait(_START_S)
+        if not self.has_mounted:
+            self.child.kill()
+            failure = self.wait_for_exit(_KILL_S)
+            reason = failure if is_in_time else f"it took more than {_START_S:g} s"
+            raise Unavailable(f"cannot mount volume {self.info.volume_id!r}: {reason}")
+
+    def unmount(self) -> None:
+        """Commits and unmounts. If that fails, the mount stays and keeps its changes."""
+        # A mount reports a loss only once, so a retry waits for the flush of the attempt before.
+        if self._flushed is None:
+            self._flushed = Future()
+            Thread(target=self._flush, args=[self._flushed], daemon=True).start()
+        try:
+            number = self._flushed.result(_FLUSH_S)
+        except TimeoutError:
+            raise Unavailable(
+                f"the mount at {self.point.path} has changes that it cannot commit yet: see "
+                "`holdfast status`"
+            ) from None
+        self._flushed = None
+        if number == errno.EOPNOTSUPP:
+            self.point.unmount_volume()
+        elif number not in (errno.ENOTCONN, errno.ECONNABORTED):
+            raise FailedPrecondition(
+                f"the mount at {self.point.path} could not commit all changes "
+                f"({os.strerror(number)}): the mounter's log names those that are lost"
+            )
+
+    def _flush(self, outcome: Future[int]) -> None:
+        try:
+            os.getxattr(self.point.path, FLUSH_XATTR)
+            outcome.set_result(0)
+        except OSError as error:
+            outcome.set_result(error.errno or 0)
+
+    def wait_for_exit(self, wait_s: float) -> str:
+        """Returns why the process has failed, or an empty text. Raises Unavailable if it runs."""
+        try:
+            status = self.child.wait(wait_s)
+        except subprocess.TimeoutExpired:
+            raise Unavailable(
+                f"the mount at {self.point.path} is still committing: see `holdfast status`"
+            ) from None
+        self._relay.join(_KILL_S)
+        said = " ".join(self._errors)[-_ERROR_CHARACTERS_MAX:]
+        return (said or f"its process ended with status {status}") if status else ""
+
+    def _relay_log(self) -> None:
+        assert self.child.stderr is not None
+        with self.child.stderr as log:
+            while line := log.readline(_LINE_CHARACTERS_MAX):
+                try:
+                    fields = dict(json.loads(line))
+                except (TypeError, ValueError):
+                    fields = {"event": line.strip()}
+                    self._errors.append(line.strip())
+                write = _LOG.info if fields.get("level") == "info" else _LOG.warning
+                event = fields.pop("event", "")
+                write(event, **fields | {"volume": self.info.volume_id, "at": self.info.path})
+                if event == "mounted":
+                    self.has_mounted = True
+                    self._start_ended.set()
+        self._start_ended.set()
