@@ -24,7 +24,7 @@ _BY_REASON = {
     Reason.TOKEN_EXPIRED: "ExpiredTokenException",
     Reason.TOKEN_INVALID: "InvalidIdentityToken",
 }
-_BY_CLASS = (
+_BY_CLASS: tuple[tuple[type[errors.HoldfastError], int, str], ...] = (
     (errors.Unsupported, 400, "InvalidAction"),
     (errors.InvalidArgument, 400, "ValidationError"),
     (errors.Unauthenticated, 403, "AccessDenied"),
@@ -32,7 +32,6 @@ _BY_CLASS = (
     (errors.QuotaExceeded, 400, "LimitExceeded"),
     (errors.Busy, 400, "Throttling"),
     (errors.Internal, 500, "InternalFailure"),
-    (errors.HoldfastError, 503, "ServiceUnavailable"),
 )
 
 
@@ -88,7 +87,8 @@ async def assume_role(exchange: TokenExchange, record: Record, values: dict[str,
 
 def error_response(record: Record, error: errors.HoldfastError) -> tuple[str, Response]:
     """Returns the name of an error in STS, and its response."""
-    status, code = next(row[1:] for row in _BY_CLASS if isinstance(error, row[0]))
+    matching = (row[1:] for row in _BY_CLASS if issubclass(type(error), row[0]))
+    status, code = next(matching, (503, "ServiceUnavailable"))
     if error.reason in _BY_REASON:
         status, code = 400, _BY_REASON[error.reason]
     content = fields(

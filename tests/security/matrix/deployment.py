@@ -15,11 +15,17 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.client.gateways.processes import gateway_processes
 from tests.patience import PATIENT
 from tests.security.matrix.keys import EVERYTHING, Key
-from tests.security.matrix.tenant import SETUP, Tenant
+from tests.security.matrix.tenant import ISSUER, SETUP, Tenant
 from tests.support.monitored_cluster import scrape_text, serve_metrics
 
 WAIT_S = 120
-_LAYOUT = {"arena_mib": 256, "flash_mib": 1024, "down_after_ms": 60_000, "serve": "site"}
+_LAYOUT = {
+    "issuers": [{"url": ISSUER}],
+    "arena_mib": 256,
+    "flash_mib": 1024,
+    "down_after_ms": 60_000,
+    "serve": "site",
+}
 _GATEWAYS = ("grpc", "s3", "kafka", "sql", "vectors", "console", "iceberg")
 _STORED_MAX = 200
 """Refusals of one log, after which a row might exceed its burst of 256."""

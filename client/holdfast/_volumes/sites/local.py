@@ -16,6 +16,7 @@ from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.waiting import Slots
 from holdfast_proto import namespace_pb2 as ns
+from holdfast_proto.identity_pb2 import RoleRequest
 from holdfast_proto.sites_pb2 import SharingRequest
 from holdfast_proto.streams_pb2 import TopicRequest
 from holdfast_proto.triggers_pb2 import TriggerRequest
@@ -25,6 +26,7 @@ _Change = (
     | ns.WriteBatch
     | ns.VolumeRequest
     | ns.AccessKeyRequest
+    | RoleRequest
     | TopicRequest
     | TriggerRequest
 )

@@ -166,12 +166,15 @@ def revoke_keys(
 ) -> None:
     """Revoke every key that a restore brought back, and print each tenant's new API key.
 
-    A restored cluster cannot know which keys were revoked after the backup.
+    A restored cluster cannot know which keys were revoked after the backup. The backup's roles are
+    deleted too.
 
     Example: [bold]holdfast backup revoke-keys[/]
     """
     if not yes:
-        typer.confirm("Revoke the backup's access keys, and replace its API keys?", abort=True)
+        typer.confirm(
+            "Revoke the backup's access keys and roles, and replace its API keys?", abort=True
+        )
     with connection_of(context).admin() as admin:
         restored = admin.backups.revoke_restored_keys()
         for tenant in admin.list_tenants():

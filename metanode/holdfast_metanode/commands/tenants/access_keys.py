@@ -19,10 +19,12 @@ _SEARCHED_FOR_EXPIRY = 8
 
 @declare("create_access_key", level=levels.VOLUMES)
 def create_access_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
-    """Creates an access key within a tenant.
+    """Creates an access key within a tenant."""
+    return add_key(change, key)
 
-    Also removes a few expired keys, so that short-lived ones do not pile up.
-    """
+
+def add_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
+    """Stores a new key or role. Also removes a few expired keys, so that they do not pile up."""
     tenant, writer = change.tenant_of_number(key.tenant_number), change.writer
     if (existing := access.stored_access_key(writer, key.info.id)) is not None:
         if key.info.parent:  # Another gateway has just derived the same key.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from holdfast_kvstore.errors import AlreadyExists, Busy, NotFound, QuotaExceeded, Unauthenticated
 from holdfast_kvstore.security.roles import ROLES_MAX
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.commands.tenants.access_keys import create_access_key, retire
+from holdfast_metanode.commands.tenants.access_keys import add_key, retire
 from holdfast_metanode.state import access, levels
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
@@ -23,7 +23,7 @@ def put_role(change: Change, command: records.PutRole) -> records.Result:
     if stored is None:
         if sum(1 for _ in access.role_ids(change.reader, role.tenant_number)) >= ROLES_MAX:
             raise QuotaExceeded(f"the tenant has {ROLES_MAX} roles, which is the limit")
-        return create_access_key.handler(change, role)
+        return add_key(change, role)
     if not command.replace:
         raise AlreadyExists(f"role {name!r} already exists: replace it, or use another name")
     if (stored.trust, stored.info.scope) != (role.trust, role.info.scope):
@@ -54,7 +54,7 @@ def assume_role(change: Change, key: records.AccessKeyRecord) -> records.Result:
         raise Busy(f"role {key.info.role.name!r} has just changed: try again")
     stored = access.stored_access_key(change.reader, key.info.id)
     if stored is None:
-        return create_access_key.handler(change, key)
+        return add_key(change, key)
     if (stored.tenant_number, stored.info.subject) != (key.tenant_number, key.info.subject):
         raise AlreadyExists(f"access key {key.info.id} already exists")
     if stored.is_revoked:
