@@ -45,6 +45,7 @@ from holdfast_datanode.workers import (
     ScrubWorker,
 )
 from holdfast_datanode.workers.flash_mark import FlashMarkWorker
+from holdfast_datanode.workers.lag import LagFile
 from holdfast_datanode.workers.rebuild import rebuild_budget
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
 from holdfast_kvstore.runtime.jobs import Job, Jobs
@@ -182,7 +183,10 @@ class DataNode:
             directory.corruption_file,
             accepts_old_image=flash.accept_old_image,
         )
-        workers = self._make_workers(node, view, membership, directory, trust)
+        workers, lag_file = self._make_workers(node, view, membership, directory, trust)
+        never_paused = Jobs()
+        never_paused.start(lag_file)
+        parts.callback(never_paused.stop, _THREAD_STOP_S)
         self._start_workers(parts, view, [*workers, marks] if restored else workers)
         # At the end, from here upwards: heartbeats end, nobody is sent here any more, background
         # work ends, requests in flight end.
@@ -305,7 +309,7 @@ class DataNode:
 
     def _make_workers(
         self, node: Node, view: View, membership: Membership, directory: DataDirectory, trust: Trust
-    ) -> list[Job]:
+    ) -> tuple[list[Job], LagFile]:
         pace = self._config.workers
 
         def tickets() -> Callable[[], bytes]:
@@ -318,11 +322,12 @@ class DataNode:
         repair = RepairWorker(node, view, tickets(), pace, budgets, trust, on_damage=scrub.hurry)
         report = membership.report_moves
         store = partial(store_knowledge, directory.knowledge_file)
+        rebuild = RebuildWorker(
+            node, view, tickets(), pace, budget=budgets.rebuild, durable_status=repair.status
+        )
         workers: list[Job] = [
             RebalanceWorker(node, view, tickets(), report, pace, repair, budget=budgets.move),
-            RebuildWorker(
-                node, view, tickets(), pace, budget=budgets.rebuild, durable_status=repair.status
-            ),
+            rebuild,
             repair,
             ReleaseWorker(node, view, pace.release_after_ms, store=store),
             ExpireWorker(node, pace.expire_interval_ms),
@@ -330,7 +335,7 @@ class DataNode:
         ]
         if self._config.flash.path is not None:
             workers.append(FlashWatch(node.stats, directory.flash_failed_file))
-        return workers
+        return workers, LagFile(directory.lag_file, view, trust, rebuild)
 
     def _start_workers(self, parts: ExitStack, view: View, workers: list[Job]) -> None:
         pace = self._config.workers

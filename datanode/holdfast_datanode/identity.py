@@ -59,6 +59,11 @@ class DataDirectory:
         return self.path / "ready.json"
 
     @property
+    def lag_file(self) -> Path:
+        """Exists while the node has not caught up; one line with the reason."""
+        return self.path / "catching-up"
+
+    @property
     def flash_failed_file(self) -> Path:
         """Exists when the flash failed and was not opened since; JSON with what failed."""
         return self.path / "flash-failed.json"

@@ -85,6 +85,16 @@ class Trust:
         """How often the lease has ended before it was renewed."""
         return self._lapses
 
+    @property
+    def has_lease(self) -> bool:
+        """Whether the cluster cannot have marked the node down since its last heartbeat."""
+        return self._monotonic_s() <= self._lease_until_s
+
+    @property
+    def is_current(self) -> bool:
+        """Whether repair has fetched every write that the node missed while it was down."""
+        return self._state is SyncState.CURRENT
+
     def renew(self, sent_s: float, lease_s: float, epoch: int) -> None:
         """Notes the answer to a heartbeat that was sent at `sent_s`, and the epoch in it."""
         with self._lock:

@@ -79,6 +79,8 @@ class _Outcome:
 
     begun_s: float = 0.0
     unheard: int = 0
+    was_up: bool = False
+    """Whether the survey's map had this node up."""
     made: int = 0
     nbytes: int = 0
     failed: int = 0
@@ -122,6 +124,9 @@ class RebuildWorker(Job):
         self._next_step_s = math.inf
         self._surveyed: _Survey | None = None
         """The one that is under way."""
+        self.has_made_a_pass = False
+        """Whether the node has rebuilt what it could since it started. A full or busy cache may
+        always lack some chunks."""
         self._planned = 0
         self._outcome = _Outcome()
         self._progress = {
@@ -201,7 +206,8 @@ class RebuildWorker(Job):
         self._rested_s = now_s + _REST_SHARE * (now_s - self._begun_s)
         self._progress["surveys"] += 1
         self._progress["chunks_missing"] = self._planned = missing
-        self._outcome = _Outcome(now_s, survey.unheard)
+        is_up = any(node.id == view.node and node.is_asked for node in map_.nodes)
+        self._outcome = _Outcome(now_s, survey.unheard, is_up)
         if missing:
             _log.info("chunks missing", chunks=missing)
         else:
@@ -237,6 +243,8 @@ class RebuildWorker(Job):
         """Decides when to look again: at once to see whether all is there, later for what could not
         be had. What needs room that others have is left until the next regular survey."""
         outcome, now_s = self._outcome, self._monotonic_s()
+        if outcome.was_up and (outcome.without_room or not outcome.unheard):
+            self.has_made_a_pass = True
         if outcome.without_room:
             return
         if outcome.failed or outcome.unheard:

@@ -6,7 +6,7 @@ import asyncio
 import math
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from typing import Any, NoReturn
 
@@ -26,6 +26,27 @@ from holdfast_metanode.services.calls.dispatcher import Dispatcher, Route
 from holdfast_metanode.services.registry import SERVICES
 
 _HEALTH_INTERVAL_S = 0.2
+CAUGHT_UP = "caught-up"
+"""The name under which the health service tells a rolling upgrade that it may go on."""
+
+
+class _Health(health.aio.HealthServicer):  # type: ignore[misc,name-defined,unused-ignore]
+    """Answers `CAUGHT_UP` on demand. Anyone may ask, so callers share one check in an interval."""
+
+    def __init__(self, has_caught_up: Callable[[], Awaitable[bool]]) -> None:
+        super().__init__()
+        self._has_caught_up = has_caught_up
+        self._check: asyncio.Future[bool] | None = None
+        self._next_check_s = 0.0
+
+    async def Check(self, request: Any, context: Any) -> Any:  # noqa: N802
+        if request.service != CAUGHT_UP:
+            return await super().Check(request, context)
+        if self._check is None or (self._check.done() and time.monotonic() >= self._next_check_s):
+            self._check = asyncio.ensure_future(self._has_caught_up())
+            self._next_check_s = time.monotonic() + _HEALTH_INTERVAL_S
+        has_caught_up = await asyncio.shield(self._check)
+        return health_pb2.HealthCheckResponse(status="SERVING" if has_caught_up else "NOT_SERVING")
 
 
 class GrpcServer(grpc.GenericRpcHandler):  # type: ignore[misc,unused-ignore]
@@ -36,11 +57,12 @@ class GrpcServer(grpc.GenericRpcHandler):  # type: ignore[misc,unused-ignore]
         routes: Mapping[str, Route],
         dispatcher: Dispatcher,
         key_pair: Callable[[], tuple[bytes, bytes]] | None,
+        has_caught_up: Callable[[], Awaitable[bool]],
     ) -> None:
         self._dispatcher = dispatcher
         self._handlers = {path: self._handler(route) for path, route in routes.items()}
         self._server = grpc.aio.server(handlers=[self], options=OPTIONS)
-        self._health = health.aio.HealthServicer()
+        self._health = _Health(has_caught_up)
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
         names = (*SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME)
         reflection.enable_server_reflection(names, self._server)

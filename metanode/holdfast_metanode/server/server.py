@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from holdfast_kvstore.errors import FailedPrecondition
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError
 from holdfast_kvstore.runtime.request_metrics import RequestMetrics
 from holdfast_kvstore.security.reloading import Reloading
 from holdfast_metanode.cluster.context import MemberContext
@@ -45,7 +45,7 @@ class Server:
         key_pair = None if tls is None else lambda: tls.current().key_pair
         context = None if tls is None else lambda: tls.current().server_context
         self._framed = FramedServer(routes, dispatcher)
-        self._grpc = GrpcServer(routes, dispatcher, key_pair)
+        self._grpc = GrpcServer(routes, dispatcher, key_pair, self._has_caught_up)
         self._listener = Listener(sockets, self._framed, self._grpc.relay, context)
 
     async def start(self) -> None:
@@ -74,6 +74,17 @@ class Server:
             is_led = is_member and host.role_status.leader is not None
             self._member.appends.refuse("" if is_led else "does not hear from a leader")
             await asyncio.sleep(_LOOK_S)
+
+    async def _has_caught_up(self) -> bool:
+        """Whether this member votes, and has applied all that a majority had committed just now."""
+        try:
+            if not self._is_serving():
+                return False
+            await self._member.proposer.read_point()
+        except HoldfastError:
+            return False
+        status = self._member.host.status
+        return status.member_id in status.configuration.voters
 
     def _is_serving(self) -> bool:
         """Serving means that the cluster is bootstrapped and a leader is known here."""

@@ -1,0 +1,55 @@
+"""Tells rolling upgrades whether this node has caught up, so that the next one may stop."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from holdfast_datanode.cluster.trust import Trust
+from holdfast_datanode.cluster.view import View
+from holdfast_datanode.workers.rebuild import RebuildWorker
+from holdfast_kvstore.runtime.jobs import Job
+
+_INTERVAL_S = 0.5
+
+
+class LagFile(Job):
+    """Keeps a file that exists, and gives the reason, while the node has not caught up.
+
+    The file marks the lag and not its absence, so that one probe also serves earlier releases.
+    """
+
+    name = "lag"
+
+    def __init__(self, path: Path, view: View, trust: Trust, rebuild: RebuildWorker) -> None:
+        """Writes the file, which must exist before the ready file does."""
+        super().__init__()
+        self._path = path
+        self._view = view
+        self._trust = trust
+        self._rebuild = rebuild
+        self._show("the node is starting")
+
+    def work(self) -> float:
+        """Brings the file up to date."""
+        if (reason := self._reason()) != self._shown:
+            self._show(reason)
+        return _INTERVAL_S
+
+    def _reason(self) -> str:
+        assignment = self._view.assignment
+        if assignment is None or not self._trust.has_lease:
+            return "the node has no contact with the metadata leader"
+        if not self._trust.is_current:
+            return "the node is fetching the durable writes that it missed"
+        if assignment.pending:
+            return "placement groups of the node are moving"
+        if not self._rebuild.has_made_a_pass:
+            return "the node is rebuilding its cache blocks"
+        return ""
+
+    def _show(self, reason: str) -> None:
+        if reason:
+            self._path.write_text(f"{reason}\n", encoding="utf-8")
+        else:
+            self._path.unlink(missing_ok=True)
+        self._shown = reason
