@@ -65,6 +65,7 @@ def loaded(tmp_path, load, text):
 def test_the_chart_lints_and_every_workload_has_probes_and_a_budget(tmp_path, values):
     helm(tmp_path, ["lint", "--strict"], values)
     objects = render(tmp_path, values)
+    del objects["Deployment", "hf-rollout"]  # It serves nobody. test_rollouts.py runs it.
     workloads = [key for key in objects if key[0] in ("StatefulSet", "Deployment")]
     assert len(workloads) == 2 + len(values.get("gateways", ()))
     for kind, name in workloads:
@@ -91,6 +92,59 @@ def test_the_rdma_option_gives_data_nodes_the_device_and_the_hosts_network(tmp_p
     assert config.offers_rdma and (config.rdma.traffic_class, config.weight) == (106, 20_000_000)
 
 
+def test_only_the_named_gateways_get_an_rdma_device_and_may_lock_memory(tmp_path):
+    objects = render(tmp_path, EVERYTHING | {"rdma": {"enabled": True, "gateways": ["s3"]}})
+    for name in GATEWAYS:
+        pod = objects["Deployment", f"hf-gateway-{name}"]["spec"]["template"]["spec"]
+        (container,) = pod["containers"]
+        added = container["securityContext"]["capabilities"].get("add")
+        found = (pod.get("hostNetwork"), added, container["resources"].get("limits"))
+        with_rdma = (True, ["IPC_LOCK"], {"rdma/hca_shared_devices_a": 1})
+        assert found == (with_rdma if name == "s3" else (None, None, None))
+
+
+def test_the_usual_values_reach_the_pods_beside_the_charts_own(tmp_path):
+    required, term = "requiredDuringSchedulingIgnoredDuringExecution", {"topologyKey": "rack"}
+    given = {
+        "affinity": {"podAntiAffinity": {required: [term]}},
+        "topologySpreadConstraints": [term],
+        "priorityClassName": "storage",
+        "podAnnotations": {"example.com/team": "ai"},
+        "extraVolumes": [{"name": "more", "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": "more", "mountPath": "/more"}],
+    }
+    values = dict.fromkeys(("metanode", "datanode", "gatewayPods"), given)
+    values["gateways"] = {"sql": {"replicas": 1, "serviceAnnotations": {"a": "b"}}}
+    objects = render(tmp_path, values)
+    assert objects["Service", "hf-gateway-sql"]["metadata"]["annotations"] == {"a": "b"}
+    for name, own in (("metanode", 1), ("datanode", 1), ("gateway-sql", 0)):
+        template = objects["StatefulSet", f"hf-{name}"]["spec"]["template"]
+        pod, annotations = template["spec"], template["metadata"]["annotations"]
+        assert annotations["example.com/team"] == "ai" and len(annotations) == own + 1
+        assert pod["affinity"]["podAntiAffinity"][required][own:] == [term]
+        assert (pod["priorityClassName"], pod["topologySpreadConstraints"]) == ("storage", [term])
+        assert pod["volumes"][-1:] == given["extraVolumes"]
+        assert pod["containers"][0]["volumeMounts"][-1:] == given["extraVolumeMounts"]
+
+
+def test_the_issuer_of_kubernetes_is_appended_to_those_of_the_settings(tmp_path):
+    other, folder = {"url": "https://login.example"}, "/etc/holdfast/kubernetes"
+    values = {"metanode": {"settings": {"identity": {"issuers": [other]}}}}
+    objects = render(tmp_path, values | {"identity": {"kubernetesIssuer": "https://k8s.example"}})
+    text = objects["ConfigMap", "hf-metanode"]["data"]["hf-metanode-0.toml"]
+    own = {"url": "https://k8s.example", "ca_file": f"{folder}/ca.crt"}
+    own |= {"jwks_url": "https://kubernetes.default.svc/openid/v1/jwks"}
+    own |= {"token": f"file:{folder}/token"}
+    assert tomllib.loads(text)["identity"]["issuers"] == [other, own]
+    assert len(loaded(tmp_path, load_metanode_config, text).identity.issuers) == 2
+    pod = objects["StatefulSet", "hf-metanode"]["spec"]["template"]["spec"]
+    (mount,) = (it for it in pod["containers"][0]["volumeMounts"] if it["mountPath"] == folder)
+    (volume,) = (it for it in pod["volumes"] if it["name"] == mount["name"])
+    token, authority = volume["projected"]["sources"]
+    assert token["serviceAccountToken"]["path"] == "token"
+    assert authority["configMap"]["name"] == "kube-root-ca.crt"
+
+
 def test_a_replaced_metadata_pod_joins_and_scaling_restarts_no_pod(tmp_path):
     before = render(tmp_path, {})
     after = render(tmp_path, {"metanode": {"ids": [1, 4, 3, 5, 6]}, "datanode": {"replicas": 9}})
@@ -110,6 +164,11 @@ def test_a_replaced_metadata_pod_joins_and_scaling_restarts_no_pod(tmp_path):
         ({"metanode": {"ids": [1]}}, "bootstrapCount"),
         ({"metanode": {"ids": [2, 1, 3]}}, "id 2 belongs to pod 1"),
         ({"datanode": {"arenaMib": 64}}, "arenaMib"),
+        ({"datanode": {"arenaMiB": 100}}, "multiple of 16"),
+        ({"datanode": {"flashMiB": 1}}, "flashMiB"),
+        ({"datanode": {"replicas": None}}, "replicas"),
+        ({"rdma": {"gateways": ["s3"]}}, "rdma.enabled must be true"),
+        ({"identity": {"kubernetesIssuer": "issuer.example"}}, "kubernetesIssuer"),
         ({"gateways": {"nfs": {"replicas": 1}}}, "nfs"),
         ({"gateways": {"site": {"replicas": 2}}}, "a site has one gateway"),
     ],
@@ -202,7 +261,7 @@ class Pod:
         }
         volumes = {volume["name"]: volume for volume in spec["volumes"]}
         for mount in self.container["volumeMounts"]:
-            (folder := machine.folder / mount["name"]).mkdir()
+            (folder := machine.folder / mount["name"]).mkdir(exist_ok=True)
             volume = volumes.get(mount["name"], {})
             if "configMap" in volume:
                 for name, text in objects["ConfigMap", volume["configMap"]["name"]]["data"].items():
@@ -247,6 +306,7 @@ def test_the_pods_of_the_chart_pass_their_probes_and_helm_test(tmp_path, nodes, 
     datanode = {"replicas": nodes, "arenaMiB": 128, "flashMiB": 256}
     datanode["settings"] = {"join_deadline_s": "10m"}  # Nothing here restarts a node that gives up.
     objects = render(tmp_path, values | {"metanode": metanode, "datanode": datanode})
+    del objects["Deployment", "hf-rollout"]  # It needs an API server.
     (tmp_path / "k8s.toml").write_text('[kubernetes]\nrelease = "hf"\nnamespace = "ai"')
     run_with({}, "init", str(tmp_path / "k8s.toml"))
     for secret in json.loads((tmp_path / "k8s/secrets.json").read_text())["items"]:

@@ -18,30 +18,42 @@ encryption: false
 # Serves metrics on the port `metrics`, to callers with metrics.token of the operator's Secret.
 metrics: false
 
+identity:
+  # The issuer URL of this Kubernetes cluster. With it, roles can trust its service accounts.
+  kubernetesIssuer: ""
+
 metanode:
   # The Raft id of each pod, in the order of their ordinals. To add a node, append an unused id.
   # To replace a pod whose disk is lost, remove that member, and give the pod an unused id.
   ids: [1, 2, 3]
-  # The members 1 to N bootstrap the cluster, and all others join. Never change it afterwards.
+  # The members 1 to N bootstrap the cluster, and all others join. It cannot be changed.
   bootstrapCount: 3
   storage: 20Gi
   storageClassName: ""
+  # How long a node must have been ready before a rollout stops the next one.
+  minReadySeconds: 10
   # Further settings of docs/reference/configuration.md, such as {nodes: {out_after_ms: 10m}}.
   settings: {}
   resources:
     requests: {cpu: "1", memory: 1Gi}
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""
+  podAnnotations: {}
+  extraVolumes: []
+  extraVolumeMounts: []
 
 datanode:
   replicas: 6
   arenaMiB: 16384
-  # With 0, nodes have no flash, and the cluster has no volumes.
+  # With 0, nodes have no flash, and the cluster has no volumes. It cannot be changed.
   flashMiB: 102400
   # The pod requests this much memory besides its arena.
   overheadMiB: 1024
   storageClassName: ""
-  # How long a rolling update waits after each node, so that the node can catch up.
+  # How long a node must have been ready before a rollout stops the next one.
   minReadySeconds: 60
   settings: {}
   # What is set here takes precedence over the computed memory request.
@@ -49,14 +61,25 @@ datanode:
     requests: {cpu: "2"}
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""
+  podAnnotations: {}
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # Puts data nodes on the host's network and gives them an RDMA device. RDMA is not encrypted.
 rdma:
   enabled: false
   # The resource that your RDMA device plugin offers.
   resource: rdma/hca_shared_devices_a
+  # The gateways that also get a device and may lock memory, such as [s3, grpc].
+  gateways: []
+  # Turn it off if gatewayPods.podAnnotations attaches them to the RDMA network.
+  gatewayHostNetwork: true
 
 # A gateway with 0 replicas is left out. `args` are further options of `holdfast gateway NAME`.
+# Each gateway also takes `serviceAnnotations`.
 gateways:
   grpc: {replicas: 0, serviceType: ClusterIP, args: []}
   s3: {replicas: 0, serviceType: ClusterIP, args: []}
@@ -74,6 +97,12 @@ gatewayPods:
     requests: {cpu: "1", memory: 512Mi}
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""
+  podAnnotations: {}
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # Further options of `holdfast validate`, which `helm test` runs.
 validateArgs: []

@@ -1,4 +1,4 @@
-"""Exits with status 0 if the metadata node in this pod knows a leader.
+"""Exits with status 0 if the metadata node in this pod votes and has caught up.
 
 Kubernetes' own gRPC probe cannot use TLS. The argument is a name in the node's certificate.
 """
@@ -17,5 +17,11 @@ with grpc.secure_channel("localhost:7300", credentials, options) as channel:
         health_pb2.HealthCheckRequest.SerializeToString,
         health_pb2.HealthCheckResponse.FromString,
     )
-    reply = check(health_pb2.HealthCheckRequest(), timeout=5)
+    try:
+        reply = check(health_pb2.HealthCheckRequest(service="caught-up"), timeout=5)
+    except grpc.RpcError as error:
+        if error.code() != grpc.StatusCode.NOT_FOUND:
+            sys.exit(error.details())
+        # A node from before 0.3.0 only tells whether it knows a leader.
+        reply = check(health_pb2.HealthCheckRequest(), timeout=5)
 sys.exit(reply.status != health_pb2.HealthCheckResponse.SERVING)

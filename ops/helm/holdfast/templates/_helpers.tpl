@@ -1,4 +1,5 @@
 {{/* Unless it says otherwise, a template takes a list of the root context and a component. */}}
+{{/* With --reuse-values, a value that an earlier chart lacked is absent, even if it has a default. */}}
 
 {{- define "holdfast.name" -}}
 {{ (first .).Release.Name }}-{{ last . }}
@@ -39,10 +40,33 @@ labels:
 {{- range $key, $value := last . }}
 {{- if kindIs "map" $value }}
 {{- include "holdfast.toml" (list (printf "%s%s." $prefix $key) $value) }}
+{{- else if not (kindIs "invalid" $value) }}
+{{ $prefix }}{{ $key }} = {{ include "holdfast.tomlValue" $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes any value. Returns it as TOML on one line. */}}
+{{- define "holdfast.tomlValue" -}}
+{{- $items := list }}
+{{- if kindIs "map" . }}
+{{- range $key, $value := . }}
+{{- $items = append $items (printf "%s = %s" (toJson $key) (include "holdfast.tomlValue" $value)) }}
+{{- end }}
+{{- printf "{%s}" (join ", " $items) }}
+{{- else if kindIs "slice" . }}
+{{- range . }}
+{{- $items = append $items (include "holdfast.tomlValue" .) }}
+{{- end }}
+{{- printf "[%s]" (join "," $items) }}
 {{- else }}
-{{ $prefix }}{{ $key }} = {{ toJson $value }}
+{{- toJson . }}
 {{- end }}
 {{- end }}
+
+{{/* Takes a list, or nothing. Returns its items as further lines of a YAML list. */}}
+{{- define "holdfast.items" -}}
+{{- with . }}{{ toYaml . }}{{ end }}
 {{- end }}
 
 {{/* Takes the root context. Returns, as YAML, the settings that both kinds of node have. */}}
@@ -112,6 +136,21 @@ affinity:
         labelSelector:
           matchLabels:
             {{- include "holdfast.selector" . | nindent 12 }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a component's values, and the chart's own affinity as YAML, to which theirs is added. */}}
+{{- define "holdfast.scheduling" -}}
+{{- $values := first . }}
+{{- $affinity := deepCopy ($values.affinity | default dict) }}
+{{- range $kind, $terms := dig "affinity" "podAntiAffinity" dict (fromYaml (last .)) }}
+{{- $given := $affinity.podAntiAffinity | default dict }}
+{{- $_ := set $affinity "podAntiAffinity" (set $given $kind (concat $terms (get $given $kind | default list))) }}
+{{- end }}
+{{- range $field, $value := set (pick $values "priorityClassName" "topologySpreadConstraints") "affinity" $affinity }}
+{{- if $value }}
+{{ $field }}: {{ toJson $value }}
+{{- end }}
 {{- end }}
 {{- end }}
 

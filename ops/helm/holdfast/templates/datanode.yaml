@@ -19,6 +19,10 @@ flash: {path: /var/lib/holdfast/flash, size_mib: {{ . }}}
 {{- end }}
 {{- $settings := mergeOverwrite (include "holdfast.datanodeSettings" . | fromYaml) $values.settings }}
 {{- $config := include "holdfast.toml" (list "" $settings) | trim }}
+{{- if and (not $values.settings) (mod $values.arenaMiB 16) }}
+{{- fail "datanode.arenaMiB must be a multiple of 16" }}
+{{- end }}
+{{- $partition := include "holdfast.partition" . }}
 {{- $memory := printf "%dMi" (add $values.arenaMiB $values.overheadMiB) }}
 {{- $resources := dict "requests" (dict "memory" $memory) }}
 {{- if $rdma }}
@@ -42,10 +46,14 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "holdfast.metadata" $component | nindent 2 }}
+  annotations:
+    checksum/values: {{ include "holdfast.valuesChecksum" . | quote }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ int $values.replicas }}
   podManagementPolicy: Parallel
+  # The rollout controller replaces the pods below the partition.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: {{ $partition }}}}
   minReadySeconds: {{ int $values.minReadySeconds }}
   selector:
     matchLabels:
@@ -54,11 +62,10 @@ spec:
     metadata:
       labels:
         {{- include "holdfast.selector" $component | nindent 8 }}
-      annotations:
-        checksum/settings: {{ sha256sum $config }}
+      annotations: {{ merge (dict "checksum/settings" (sha256sum $config)) ($values.podAnnotations | default dict) | toJson }}
     spec:
       {{- include "holdfast.pod" (list . $values) | nindent 6 }}
-      {{- include "holdfast.antiAffinity" $component | nindent 6 }}
+      {{- include "holdfast.scheduling" (list $values (include "holdfast.antiAffinity" $component)) | indent 6 }}
       {{- if $rdma }}
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
@@ -73,7 +80,7 @@ spec:
             - |
               sed "s/@POD_NAME@/$POD_NAME/; s/@NODE_NAME@/$NODE_NAME/" \
                 /etc/holdfast/config/datanode.toml >/run/holdfast/datanode.toml
-              rm -f /var/lib/holdfast/datanode/ready.json
+              rm -f /var/lib/holdfast/datanode/ready.json /var/lib/holdfast/datanode/catching-up
               exec holdfast datanode --config /run/holdfast/datanode.toml
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -90,17 +97,30 @@ spec:
             failureThreshold: 1440
           livenessProbe: {tcpSocket: {port: holdfast}, timeoutSeconds: 5, failureThreshold: 6}
           readinessProbe:
-            exec: {command: [test, -e, /var/lib/holdfast/datanode/ready.json]}
+            # The reason in the second file appears in the pod's events.
+            exec:
+              command:
+                - sh
+                - -c
+                - cd /var/lib/holdfast/datanode && test -e ready.json && ! cat catching-up 2>/dev/null
+            periodSeconds: 5
             timeoutSeconds: 5
+            failureThreshold: 1
           resources: {{ mergeOverwrite $resources $values.resources | toJson }}
           volumeMounts:
             - {name: config, mountPath: /etc/holdfast/config, readOnly: true}
             - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}
             - {name: data, mountPath: /var/lib/holdfast}
             - {name: run, mountPath: /run/holdfast}
+            {{- include "holdfast.items" $values.extraVolumeMounts | nindent 12 }}
       volumes:
         - {name: config, configMap: {name: {{ $name }}}}
         - {name: run, emptyDir: {}}
         - {{ include "holdfast.secretVolume" $component | indent 10 | trim }}
+        {{- include "holdfast.items" $values.extraVolumes | nindent 8 }}
   volumeClaimTemplates:
     - {{ include "holdfast.claim" (list $values.storageClassName $storage) | indent 6 | trim }}
+---
+{{ include "holdfast.hook" (list . "rollback" "pre-rollback") }}
+  {{- $target := list (toJson .Values.metanode.ids) (int $values.replicas) $partition }}
+  {{- include "holdfast.scriptPod" (concat (list . "rollout" .Release.Namespace .Release.Name "rollback") $target) | nindent 2 }}

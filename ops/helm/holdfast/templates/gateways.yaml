@@ -1,4 +1,10 @@
 {{- $kinds := .Files.Get "files/gateways.yaml" | fromYaml }}
+{{- $pods := .Values.gatewayPods }}
+{{- range .Values.rdma.gateways }}
+{{- if not (and $.Values.rdma.enabled (hasKey $kinds .)) }}
+{{- fail (printf "rdma.gateways: %s must be a gateway, and rdma.enabled must be true" .) }}
+{{- end }}
+{{- end }}
 {{- range $protocol, $values := .Values.gateways }}
 {{- if $values.replicas }}
 {{- $component := list $ (printf "gateway-%s" $protocol) }}
@@ -6,6 +12,9 @@
 {{- $port := int $kind.port }}
 {{- $hasPodNames := has $protocol (list "kafka" "sql") }}
 {{- $isSite := eq $protocol "site" }}
+{{- $rdma := has $protocol ($.Values.rdma.gateways | default list) }}
+{{- $hostNetwork := and $rdma (dig "gatewayHostNetwork" true $.Values.rdma) }}
+{{- $device := ternary (dict "limits" (dict $.Values.rdma.resource 1)) dict $rdma }}
 {{- if and $isSite (gt (int $values.replicas) 1) }}
 {{- fail "gateways.site.replicas must be 0 or 1: a site has one gateway" }}
 {{- end }}
@@ -14,6 +23,9 @@ apiVersion: v1
 kind: Service
 metadata:
   {{- include "holdfast.metadata" $component | nindent 2 }}
+  {{- with $values.serviceAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   type: {{ $values.serviceType }}
   {{- if $hasPodNames }}
@@ -47,6 +59,9 @@ spec:
   {{- end }}
   {{- if $isSite }}
   strategy: {type: Recreate}
+  {{- else if and $hostNetwork (not $hasPodNames) }}
+  # A new pod may need the host port of an old one.
+  strategy: {rollingUpdate: {maxUnavailable: 1}}
   {{- end }}
   selector:
     matchLabels:
@@ -55,11 +70,19 @@ spec:
     metadata:
       labels:
         {{- include "holdfast.selector" $component | nindent 8 }}
+      {{- with $pods.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
-      {{- include "holdfast.pod" (list $ $.Values.gatewayPods) | nindent 6 }}
+      {{- include "holdfast.pod" (list $ $pods) | nindent 6 }}
+      {{- include "holdfast.scheduling" (list $pods "") | indent 6 }}
+      {{- if $hostNetwork }}
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
       containers:
         - name: gateway
-          {{- include "holdfast.container" (list $ false) | nindent 10 }}
+          {{- include "holdfast.container" (list $ $rdma) | nindent 10 }}
           args:
             - gateway
             - {{ $protocol }}
@@ -103,16 +126,18 @@ spec:
           {{- end }}
           readinessProbe: { {{- $probe }}, timeoutSeconds: 5}
           livenessProbe: { {{- $probe }}, timeoutSeconds: 5, failureThreshold: 6}
-          resources: {{ toJson $.Values.gatewayPods.resources }}
+          resources: {{ mergeOverwrite $device ($pods.resources | default dict) | toJson }}
           volumeMounts:
             - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}
             {{- if eq $protocol "sql" }}
             - {name: spill, mountPath: /var/tmp}
             {{- end }}
+            {{- include "holdfast.items" $pods.extraVolumeMounts | nindent 12 }}
       volumes:
         {{- if eq $protocol "sql" }}
         - {name: spill, emptyDir: {}}
         {{- end }}
         - {{ include "holdfast.secretVolume" $component | indent 10 | trim }}
+        {{- include "holdfast.items" $pods.extraVolumes | nindent 8 }}
 {{- end }}
 {{- end }}

@@ -12,7 +12,16 @@
 {{- $_ := set $shared "backup" (dict "directory" "/var/lib/holdfast/backups") }}
 {{- $_ := set $shared "cluster" (dict "secret" "file:/etc/holdfast/secrets/secret") }}
 {{- $_ := set $shared.cluster "planned_nodes" (max 4 .Values.datanode.replicas) }}
-{{- $shared = mergeOverwrite $shared $values.settings }}
+{{- $shared = mergeOverwrite $shared (deepCopy ($values.settings | default dict)) }}
+{{- $issuer := (.Values.identity | default dict).kubernetesIssuer | default "" }}
+{{- if $issuer }}
+{{- $own := dict "url" $issuer "jwks_url" "https://kubernetes.default.svc/openid/v1/jwks" }}
+{{- $_ := set $own "ca_file" "/etc/holdfast/kubernetes/ca.crt" }}
+{{- $_ := set $own "token" "file:/etc/holdfast/kubernetes/token" }}
+{{- $issuers := append (dig "identity" "issuers" list $shared) $own }}
+{{- $shared = mergeOverwrite $shared (dict "identity" (dict "issuers" $issuers)) }}
+{{- end }}
+{{- $checksum := list $values.settings .Values.encryption $issuer | toJson | sha256sum }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -46,12 +55,17 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "holdfast.metadata" $component | nindent 2 }}
+  annotations:
+    checksum/values: {{ include "holdfast.valuesChecksum" . | quote }}
+    holdfast/ids: {{ toJson $values.ids | quote }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ len $values.ids }}
   # No node is ready before a majority runs.
   podManagementPolicy: Parallel
-  minReadySeconds: 10
+  # The rollout controller replaces the pods below the partition.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: {{ len $values.ids }}}}
+  minReadySeconds: {{ dig "minReadySeconds" 10 $values | int }}
   selector:
     matchLabels:
       {{- include "holdfast.selector" $component | nindent 6 }}
@@ -59,11 +73,10 @@ spec:
     metadata:
       labels:
         {{- include "holdfast.selector" $component | nindent 8 }}
-      annotations:
-        checksum/settings: {{ list $values.settings .Values.encryption | toJson | sha256sum }}
+      annotations: {{ merge (dict "checksum/settings" $checksum) ($values.podAnnotations | default dict) | toJson }}
     spec:
       {{- include "holdfast.pod" (list . $values) | nindent 6 }}
-      {{- include "holdfast.antiAffinity" $component | nindent 6 }}
+      {{- include "holdfast.scheduling" (list $values (include "holdfast.antiAffinity" $component)) | indent 6 }}
       containers:
         - name: metanode
           {{- include "holdfast.container" (list . false) | nindent 10 }}
@@ -80,13 +93,26 @@ spec:
           readinessProbe:
             exec: {command: [python, /etc/holdfast/config/ready.py, {{ $host }}]}
             timeoutSeconds: 10
+            failureThreshold: 1
           resources: {{ toJson $values.resources }}
           volumeMounts:
             - {name: config, mountPath: /etc/holdfast/config, readOnly: true}
             - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}
             - {name: data, mountPath: /var/lib/holdfast}
+            {{- if $issuer }}
+            - {name: kubernetes, mountPath: /etc/holdfast/kubernetes, readOnly: true}
+            {{- end }}
+            {{- include "holdfast.items" $values.extraVolumeMounts | nindent 12 }}
       volumes:
+        {{- if $issuer }}
+        - name: kubernetes
+          projected:
+            sources:
+              - serviceAccountToken: {path: token, expirationSeconds: 3600}
+              - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+        {{- end }}
         - {name: config, configMap: {name: {{ $name }}}}
         - {{ include "holdfast.secretVolume" $component | indent 10 | trim }}
+        {{- include "holdfast.items" $values.extraVolumes | nindent 8 }}
   volumeClaimTemplates:
     - {{ include "holdfast.claim" (list $values.storageClassName $values.storage) | indent 6 | trim }}

@@ -1,0 +1,73 @@
+"""Checks an upgrade with the new image before Helm changes anything. It exits with the reason.
+
+The argument is the JSON that templates/preflight.yaml writes.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterator
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+import typer.main
+
+from holdfast import AdminClient, Tls
+from holdfast.errors import HoldfastError
+from holdfast_proto import meta_pb2
+
+SECRETS = Path("/etc/holdfast/secrets")
+SCRATCH = Path("/run/holdfast")
+DEADLINE_S = 30.0
+
+
+def check_arguments(arguments: list[str]) -> None:
+    """Parses the command line of a gateway without running it. Exits if it is wrong."""
+    module = "holdfast_cli.app" if find_spec("holdfast_cli") else "holdfast.cli.app"  # In 0.2.0.
+    command: Any = typer.main.get_command(import_module(module).app)
+    command.commands["gateway"].commands[arguments[1]].callback = lambda **_: None
+    try:
+        command.main(arguments, prog_name="holdfast")
+    except SystemExit as ended:
+        if ended.code:
+            raise
+
+
+def still_needed(status: meta_pb2.StatusReply, ids: list[int], pods: list[str]) -> Iterator[str]:
+    """Names those of the departing members and data nodes' pods that the cluster relies on."""
+    if not status.leader_id:
+        yield "nodes cannot be removed while the metadata nodes have no leader"
+    for member in status.members:
+        if member.id in ids:
+            yield f"metanode.ids: run `holdfast member remove {member.id}` first"
+    for node in status.nodes:
+        pod = node.tcp_address.rpartition("/")[2].partition(".")[0]
+        is_draining = node.state == meta_pb2.NODE_STATE_DRAINING
+        is_empty = is_draining and node.HasField("load") and not node.load.blocks
+        may_stop = is_empty or node.state == meta_pb2.NODE_STATE_OUT
+        if pod in pods and (node.groups or node.groups_to_move or not may_stop):
+            yield f"datanode.replicas: {pod} is in use; run `holdfast node drain {node.id}` first"
+
+
+def main(plan: dict[str, Any]) -> None:
+    """Raises HoldfastError, or exits, if the upgrade must not go ahead."""
+    for component, text in plan["configs"].items():
+        (path := SCRATCH / f"{component}.settings").write_text(text, encoding="utf-8")
+        import_module(f"holdfast_{component}.config").load_config(path)
+    for arguments in plan["gateways"]:
+        check_arguments(arguments)
+    if plan["ids"] or plan["pods"]:
+        secret, tls = f"file:{SECRETS}/secret", Tls(SECRETS / "ca.pem")
+        with AdminClient(plan["address"], secret, DEADLINE_S, tls) as admin:
+            if reasons := list(still_needed(admin.status(), plan["ids"], plan["pods"])):
+                sys.exit("\n".join(reasons))
+
+
+if __name__ == "__main__":
+    try:
+        main(json.loads(sys.argv[1]))
+    except HoldfastError as error:
+        sys.exit(error.message)

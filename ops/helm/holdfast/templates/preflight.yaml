@@ -1,0 +1,73 @@
+{{- /*
+Refuses a change before Helm applies anything. It compares what the other templates render with
+the installed objects, and leaves to hooks what only the API server or Holdfast can judge.
+*/}}
+{{- $plan := dict "configs" dict "gateways" list "ids" list "pods" list }}
+{{- range $file := list "datanode" "metanode" "gateways" }}
+{{- range include (printf "%s/%s.yaml" $.Template.BasePath $file) $ | splitList "\n---\n" }}
+{{- $new := fromYaml . }}
+{{- if has $new.kind (list "ConfigMap" "StatefulSet" "Deployment") }}
+{{- $name := $new.metadata.name }}
+{{- $old := lookup $new.apiVersion $new.kind $.Release.Namespace $name }}
+
+{{- if eq $new.kind "ConfigMap" }}
+  {{- $key := ternary "datanode.toml" (print $name "-0.toml") (eq $file "datanode") }}
+  {{- $before := dig "data" $key "" $old | trim }}
+  {{- $after := get $new.data $key | trim }}
+  {{- if $before }}
+    {{- include "holdfast.checkConfig" (list $file $before $after) }}
+  {{- end }}
+  {{- if and (get $.Values $file).settings (ne $before $after) }}
+    {{- $_ := set $plan.configs $file ($after | replace "@POD_NAME@" (print $name "-0")) }}
+  {{- end }}
+  {{- range $key, $text := $old.data }}
+    {{- $line := regexFind `^member\.id = \d+\n` $text }}
+    {{- if not (hasPrefix $line (get $new.data $key)) }}
+      {{- $_ := set $plan "ids" (append $plan.ids (regexFind `\d+` $line | int64)) }}
+    {{- end }}
+  {{- end }}
+{{- else if eq $file "gateways" }}
+  {{- $args := (first $new.spec.template.spec.containers).args }}
+  {{- $before := (dig "spec" "template" "spec" "containers" (list dict) $old | first).args }}
+  {{- if and (get $.Values.gateways (index $args 1)).args (not (deepEqual $args $before)) }}
+    {{- $_ := set $plan "gateways" (append $plan.gateways $args) }}
+  {{- end }}
+{{- else if $old }}
+  {{- include "holdfast.checkStatefulSet" (list $file $old.spec $new.spec) }}
+  {{- range untilStep (int $new.spec.replicas) (int $old.spec.replicas) 1 }}
+    {{- $_ := set $plan "pods" (append $plan.pods (printf "%s-%d" $name .)) }}
+  {{- end }}
+{{- end }}
+
+{{- if and $new.spec $.Release.IsUpgrade }}
+{{- $pod := $new.spec.template }}
+{{- $_ := set $pod.metadata.labels "app.kubernetes.io/component" "template" }}
+{{- if $new.spec.volumeClaimTemplates }}
+{{- $_ := set $pod.spec "volumes" (append $pod.spec.volumes (dict "name" "data" "emptyDir" dict)) }}
+{{- end }}
+---
+# It has no pods, and only makes the API server validate their template.
+apiVersion: apps/v1
+kind: ReplicaSet
+metadata:
+  name: {{ $name }}-preflight
+  namespace: {{ $.Release.Namespace | quote }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec:
+  replicas: 0
+  selector: {matchLabels: {{ toJson $pod.metadata.labels }}}
+  template: {{ toJson $pod }}
+{{- end }}
+
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if values $plan | compact }}
+{{- $_ := set $plan "address" (include "holdfast.members" .) }}
+---
+{{ include "holdfast.hook" (list . "preflight" "pre-upgrade") }}
+  {{- include "holdfast.scriptPod" (list . "preflight" (toJson $plan)) | nindent 2 }}
+{{- end }}

@@ -1,0 +1,200 @@
+"""Installs, upgrades and rolls back the chart with a real API server and its controllers."""
+
+import json
+import secrets
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.deploy.kubelet import CHART, CONTROLLERS, Kubelet
+from tests.repository.source_files import ROOT
+from tests.rounds import full_only
+from tests.support.kubernetes import WAIT_S, Kubernetes
+
+pytestmark = pytest.mark.process
+VALUES = {
+    "image": {"tag": "a"},
+    "metanode": {"minReadySeconds": 0},
+    "datanode": {"replicas": 3, "minReadySeconds": 0},
+    "gateways": {"s3": {"replicas": 1}},
+}
+METANODES = [f"hf-metanode-{ordinal}" for ordinal in (2, 1, 0)]
+DATANODES = [f"hf-datanode-{ordinal}" for ordinal in (2, 1, 0)]
+
+
+@pytest.fixture(scope="module", params=["1.33.4", full_only("1.34.3")])
+def kubernetes(request, tmp_path_factory):
+    with Kubernetes(tmp_path_factory.mktemp("rollouts"), request.param, CONTROLLERS) as running:
+        yield running
+
+
+@pytest.fixture
+def kubelet(kubernetes):
+    with Kubelet(kubernetes, f"test-{secrets.token_hex(4)}") as running:
+        yield running
+    assert running.overlaps == []
+
+
+@pytest.fixture
+def installed(kubelet):
+    kubelet.helm("install", CHART, "--wait", values=VALUES)
+    return kubelet
+
+
+@pytest.fixture(scope="module")
+def unchanging(kubernetes):
+    with Kubelet(kubernetes, "unchanging") as running:
+        running.helm("install", CHART, values=VALUES)
+        yield running
+
+
+def all_run(kubelet, tag):
+    return kubelet.tags("metanode") == kubelet.tags("datanode") == [tag] * 3
+
+
+def wait_until_held_by(kubelet, name, tag):
+    kubelet.wait_for_state(name, tag, "Started")
+    kubelet.wait_for("a wait", lambda: kubelet.log("rollout").endswith(f"waiting for {name}\n"))
+
+
+def test_an_upgrade_replaces_one_node_at_a_time_and_a_broken_image_is_rolled_back(installed):
+    installed.upgrade("image.tag=b", "--wait")
+    assert all_run(installed, "b")
+    assert sorted(installed.stopped) == sorted(METANODES + DATANODES)
+    assert [it for it in installed.stopped if it != DATANODES[0]] == METANODES + DATANODES[1:]
+    installed.stopped.clear()
+    installed.upgrade("image.tag=broken")
+    installed.wait_for_state("hf-datanode-2", "broken", "Pending")
+    installed.helm("rollback", "--wait")
+    assert all_run(installed, "b") and installed.stopped == ["hf-datanode-2"] * 2
+
+
+@pytest.mark.full
+def test_a_second_upgrade_in_a_rollout_begins_with_the_node_that_is_not_ready(installed):
+    installed.lagging.add(("hf-datanode-1", "b"))
+    installed.upgrade("image.tag=b")
+    wait_until_held_by(installed, "hf-datanode-1", "b")
+    assert installed.tags("datanode") == ["a", "b", "b"]
+    installed.stopped.clear()
+    installed.upgrade("image.tag=c", "--wait")
+    assert all_run(installed, "c")
+    assert installed.stopped == [*METANODES, "hf-datanode-1", "hf-datanode-2", "hf-datanode-0"]
+
+
+@pytest.mark.full
+def test_a_rollback_in_a_rollout_waits_for_the_node_that_is_catching_up(installed):
+    installed.upgrade("gateways.s3.replicas=2", "--wait")
+    assert installed.stopped == []
+    installed.lagging.add(("hf-datanode-1", "b"))
+    installed.upgrade("image.tag=b")
+    wait_until_held_by(installed, "hf-datanode-1", "b")
+    with ThreadPoolExecutor(1) as thread:
+        rollback = thread.submit(installed.helm, "rollback", "--wait")
+        installed.wait_for("the hook", lambda: "for hf-datanode-1" in installed.log("rollback"))
+        assert installed.tags("datanode") == ["a", "b", "b"]
+        installed.lagging.clear()
+        rollback.result(WAIT_S)
+    assert all_run(installed, "a") and "hf-datanode-0" not in installed.stopped
+
+
+@pytest.mark.full
+def test_an_installation_that_never_started_is_repaired_by_an_upgrade(kubelet):
+    kubelet.helm("install", CHART, "--set=image.tag=broken", values=VALUES)
+    kubelet.wait_for("the pods", lambda: all_run(kubelet, "broken"))
+    kubelet.lagging |= {(name, "a") for name in METANODES + DATANODES}  # They need each other.
+    kubelet.upgrade("image.tag=a")
+    kubelet.wait_for("the new pods", lambda: all_run(kubelet, "a"))
+
+
+@pytest.mark.full
+def test_scaling_up_goes_with_an_upgrade_and_is_not_rolled_back(installed):
+    installed.upgrade("datanode.replicas=4,image.tag=b", "--wait")
+    assert installed.tags("datanode") == ["b"] * 4
+    installed.stopped.clear()
+    installed.helm("rollback", status=1)
+    assert "would remove data nodes" in installed.log("rollback")
+    _, *advised = installed.log("rollback").split("`")[1].split()
+    assert "deleted" in installed.kubernetes.kubectl(*advised)
+    installed.upgrade("metanode.ids={1,2,3,4,5}", "--wait")
+    installed.helm("rollback", "2", status=1)
+    assert "would change metanode.ids" in installed.log("rollback")
+    assert installed.tags("metanode") == ["b"] * 5 and installed.stopped == []
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("server_side", ["true", "false"])
+def test_the_released_chart_is_upgraded_with_its_values(kubelet, tmp_path, server_side):
+    old = tmp_path / "old.tgz"
+    archive = ["git", "archive", f"--output={old}", "9e920c5d:ops/helm"]
+    subprocess.run(archive, cwd=ROOT, check=True, timeout=WAIT_S)
+    values = VALUES | {"metanode": {"settings": {"nodes": {"out_after_ms": "10m"}}}}
+    values |= {"encryption": True, "gateways": {"s3": {"replicas": 1}, "sql": {"replicas": 1}}}
+    kubelet.helm("install", old, "--wait", f"--server-side={server_side}", values=values)
+    assert "datanode.flashMiB cannot" in kubelet.upgrade("datanode.flashMiB=64", status=1)
+    kubelet.upgrade("image.tag=b", "--wait")
+    assert all_run(kubelet, "b") and kubelet.stopped == METANODES + DATANODES
+    assert not any("csi" in name for name in kubelet.containers)
+    first, second = (kubelet.containers[name].created_s for name in METANODES[:2])
+    assert second - first >= 9  # minReadySeconds is 10, and Kubernetes counts whole seconds.
+    kubelet.helm("upgrade", CHART, "--set=image.tag=b", "--wait", values=values)
+    assert kubelet.stopped == METANODES + DATANODES
+
+
+def contents(kubelet):
+    kinds = "statefulsets,deployments,services,configmaps,roles"
+    found = kubelet.kubernetes.kubectl("get", kinds, "-n", kubelet.namespace, "--output=json")
+    return [[it.get(k) for k in ("spec", "data", "rules")] for it in json.loads(found)["items"]]
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ("datanode.flashMiB=204800", "datanode.flashMiB cannot be changed"),
+        ("encryption=true", "encryption cannot be changed"),
+        ("metanode.storageClassName=fast", "metanode.storageClassName cannot"),
+        ("datanode.resources.limits.memory=1Gi", "less than or equal to memory limit"),
+        ("datanode.settings.workers.move_mib=1", "workers.move_mib"),
+        full_only("datanode.flashMiB=0", "datanode.flashMiB cannot"),
+        full_only("datanode.settings.flash.size_mib=64", "datanode.flashMiB cannot"),
+        full_only("datanode.storageClassName=fast", "datanode.storageClassName cannot"),
+        full_only("metanode.storage=20G", "metanode.storage cannot"),
+        full_only("metanode.bootstrapCount=1", "metanode.bootstrapCount cannot"),
+        full_only("clusterDomain=other.local", "clusterDomain or"),
+        full_only("rdma.enabled=true", "rdma.enabled cannot"),
+        full_only("metanode.settings.member.data=/other", "member.data cannot"),
+        full_only("metanode.settings.raft.tick_ms=50", "raft.tick_ms cannot"),
+        full_only("metanode.settings.nodes.out_after_ms=200", "< out_after_ms must hold"),
+        full_only("gateways.s3.args={--max-cals=1}", "--max-cals"),
+        full_only("gateways.s3.args={--max-calls=0}", "--max-calls"),
+        full_only("gatewayPods.extraVolumeMounts[0].name=absent", 'Not found: "absent"'),
+        full_only("metanode.affinity.nodeAfinity.a=b", "nodeAfinity"),
+    ],
+)
+def test_a_change_that_cannot_work_is_refused_before_anything_changes(unchanging, change, message):
+    before = contents(unchanging)
+    (unchanging.folder / "preflight.log").unlink(missing_ok=True)
+    error = unchanging.upgrade(f"metrics=true,{change}", status=1)
+    assert message in error + unchanging.log("preflight")
+    assert contents(unchanging) == before
+
+
+@pytest.mark.full
+def test_other_changes_are_rolled_out(installed):
+    changes = [
+        "metrics=true,antiAffinity=false,metanode.storage=20480Mi,datanode.arenaMiB=32768",
+        "datanode.settings.workers.move_mib_per_s=1GiB,metanode.settings.log_level=debug",
+        "gateways.s3.args={--max-calls=9},gateways.s3.serviceType=NodePort",
+        "gateways.kafka.replicas=2,datanode.podAnnotations.team=ai",
+        "identity.kubernetesIssuer=https://issuer.example",
+    ]
+    installed.upgrade(",".join(changes), "--wait")
+    assert sorted(installed.stopped) == sorted(METANODES + DATANODES)
+
+
+@pytest.mark.full
+def test_the_controller_may_not_change_templates_read_secrets_or_stop_other_pods(unchanging):
+    account = ("--namespace=unchanging", "--as=system:serviceaccount:unchanging:hf-rollout")
+    for action in ("patch statefulsets/hf-datanode", "get secrets", "delete pods/other"):
+        unchanging.kubernetes.kubectl("auth", "can-i", *action.split(), *account, status=1)
+    unchanging.kubernetes.kubectl("auth", "can-i", "delete", "pods/hf-datanode-0", *account)
