@@ -38,6 +38,7 @@ class MountProcess:
         self.has_mounted = False
         self._start_ended = Event()
         self._flushed: Future[int] | None = None
+        self._loss = ""
         self._errors: deque[str] = deque(maxlen=_ERROR_LINES_MAX)
         command = [*_HOLDFAST, "mount", f"holdfast://{self.info.volume_id}", str(self.point.path)]
         command += ["--foreground", "--allow-other", "--key=env:HOLDFAST_MOUNT_KEY"]
@@ -63,7 +64,7 @@ class MountProcess:
             raise Unavailable(f"cannot mount volume {self.info.volume_id!r}: {reason}")
 
     def unmount(self) -> None:
-        """Commits and unmounts. If that fails, the mount stays and keeps its changes."""
+        """Commits and unmounts. It raises, and the mount stays, while changes may be waiting."""
         # A mount reports a loss only once, so a retry waits for the flush of the attempt before.
         if self._flushed is None:
             self._flushed = Future()
@@ -76,13 +77,17 @@ class MountProcess:
                 "`holdfast status`"
             ) from None
         self._flushed = None
-        if number == errno.EOPNOTSUPP:
-            self.point.unmount_volume()
-        elif number not in (errno.ENOTCONN, errno.ECONNABORTED):
+        if number in (errno.ENOTCONN, errno.ECONNABORTED):
+            return
+        problem = f"could not commit all changes: {os.strerror(number)}"
+        if number in (errno.EIO, errno.ENOSPC, errno.EDQUOT):
             raise FailedPrecondition(
-                f"the mount at {self.point.path} could not commit all changes "
-                f"({os.strerror(number)}): the mounter's log names those that are lost"
+                f"the mount at {self.point.path} {problem}. They wait, unless the mounter's log "
+                "names them as lost"
             )
+        if number != errno.EOPNOTSUPP:
+            self._loss = f"it {problem}"
+        self.point.unmount_volume()
 
     def _flush(self, outcome: Future[int]) -> None:
         try:
@@ -101,7 +106,7 @@ class MountProcess:
             ) from None
         self._relay.join(_KILL_S)
         said = " ".join(self._errors)[-_ERROR_CHARACTERS_MAX:]
-        return (said or f"its process ended with status {status}") if status else ""
+        return self._loss or ((said or f"it ended with status {status}") if status else "")
 
     def _relay_log(self) -> None:
         assert self.child.stderr is not None
