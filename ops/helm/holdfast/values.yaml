@@ -106,3 +106,7 @@ gatewayPods:
 
 # Further options of `holdfast validate`, which `helm test` runs.
 validateArgs: []
+
+# The CSI driver, which gives volumes to pods. charts/csi/values.yaml describes its values.
+csi:
+  enabled: false
