@@ -249,7 +249,7 @@ def _spare_key(cell):
 
 def _assume_role(cell):
     """No key stands in for a token. tests/security/identity has the calls with tokens."""
-    fields = {"tenant": cell.tenant.name, "name": "new", "session": bytes(16)}
+    fields = {"tenant": cell.key.tenant, "name": "new", "session": bytes(16)}
     return send(cell, "TokenExchange.AssumeRole", fields | {"token": cell.key.token})
 
 

@@ -266,9 +266,9 @@ class Dispatcher:
         record = call.record()
         record.action = record.action or route.name
         record.code, record.detail = error.code, error.message
-        if not record.actor:
+        if record.actor in ("", "unauthenticated") and not record.subject:
             key_id, _ = split_token(_key_of(call) or "") or ("", "")
-            claim(record, call.connection.headers.get(TENANT, ""), key_id)
+            claim(record, record.tenant or call.connection.headers.get(TENANT, ""), key_id)
         self._count(record)
         return record
 
