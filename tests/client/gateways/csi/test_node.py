@@ -261,6 +261,7 @@ def test_a_mount_that_fails_to_start_says_why(served, pods, volume, keys):
     assert ((pods / "failed").exists(), keys()) == (False, {})
 
 
+@pytest.mark.full
 def test_a_second_mounter_does_not_take_the_socket(mounter):
     ended = subprocess.run(mounter.command, capture_output=True, text=True, timeout=WAIT_S)
     assert (ended.returncode, "is in use" in ended.stderr) == (1, True)
