@@ -77,6 +77,10 @@ spec:
     spec:
       {{- include "holdfast.pod" (list . $values) | nindent 6 }}
       {{- include "holdfast.scheduling" (list $values (include "holdfast.antiAffinity" $component)) | indent 6 }}
+      {{- if $issuer }}
+      # Every service account may read the issuer's keys.
+      serviceAccountName: default
+      {{- end }}
       containers:
         - name: metanode
           {{- include "holdfast.container" (list . false) | nindent 10 }}
