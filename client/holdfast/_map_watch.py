@@ -42,8 +42,6 @@ REFRESH_S_MIN = 0.1
 RENEW_EARLY_S_MIN = 1.0
 """The same for tickets: a full tenant's puts are refused, too, and must not flood the leader."""
 _BACKOFF = Backoff(0.1, 2.0)
-_CURABLE = (Reason.SUSPENDED, Reason.TOKEN_EXPIRED, Reason.TOKEN_INVALID, Reason.NOT_TRUSTED)
-"""A suspension can end, and a token file or a role can be replaced."""
 _running: set[MapWatch] = set()
 """Every watch whose thread has not ended, for the interpreter's exit."""
 
@@ -304,6 +302,6 @@ def _now_s() -> float:
 
 
 def _is_final(error: HoldfastError) -> bool:
-    """Returns whether the cluster will never accept the key again."""
+    """Returns whether the cluster will never accept the key again. A suspension can end."""
     is_refusal = isinstance(error, Unauthenticated | PermissionDenied)
-    return is_refusal and error.reason not in _CURABLE
+    return is_refusal and error.reason is not Reason.SUSPENDED

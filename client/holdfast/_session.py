@@ -17,7 +17,7 @@ from holdfast._completions import Completions
 from holdfast._limits import Limits, Timeouts
 from holdfast._map_watch import MapWatch
 from holdfast._meta.credentials import TenantCredential
-from holdfast._meta.metadata_methods import AUTHENTICATE, GET_MAP, OPEN_SPACE
+from holdfast._meta.metadata_methods import AUTHENTICATE, GET_MAP, LIST_ACCESS_KEYS, OPEN_SPACE
 from holdfast._meta.space_binding import FaultTolerance, SpaceBinding
 from holdfast._meta.tls import Tls, pems_of
 from holdfast._meta.web_identity import RoleClient, WebIdentity
@@ -29,6 +29,7 @@ from holdfast.errors import (
     HoldfastError,
     InvalidArgument,
     NotFound,
+    PermissionDenied,
     Unavailable,
     VersionSkew,
 )
@@ -38,13 +39,17 @@ from holdfast_kvstore.cluster.native_map import install_map, install_node_ca
 from holdfast_kvstore.cluster.spaces import DURABLE
 from holdfast_kvstore.errors import from_wire, to_wire
 from holdfast_kvstore.metadata.client import MetadataClient
+from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.tickets import is_restricted
 from holdfast_proto import meta_pb2 as pb
+from holdfast_proto.namespace_pb2 import AccessKeyRequest
 
 Transport = Literal["auto", "tcp", "shm", "rdma"]
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _RDMA = ("auto", "rdma")
 """Transports with which payload may move by RDMA."""
+_DENIED_S = 60.0
+"""Stands for the life of a ticket that was denied, so that it is asked for again."""
 _REFUSED = "refused"
 """Reason that stands for a space or ticket that is no longer what this client thinks."""
 
@@ -206,6 +211,12 @@ class Session:
                 f"space {binding.name!r} was deleted: open or create it again with Cluster.space",
             )
             raise
+        except PermissionDenied as error:
+            if error.reason is Reason.SUSPENDED:
+                raise
+            # The client's role has lost this space, and may get it back.
+            binding.failure = PermissionDenied(error.message)
+            return _DENIED_S
         if reply.space.number != binding.number:  # an older member looked up the name
             why = (
                 f"space {binding.name!r} was deleted and recreated (number {binding.number}, "
@@ -238,7 +249,7 @@ class Session:
     def role_key(self) -> str:
         """Returns the key of the role, once the cluster has confirmed or renewed it."""
         assert isinstance(self.metadata, RoleClient)
-        self.metadata.call(AUTHENTICATE, pb.AuthenticateRequest(), self._metadata_s)
+        self.metadata.call(LIST_ACCESS_KEYS, AccessKeyRequest(), self._metadata_s)
         return self.metadata.credential.key
 
     def fail(self, error: HoldfastError) -> None:
@@ -250,6 +261,8 @@ class Session:
                 binding.failure = binding.failure or self._failure
 
     def _bind(self, binding: SpaceBinding, ticket: bytes) -> None:
+        if isinstance(binding.failure, PermissionDenied):
+            binding.failure = self._failure
         try:
             self.native.bind_space(
                 tenant=self.tenant_number,

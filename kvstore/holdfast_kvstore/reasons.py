@@ -24,6 +24,7 @@ class Reason(StrEnum):
     WORKER_ENDED = "worker_ended"
 
     # Exchanging an OIDC token
+    ISSUER_DOWN = "issuer_down"
     TOKEN_INVALID = "token_invalid"
     TOKEN_EXPIRED = "token_expired"
     NOT_TRUSTED = "not_trusted"

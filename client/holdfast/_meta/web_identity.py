@@ -15,17 +15,29 @@ from typing import Any
 
 from holdfast._meta.credentials import TenantCredential
 from holdfast._meta.metadata_methods import ASSUME_ROLE, AUTHENTICATE
-from holdfast.errors import Closed, ConfigInvalid, HoldfastError, InvalidArgument, Unauthenticated
+from holdfast.errors import (
+    Closed,
+    ConfigInvalid,
+    HoldfastError,
+    InvalidArgument,
+    Unauthenticated,
+    Unavailable,
+)
 from holdfast_kvstore.checks import check_text
 from holdfast_kvstore.metadata.calls import Method, Reply, TlsPems
-from holdfast_kvstore.metadata.client import MetadataClient
+from holdfast_kvstore.metadata.client import ATTEMPT_S, MetadataClient
 from holdfast_kvstore.objects.access import token_of
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_kvstore.security.roles import SESSION_BYTES, read_token, split_role
 from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_proto import identity_pb2 as pb
 
 _LOG = logging.getLogger("holdfast")
+_BACKOFF = Backoff(0.1, 2.0, jitter=0.5)
+_RENEWALS_MAX = 8
+_CURABLE = (Reason.ISSUER_DOWN, Reason.TOKEN_EXPIRED, Reason.TOKEN_INVALID, Reason.NOT_TRUSTED)
+"""A token file or a role can be replaced. A revocation is final."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,8 +110,9 @@ class RoleClient(MetadataClient):
         self, method: Method[Reply], request: Any, deadline_s: float, cancelled: Event | None = None
     ) -> Reply:
         """As in the base class. A call whose key is refused is repeated after a renewal."""
+        end_s = monotonic() + deadline_s
         if not self.credential.key:
-            self._renew(deadline_s)
+            self._wait_for_key(end_s, (Reason.ISSUER_DOWN,))
         elif method.path == AUTHENTICATE.path and monotonic() >= self._renew_at_s:
             # The background thread makes this call for its ticket, so no caller waits for this.
             try:
@@ -108,10 +121,28 @@ class RoleClient(MetadataClient):
                 raise
             except HoldfastError as error:
                 _LOG.warning("failed to renew the key of role %s: %s", self._identity.role, error)
-        with suppress(Unauthenticated):
-            return super().call(method, request, deadline_s, cancelled)
-        self._renew(deadline_s)
-        return super().call(method, request, deadline_s, cancelled)
+        for _ in range(_RENEWALS_MAX):
+            try:
+                return super().call(method, request, deadline_s, cancelled)
+            except Unauthenticated as error:
+                if error.reason is Reason.NOT_APPLIED and getattr(request, "sequence", 0):
+                    request.sequence += 1  # The cluster keeps the refusal as the command's result.
+            self._wait_for_key(end_s, _CURABLE)
+        raise Unavailable(f"the keys of role {self._identity.role} keep ending before their use")
+
+    def _wait_for_key(self, end_s: float, curable: tuple[Reason, ...]) -> None:
+        """Treats a curable refusal as an outage, during which a mount keeps its accepted writes."""
+        for pause_s in _BACKOFF.pauses():
+            try:
+                self._renew(max(ATTEMPT_S, end_s - monotonic()))
+                return
+            except HoldfastError as error:
+                if error.reason not in curable:
+                    raise
+                if monotonic() >= end_s:
+                    message = f"cannot get a key of role {self._identity.role}: {error.message}"
+                    raise Unavailable(message, **error.details) from None
+            self._pause(min(pause_s, end_s - monotonic()))
 
     def _renew(self, deadline_s: float) -> None:
         identity, started_s = self._identity, monotonic()

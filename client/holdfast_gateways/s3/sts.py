@@ -21,6 +21,7 @@ _BODY_BYTES_MAX = 64 << 10
 _REQUIRED = ("RoleArn", "WebIdentityToken")
 _OPTIONAL = ("Action", "Version", "RoleSessionName", "DurationSeconds")
 _BY_REASON = {
+    Reason.ISSUER_DOWN: "IDPCommunicationError",
     Reason.TOKEN_EXPIRED: "ExpiredTokenException",
     Reason.TOKEN_INVALID: "InvalidIdentityToken",
 }

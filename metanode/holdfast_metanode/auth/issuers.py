@@ -11,7 +11,7 @@ from typing import Any
 import jwt
 import structlog
 
-from holdfast_kvstore.errors import HoldfastError, Unauthenticated, Unavailable
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, Unauthenticated, Unavailable
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.waiting import on_loop
 from holdfast_kvstore.security.oidc import IssuerClient
@@ -31,7 +31,8 @@ _STALE_MS = 86_400_000
 """For how long keys are used while their issuer cannot be reached."""
 _FETCH_INTERVAL_MS = 1_000
 """Whatever tokens arrive, an issuer is asked at most once in this time."""
-_REFRESH_WAIT_S = 1.0
+_BRIEF_WAIT_S = 1.5
+_WAITING_MAX = 8
 _LOG = structlog.get_logger("identity")
 
 
@@ -64,23 +65,34 @@ class Issuer:
         self._fetched_ms = self._tried_ms = -math.inf
         self._refresh: asyncio.Task[None] | None = None
         self._has_failed = False
+        self._waiting = 0
         client.tls_context()
         self._headers()
 
     async def check_signature(self, token: str, header: dict[str, Any]) -> None:
-        """Raises Unauthenticated, or Unavailable if the keys cannot be fetched."""
+        """Raises Unauthenticated, or FailedPrecondition if the keys cannot be fetched."""
         is_signed = self._has_signed(token, header)
-        if is_signed and self._monotonic_ms() - self._fetched_ms < _FRESH_MS:
+        is_fresh = self._monotonic_ms() - self._fetched_ms < _FRESH_MS
+        if is_signed and is_fresh:
             return
         if self._refresh is None or self._refresh.done():
             self._refresh = asyncio.create_task(self._refresh_keys())
-        # A slow issuer must not hold up the tokens that a known key has signed.
-        await asyncio.wait([self._refresh], timeout=_REFRESH_WAIT_S if is_signed else None)
+        # A call that waits holds a gateway's slot, so few do if waiting is unlikely to help.
+        if has_waited := self._waiting < _WAITING_MAX or not (is_fresh or self._has_failed):
+            is_brief = is_signed or self._has_failed
+            self._waiting += 1
+            try:
+                await asyncio.wait([self._refresh], timeout=_BRIEF_WAIT_S if is_brief else None)
+            finally:
+                self._waiting -= 1
         if self._has_signed(token, header):
             return
-        if self._has_failed:
-            raise Unavailable(
-                f"the keys of issuer {self.url} cannot be fetched: see the metadata leader's log"
+        if self._has_failed or not has_waited:
+            # After Unavailable, a gateway would ask the other members until its deadline.
+            raise FailedPrecondition(
+                f"the keys of issuer {self.url} cannot be fetched now: try again, or see the "
+                "metadata leader's log",
+                reason=Reason.ISSUER_DOWN,
             )
         raise refusal(f"its signature is not from a current key of issuer {self.url}")
 

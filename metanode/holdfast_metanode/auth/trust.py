@@ -42,7 +42,8 @@ def check_claims(trust: pb.RoleTrust, claims: dict[str, Any]) -> None:
     if trust.audience not in (audiences := _values(claims, "aud")):
         raise refusal(f"its audience {audiences!r:.200} is not the role's")
     for each in trust.claims:
-        values = _values(claims, each.claim)
+        if not (values := _values(claims, each.claim)):
+            raise refusal(f"its claim {each.claim!r} is missing or empty", Reason.NOT_TRUSTED)
         patterns = [re.sub(r"([?[])", r"[\1]", it) for it in each.patterns]  # Only "*" is special.
         if not any(fnmatchcase(value, pattern) for value in values for pattern in patterns):
             raise refusal(

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from holdfast_kvstore.errors import HoldfastError, Unavailable, from_wire
+from holdfast_kvstore.errors import HoldfastError, Unauthenticated, Unavailable, from_wire
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.audit.call import CALL, attach_act
 from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
@@ -98,6 +99,8 @@ class Proposer:
         result = records.Result.FromString(answer)
         if result.WhichOneof("outcome") == "failure":
             failure = result.failure
+            if failure.code == Unauthenticated.code:  # The key ended while the command waited.
+                raise Unauthenticated(failure.message, reason=Reason.NOT_APPLIED)
             raise from_wire(failure.code, failure.message, failure.details)
         return result
 

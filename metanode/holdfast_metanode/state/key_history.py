@@ -46,8 +46,13 @@ def remember_key(writer: Writer, tenant_number: int, key_id: str, *, is_revoked:
 
 def former_tenant(reader: Reader, key_id: str) -> int:
     """Returns the number of the tenant that a removed key belonged to, or 0."""
+    return tombstone_of(reader, key_id).tenant_number
+
+
+def tombstone_of(reader: Reader, key_id: str) -> records.AccessKeyRecord:
+    """Returns what `remember_key` has kept of a key, which may be nothing."""
     tombstone = reader.get(tables.REVOKED_KEYS + key_id.encode()) or b""
-    return records.AccessKeyRecord.FromString(tombstone).tenant_number
+    return records.AccessKeyRecord.FromString(tombstone)
 
 
 def remember_limits(writer: Writer, volume: ns.VolumeRecord) -> None:

@@ -5,17 +5,29 @@ import os
 import subprocess
 import sys
 import time
-from contextlib import closing, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from threading import Event
 
+import grpc
 import pytest
 
 import holdfast
 from holdfast.engines._core.connection import Connection
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._core.settings import EngineSettings
-from holdfast.errors import ConfigInvalid, InvalidArgument, PermissionDenied, Unauthenticated
+from holdfast.errors import (
+    ConfigInvalid,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    Unauthenticated,
+    Unavailable,
+)
 from holdfast.fsspec import HoldfastFileSystem
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_proto import identity_pb2 as pb
+from holdfast_proto.identity_pb2_grpc import TokenExchangeStub
 from tests.patience import PATIENT
 from tests.security.identity.issuer import SUBJECT
 from tests.support.privileges import require_fuse
@@ -70,6 +82,15 @@ def wait_for_renewal(owner):
     wait_for("a renewal", is_renewed, 60)
 
 
+def wait_for_expiry(owner):
+    """Returns once the tickets of all keys have expired too."""
+
+    def have_expired():
+        return all(it.expires_at_ms < time.time() * 1000 - 2500 for it in owner.keys.list())
+
+    wait_for("the keys to expire", have_expired, 60)
+
+
 def test_a_client_renews_and_outlasts_an_expired_token(owner, put_role, agent, issuer, token_file):
     put_role(lifetime=3)
     volume, data = agent.volume("lake"), os.urandom(1 << 20)
@@ -77,14 +98,16 @@ def test_a_client_renews_and_outlasts_an_expired_token(owner, put_role, agent, i
     (first,) = agent.keys.list()
     wait_for_renewal(owner)
     assert volume.get("in/large") == data
+    hasty = holdfast.connect()
+    assert hasty.volumes() == ["lake"]
     token_file.write_text(issuer.token(exp=1))
-    wait_for("expiry", lambda: owner.keys.list()[0].expires_at_ms < time.time() * 1000 - 2500, 60)
-    with pytest.raises(Unauthenticated, match="token is refused: it has expired"):
-        volume.get("in/large")
+    wait_for_expiry(owner)
+    with hasty, pytest.raises(Unavailable, match="token is refused: it has expired"):
+        hasty.volumes()
     token_file.write_text(issuer.token())
     assert volume.get("in/large") == data
     volume.put("in/large", data[::-1])
-    assert [it.id for it in owner.keys.list()] == [first.id]
+    assert [it.id for it in agent.keys.list()] == [first.id]
 
 
 def test_a_client_follows_its_role_but_not_past_a_revocation(owner, put_role, agent):
@@ -99,6 +122,82 @@ def test_a_client_follows_its_role_but_not_past_a_revocation(owner, put_role, ag
     owner.keys.revoke(agent.keys.list()[0].id)
     with pytest.raises(Unauthenticated, match="was revoked"):
         volume.get("out/file")
+
+
+def test_a_revoked_key_stays_revoked_after_it_was_removed(owner, put_role, exchange, issuer):
+    put_role(lifetime=2)
+    request = pb.AssumeRoleRequest(
+        tenant="local", name="agent", token=issuer.token(), session=bytes(16)
+    )
+    with grpc.insecure_channel(os.environ["HOLDFAST_ADDRESS"]) as channel:
+        assume = TokenExchangeStub(channel).AssumeRole
+        key_id = assume(request, timeout=60).key.id
+        role = put_role(lifetime=3)
+        owner.keys.revoke(key_id)
+
+        def is_removed():
+            exchange.assume_role(role.arn, request.token, lifetime=0.001)
+            with suppress(NotFound):
+                return owner.keys.revoke(key_id)
+            return True
+
+        wait_for("new keys to remove the expired one", is_removed, 120)
+        with pytest.raises(grpc.RpcError, match="was revoked"):
+            assume(request, timeout=60)
+
+
+def test_writes_apply_once_while_their_role_changes(owner, put_role, agent):
+    put_role()
+    volume = agent.volume("lake")
+
+    def write(number):
+        volume.put(f"in/once/{number}", b"new", if_absent=True)
+
+    with ThreadPoolExecutor(4) as threads:
+        for round_number in range(30):
+            writes = threads.map(write, range(20 * round_number, 20 * round_number + 20))
+            put_role(lifetime=100 + round_number)
+            list(writes)
+    assert len(list(owner.volume("lake").list("in/once/"))) == 600
+
+
+def test_a_space_that_leaves_the_role_takes_no_other_with_it(owner, put_role, agent):
+    for name in ("kept", "lost"):
+        owner.space(name, block_bytes=4096, create=True)
+    put_role(rules=["read space=kept space=lost"], lifetime=4)
+    kept, lost = agent.space("kept"), agent.space("lost")
+    put_role(rules=["read space=kept"])
+    with pytest.raises(PermissionDenied, match="space 'lost'"):
+        wait_for("the end of the ticket", lambda: lost.match([b"key"]), 60)
+    assert (kept.match([b"key"]), agent.spaces()) == (0, ["kept"])
+    put_role(rules=["read"])
+    assert agent.space("lost").match([b"key"]) == 0
+
+
+def test_a_write_back_mount_loses_nothing_without_a_key(
+    owner, put_role, issuer, token_file, tmp_path
+):
+    require_fuse()
+    put_role(lifetime=3)
+    point, written, is_done = tmp_path / "mount", {}, Event()
+    point.mkdir()
+
+    def write():
+        while not is_done.wait(0.03) and len(written) < 4000:
+            name, data = str(len(written)), os.urandom(5000)
+            (point / name).write_bytes(data)
+            written[f"in/back/{name}"] = data
+
+    options = ("--foreground", "--write-back", "--create", "holdfast://lake/in/back")
+    with running("mount", *options, point), ThreadPoolExecutor(1) as threads:
+        wait_for("the mount", point.is_mount, 60)
+        writing = threads.submit(write)
+        token_file.write_text(issuer.token(exp=1))
+        wait_for_expiry(owner)
+        token_file.write_text(issuer.token())
+        is_done.set()
+        writing.result()
+    assert written and owner.volume("lake").batch.get(list(written)) == list(written.values())
 
 
 def test_a_mount_keeps_its_open_files_through_renewals(owner, put_role, tmp_path):

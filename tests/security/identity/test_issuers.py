@@ -7,7 +7,7 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 
-from holdfast.errors import ConfigInvalid, Unauthenticated, Unavailable
+from holdfast.errors import ConfigInvalid, FailedPrecondition, Unauthenticated
 from holdfast_kvstore.security.oidc import IssuerClient
 from holdfast_metanode.auth.issuers import Issuer, signed_claims
 from holdfast_metanode.config import parse_config
@@ -57,8 +57,24 @@ def test_known_keys_outlast_an_outage_for_a_day(server, response):
     verifier.subject(token)
     server.responses["/keys"] = response
     assert verifier.subject(token, after_s=86_000) == SUBJECT
-    with pytest.raises(Unavailable, match="cannot be fetched"):
+    with pytest.raises(FailedPrecondition, match="cannot be fetched"):
         verifier.subject(token, after_s=400)
+
+
+def test_few_calls_wait_for_an_issuer_that_has_failed(server):
+    verifier, token = Verifier(server), server.token()
+    server.responses["/keys"] = (500, {}, {})
+    with pytest.raises(FailedPrecondition):
+        verifier.subject(token)
+
+    async def count_waiting():
+        calls = [asyncio.create_task(signed_claims(verifier.issuers, token)) for _ in range(100)]
+        _, waiting = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+        errors = await asyncio.gather(*calls, return_exceptions=True)
+        assert not any(error.retryable for error in errors)
+        return len(waiting)
+
+    assert asyncio.run(count_waiting()) == 8
 
 
 def test_many_unknown_keys_cause_one_request(server, issuer):
@@ -94,10 +110,10 @@ def test_only_the_operator_can_name_another_address(server):
         with pytest.raises(Unauthenticated, match=r"not in identity\.issuers"):
             Verifier(server).subject(other.token())
         server.responses["/keys"] = (302, {"Location": keys}, {})
-        with pytest.raises(Unavailable):
+        with pytest.raises(FailedPrecondition):
             Verifier(server).subject(token)
         server.document["jwks_uri"] = keys
-        with pytest.raises(Unavailable):
+        with pytest.raises(FailedPrecondition):
             Verifier(server).subject(token)
         assert other.paths == []
         assert Verifier(server, keys).subject(token) == SUBJECT

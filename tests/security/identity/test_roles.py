@@ -90,7 +90,7 @@ def test_each_claim_must_match_one_pattern(put_role, exchange, issuer):
     good = {"groups": ["a", "m?[l]-1"], "k.io": {"a/b": 7}, "verified": True}
     assert exchange.assume_role(role.arn, issuer.token(**good)).subject == SUBJECT
     for bad in ({"groups": "mal-1"}, {"groups": None}, {"k.io": "7"}, {"verified": False}):
-        with pytest.raises(Unauthenticated, match="matches none"):
+        with pytest.raises(Unauthenticated, match=r"matches none|is missing"):
             exchange.assume_role(role.arn, issuer.token(**good | bad))
 
 

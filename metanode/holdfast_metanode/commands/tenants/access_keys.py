@@ -39,7 +39,7 @@ def add_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
     for key_id in list(islice(ids, _SEARCHED_FOR_EXPIRY)):
         other = access.stored_access_key(writer, key_id)
         if other is not None and 0 < other.info.expires_at_ms <= change.now_ms:
-            retire(change, tenant, key_id, is_revoked=False)
+            retire(change, tenant, key_id, is_revoked=other.is_revoked)
     if tenant.access_keys >= ACCESS_KEYS_MAX:
         raise QuotaExceeded(
             f"tenant {tenant.name!r} has {ACCESS_KEYS_MAX} access keys, which is the limit: revoke "
@@ -84,7 +84,9 @@ def _count(change: Change, source: records.AccessKeyRecord, period_ms: int, limi
 def revoke_access_key(change: Change, operation: records.RevokeAccessKeyCommand) -> records.Result:
     """Revokes an access key. Raises NotFound."""
     tenant = change.tenant_of_number(operation.tenant_number)
-    key = access.find_access_key(change.reader, operation.id)
+    key = access.stored_access_key(change.reader, operation.id)
+    if key is not None and not key.info.subject:  # The ended key of a role could be renewed.
+        key = access.find_access_key(change.reader, operation.id)
     if key is None or key.tenant_number != tenant.number or key.HasField("trust"):
         raise NotFound(f"tenant {tenant.name!r} has no access key {shortened(operation.id)}")
     if key.info.parent or key.info.subject:  # Deriving or renewing it must not bring it back.

@@ -10,7 +10,7 @@ from holdfast_kvstore.errors import AlreadyExists, Busy, NotFound, QuotaExceeded
 from holdfast_kvstore.security.roles import ROLES_MAX
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.tenants.access_keys import add_key, retire
-from holdfast_metanode.state import access, levels
+from holdfast_metanode.state import access, key_history, levels
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 
@@ -53,14 +53,14 @@ def assume_role(change: Change, key: records.AccessKeyRecord) -> records.Result:
     if not access.has_current_role(change.reader, key.info):
         raise Busy(f"role {key.info.role.name!r} has just changed: try again")
     stored = access.stored_access_key(change.reader, key.info.id)
+    if (stored or key_history.tombstone_of(change.reader, key.info.id)).is_revoked:
+        raise Unauthenticated(f"access key {key.info.id} was revoked")
     if stored is None:
         return add_key(change, key)
     if (stored.tenant_number, stored.info.subject) != (key.tenant_number, key.info.subject):
         raise AlreadyExists(f"access key {key.info.id} already exists")
-    if stored.is_revoked:
-        raise Unauthenticated(f"access key {key.info.id} was revoked")
     change.audit_note = f"id={key.info.id}"
-    if stored.info.role == key.info.role:
+    if stored.info.role == key.info.role and stored.info.expires_at_ms > change.now_ms:
         stored.info.expires_at_ms = max(stored.info.expires_at_ms, key.info.expires_at_ms)
         # With another salt, a concurrent call has created the key, and its secret is in use.
         if stored.secret.salt == key.secret.salt:

@@ -161,7 +161,8 @@ class TokenExchangeService(TokenExchangeServicer):
         renewed = access.find_access_key(view.reader, info.id)
         if renewed is None and self._member.is_store_full():
             raise StorageFull(STORE_FULL)
-        salt = renewed.secret.salt if renewed else b""
+        # A secret that has expired never works again.
+        salt = renewed.secret.salt if renewed and renewed.info.expires_at_ms > now_ms else b""
         return access_keys.record_of(self._member.secret, role.tenant_number, info, salt)
 
     async def _issue(self, key: records.AccessKeyRecord, context: Any) -> records.AccessKeyRecord:

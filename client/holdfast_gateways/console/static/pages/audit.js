@@ -119,7 +119,7 @@ function columns(isOperator) {
     {
       name: "Actor",
       style: "name.optional",
-      cell: (it) => [it.subject || it.actor, h("small.muted", dotted(it.protocol, it.address))],
+      cell: (it) => [it.actor, h("small.muted", dotted(it.subject, it.protocol, it.address))],
     },
     {
       name: "Action",
