@@ -145,6 +145,12 @@ def test_the_issuer_of_kubernetes_is_appended_to_those_of_the_settings(tmp_path)
     assert authority["configMap"]["name"] == "kube-root-ca.crt"
 
 
+def test_backups_can_be_left_out_for_an_image_that_lacks_them(tmp_path):
+    for values, has_backups in (({}, True), ({"metanode": {"backups": False}}, False)):
+        text = render(tmp_path, values)["ConfigMap", "hf-metanode"]["data"]["hf-metanode-0.toml"]
+        assert ("backup" in tomllib.loads(text)) == has_backups
+
+
 def test_a_replaced_metadata_pod_joins_and_scaling_restarts_no_pod(tmp_path):
     before = render(tmp_path, {})
     after = render(tmp_path, {"metanode": {"ids": [1, 4, 3, 5, 6]}, "datanode": {"replicas": 9}})

@@ -128,12 +128,13 @@ def test_the_released_chart_is_upgraded_with_its_values(kubelet, tmp_path, serve
     old = tmp_path / "old.tgz"
     archive = ["git", "archive", f"--output={old}", "9e920c5d:ops/helm"]
     subprocess.run(archive, cwd=ROOT, check=True, timeout=WAIT_S)
-    values = VALUES | {"metanode": {"settings": {"nodes": {"out_after_ms": "10m"}}}}
+    values = VALUES | {"metanode": {}}
     values |= {"encryption": True, "gateways": {"s3": {"replicas": 1}, "sql": {"replicas": 1}}}
     kubelet.helm("install", old, "--wait", f"--server-side={server_side}", values=values)
     assert "datanode.flashMiB cannot" in kubelet.upgrade("datanode.flashMiB=64", status=1)
     kubelet.upgrade("image.tag=b", "--wait")
     assert all_run(kubelet, "b") and kubelet.stopped == METANODES + DATANODES
+    assert (kubelet.folder / "preflight.log").exists()  # The tag might name the old image.
     assert not any("csi" in name for name in kubelet.containers)
     first, second = (kubelet.containers[name].created_s for name in METANODES[:2])
     assert second - first >= 9  # minReadySeconds is 10, and Kubernetes counts whole seconds.

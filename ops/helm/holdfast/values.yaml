@@ -30,6 +30,8 @@ metanode:
   bootstrapCount: 3
   storage: 20Gi
   storageClassName: ""
+  # Takes scheduled backups onto the leader's volume. An image of 0.2.0 needs false.
+  backups: true
   # How long a node must have been ready before a rollout stops the next one.
   minReadySeconds: 10
   # Further settings of docs/reference/configuration.md, such as {nodes: {out_after_ms: 10m}}.

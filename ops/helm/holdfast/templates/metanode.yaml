@@ -9,7 +9,9 @@
 {{- $shared := include "holdfast.nodeSettings" . | fromYaml }}
 {{- $_ := set $shared "nodes" (dict "require_tls" true) }}
 {{- $_ := set $shared "member" (dict "data" "/var/lib/holdfast/metanode" "listen" "0.0.0.0:7300") }}
+{{- if dig "backups" true $values }}
 {{- $_ := set $shared "backup" (dict "directory" "/var/lib/holdfast/backups") }}
+{{- end }}
 {{- $_ := set $shared "cluster" (dict "secret" "file:/etc/holdfast/secrets/secret") }}
 {{- $_ := set $shared.cluster "planned_nodes" (max 4 .Values.datanode.replicas) }}
 {{- $shared = mergeOverwrite $shared (deepCopy ($values.settings | default dict)) }}
@@ -21,7 +23,7 @@
 {{- $issuers := append (dig "identity" "issuers" list $shared) $own }}
 {{- $shared = mergeOverwrite $shared (dict "identity" (dict "issuers" $issuers)) }}
 {{- end }}
-{{- $checksum := list $values.settings .Values.encryption $issuer | toJson | sha256sum }}
+{{- $checksum := list $values.settings .Values.encryption $issuer $shared.backup | toJson | sha256sum }}
 apiVersion: v1
 kind: ConfigMap
 metadata:

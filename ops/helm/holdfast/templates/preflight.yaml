@@ -17,7 +17,10 @@ the installed objects, and leaves to hooks what only the API server or Holdfast 
   {{- if $before }}
     {{- include "holdfast.checkConfig" (list $file $before $after) }}
   {{- end }}
-  {{- if and (get $.Values $file).settings (ne $before $after) }}
+  {{- /* A tag that was kept from an earlier chart may name an image that lacks a new setting. */}}
+  {{- $version := dig "metadata" "labels" "app.kubernetes.io/version" $.Chart.AppVersion $old }}
+  {{- $mayBeOld := and $.Values.image.tag (ne $version $.Chart.AppVersion) }}
+  {{- if and (or $mayBeOld (get $.Values $file).settings) (ne $before $after) }}
     {{- $_ := set $plan.configs $file ($after | replace "@POD_NAME@" (print $name "-0")) }}
   {{- end }}
   {{- range $key, $text := $old.data }}
