@@ -41,6 +41,8 @@ REFRESH_S_MIN = 0.1
 """Shortest time from one look at the map that calls asked for to the next."""
 RENEW_EARLY_S_MIN = 1.0
 """The same for tickets: a full tenant's puts are refused, too, and must not flood the leader."""
+_SETTLE_S = 3.0
+"""For how long after a late renewal a refusal may still be that of the old ticket."""
 _BACKOFF = Backoff(0.1, 2.0)
 _running: set[MapWatch] = set()
 """Every watch whose thread has not ended, for the interpreter's exit."""
@@ -66,6 +68,12 @@ class _Renewal:
 
     binding: SpaceBinding | None
     due_s: float
+    end_s: float
+    """When the ticket expires."""
+
+    @classmethod
+    def of(cls, binding: SpaceBinding | None, life_s: float) -> _Renewal:
+        return cls(binding, _now_s() + RENEW_AT * life_s, _now_s() + life_s)
 
 
 class MapWatch:
@@ -83,7 +91,8 @@ class MapWatch:
         self._completions = session.completions
         self._process = os.getpid()
         self._changed = Condition()
-        self._renewals = [_Renewal(None, _now_s() + RENEW_AT * tenant_life_s)]
+        self._renewals = [_Renewal.of(None, tenant_life_s)]
+        self._lapse_ended_s = -_SETTLE_S
         self._watch: Watch[pb.MapReply] | None = None
         self._interrupts = 0
         self._accepts_deltas = True
@@ -118,13 +127,20 @@ class MapWatch:
 
     def keep_ticket(self, binding: SpaceBinding, life_s: float) -> None:
         """Renews the ticket of a space from now on."""
-        renewal = _Renewal(binding, _now_s() + RENEW_AT * life_s)
+        renewal = _Renewal.of(binding, life_s)
         with self._changed:
             self._renewals = [r for r in self._renewals if r.binding is not binding]
             self._renewals.append(renewal)
             sooner = renewal.due_s < _now_s() + WATCH_S_MAX
         if sooner:
             self._interrupt()
+
+    def has_lapsed(self) -> bool:
+        """Returns whether a ticket has expired, or was renewed only just after it had."""
+        now_s = _now_s()
+        with self._changed:
+            is_recent = now_s < self._lapse_ended_s + _SETTLE_S
+            return is_recent or any(renewal.end_s <= now_s for renewal in self._renewals)
 
     def refresh_map(self) -> None:
         """Asks for the map at once: a data node has a newer one."""
@@ -220,6 +236,9 @@ class MapWatch:
                 renewal.due_s = _now_s() + _BACKOFF.longest_s
             else:
                 with self._changed:
+                    if renewal.end_s <= _now_s():
+                        self._lapse_ended_s = _now_s()
+                    renewal.end_s = _now_s() + life_s
                     if renewal.due_s == asked_s:  # else it was asked for again meanwhile
                         renewal.due_s = _now_s() + RENEW_AT * life_s
 

@@ -110,6 +110,22 @@ def test_a_client_renews_and_outlasts_an_expired_token(owner, put_role, agent, i
     assert [it.id for it in agent.keys.list()] == [first.id]
 
 
+def test_a_write_waits_for_its_expired_tickets(owner, put_role, agent, issuer, token_file):
+    put_role(lifetime=2)
+    volume, data = agent.volume("lake"), os.urandom(100_000)
+    for _ in range(20):  # The client then has spare slices, and goes to the data nodes first.
+        volume.put("in/waiting", data[::-1])
+    token_file.write_text(issuer.token(exp=1))
+    with ThreadPoolExecutor(1) as threads:
+        wait_for_expiry(owner)
+        writing = threads.submit(volume.put, "in/waiting", data)
+        with pytest.raises(TimeoutError):
+            writing.result(4)
+        token_file.write_text(issuer.token())
+        writing.result()
+    assert owner.volume("lake").get("in/waiting") == data
+
+
 def test_a_client_follows_its_role_but_not_past_a_revocation(owner, put_role, agent):
     put_role()
     volume = agent.volume("lake")

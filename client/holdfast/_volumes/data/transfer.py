@@ -202,6 +202,8 @@ class Transfer:
                 return
             failed = [index for index, status in enumerate(raw) if status not in _DONE]
             statuses = {Status(raw[index]) for index in failed}
+            if Status.REFUSED in statuses and self._namespace.session.watch.has_lapsed():
+                statuses = statuses - {Status.REFUSED} | {Status.UNREACHABLE}  # As in an outage.
             if len(failed) < len(raw):
                 progressed_at_s, pauses = monotonic(), _BACKOFF.pauses()
             call = self._calls[0] = call.narrowed(failed)
