@@ -13,7 +13,7 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import meta_pb2
 from ops.helm.holdfast.files.rollout import Pod, next_pod
 from tests.patience import PATIENT
-from tests.rounds import full_only
+from tests.rounds import FULL, full_only
 
 WAIT_S = 120
 BLOCK_BYTES, BLOCKS = 64 << 10, 64
@@ -91,6 +91,8 @@ def test_nodes_are_not_ready_without_a_majority_and_are_after_a_cold_start(tmp_p
             member.kill()
         wait_for("the member's lag", lambda: not has_caught_up(addresses[0]), WAIT_S)
         wait_for("the data node's lag", lambda: "no contact" in lag_of(data_node), WAIT_S)
+        if not FULL:
+            return
         local.restart()
         wait_for("the members' readiness", lambda: all(map(has_caught_up, addresses)), WAIT_S)
         wait_until_ready(*local.data_nodes)

@@ -58,16 +58,19 @@ def wait_until_held_by(kubelet, name, tag):
     kubelet.wait_for("a wait", lambda: kubelet.log("rollout").endswith(f"waiting for {name}\n"))
 
 
-def test_an_upgrade_replaces_one_node_at_a_time_and_a_broken_image_is_rolled_back(installed):
+def test_an_upgrade_replaces_one_node_at_a_time(installed):
     installed.upgrade("image.tag=b", "--wait")
     assert all_run(installed, "b")
     assert sorted(installed.stopped) == sorted(METANODES + DATANODES)
     assert [it for it in installed.stopped if it != DATANODES[0]] == METANODES + DATANODES[1:]
-    installed.stopped.clear()
+
+
+@pytest.mark.full
+def test_a_broken_image_stops_one_node_and_is_rolled_back(installed):
     installed.upgrade("image.tag=broken")
     installed.wait_for_state("hf-datanode-2", "broken", "Pending")
     installed.helm("rollback", "--wait")
-    assert all_run(installed, "b") and installed.stopped == ["hf-datanode-2"] * 2
+    assert all_run(installed, "a") and installed.stopped == ["hf-datanode-2"] * 2
 
 
 @pytest.mark.full
