@@ -73,7 +73,7 @@ def run_node(cluster: Cluster, driver: str, socket: Path, name: str, mounter: Pa
 def run_mounter(connection: Sequence[str], socket: Path) -> None:
     """Serves the node plugin. At a signal, its mounts commit their changes and end."""
     configure_logging()
-    mounter = Mounter(connection, lock_socket(socket))
+    mounter = Mounter(connection, socket)
     methods: Methods = {
         "Mount": mounter.mount,
         "Unmount": mounter.unmount,

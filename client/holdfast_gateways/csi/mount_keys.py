@@ -17,7 +17,11 @@ _NODE_CHARACTERS_MAX = 160
 
 
 class MountKeys:
-    """The keys of one node. A random id in `id_file` tells nodes of equal names apart."""
+    """The keys of one node.
+
+    A random id in `id_file` tells nodes of equal names apart, and the name those whose disks are
+    copies of one image.
+    """
 
     def __init__(self, cluster: Cluster, node: str, id_file: Path) -> None:
         self._cluster = cluster
@@ -26,7 +30,7 @@ class MountKeys:
             if not file.tell():
                 print(secrets.token_hex(8), file=file, flush=True)
                 os.fsync(file.fileno())
-        self._prefix = f"{_MARK}{id_file.read_text().strip()}:"
+        self._prefix = f"{_MARK}{digest(id_file.read_text().strip() + node, 16)}:"
 
     def description(self, path: str) -> str:
         """Returns the description of the keys for a mount point."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
 from threading import Lock
 
 import grpc
@@ -11,7 +13,8 @@ import grpc
 from holdfast.errors import AlreadyExists, Busy, NotFound, Unavailable
 from holdfast_gateways.csi.mount_point import MountPoint, MountTable, mount_table
 from holdfast_gateways.csi.mount_process import MountProcess
-from holdfast_gateways.csi.server import InFlight, StatusError
+from holdfast_gateways.csi.names import digest
+from holdfast_gateways.csi.server import InFlight, StatusError, lock_socket
 from holdfast_proto import csi_pb2 as pb
 
 _MOUNTS_MAX = 1024
@@ -23,9 +26,10 @@ _CLOSE_S = 610.0
 class Mounter:
     """`connection` has the options with which mounts reach the cluster, except for their keys."""
 
-    def __init__(self, connection: Sequence[str], socket_lock: int) -> None:
+    def __init__(self, connection: Sequence[str], socket: Path) -> None:
         self._connection = connection
-        self._socket_lock = socket_lock
+        self._socket = socket
+        self._socket_lock = lock_socket(socket)
         self._in_flight = InFlight()
         self._starting = Lock()
         """A listing waits for a process that is being started, because its key is in use."""
@@ -75,15 +79,23 @@ class Mounter:
     def close(self) -> None:
         """Has every mount commit and end, before the container's exit would kill it."""
         end_s = time.monotonic() + _CLOSE_S
-        for process in self._processes.values():
+        for path, process in self._processes.items():
+            with suppress(OSError):  # A full disk must not keep a mount from committing.
+                self._loss_mark(path).touch()
             process.child.terminate()
-        failed = [
-            path
-            for path, process in self._processes.items()
-            if process.wait_for_exit(max(0.0, end_s - time.monotonic()))
-        ]
+        failed = []
+        for path, process in self._processes.items():
+            if process.wait_for_exit(max(0.0, end_s - time.monotonic())):
+                failed.append(path)
+            else:
+                with suppress(OSError):
+                    self._loss_mark(path).unlink()
         if failed:
             raise Unavailable(f"these mounts may have lost changes: {', '.join(failed)}")
+
+    def _loss_mark(self, path: str) -> Path:
+        """A file for the next mounter: a stopped mount unmounts first, and leaves no other sign."""
+        return Path(f"{self._socket}.lost-{digest(path, 32)}")
 
     def _start_process(self, request: pb.MountRequest) -> MountProcess:
         with self._starting:
@@ -100,6 +112,9 @@ class Mounter:
             process.child.terminate()  # Another container may still have a copy of its mount.
             failure = process.wait_for_exit(_EXIT_S)
             del self._processes[path]
+        if (mark := self._loss_mark(path)).exists():
+            mark.unlink()
+            failure = "its mounter was stopped, and it did not finish committing"
         if MountPoint(path).detach_volume() or failure:
             raise StatusError(
                 grpc.StatusCode.DATA_LOSS,

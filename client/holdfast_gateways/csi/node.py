@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from threading import Semaphore
 from typing import TypeVar
 
 import grpc
 
 from holdfast import Cluster
-from holdfast.errors import AlreadyExists, HoldfastError, InvalidArgument, NotFound
+from holdfast.errors import AlreadyExists, Busy, HoldfastError, InvalidArgument, NotFound
 from holdfast_gateways.csi.mount_keys import MountKeys, revoke
 from holdfast_gateways.csi.requests import (
     READ_ONLY,
@@ -26,6 +27,8 @@ from holdfast_proto.csi_pb2_grpc import MounterStub
 Response = TypeVar("Response")
 _CHANGE_S, _LIST_S = 110.0, 20.0
 """Deadlines of calls to the mounter. The kubelet waits for two minutes."""
+_STARTS_MAX, _TURN_S = 8, 60.0
+"""A start takes seconds of a core, so too many at once would all miss their deadline."""
 _UNLIMITED_BYTES, _UNLIMITED_FILES = 1 << 50, 1 << 32
 
 
@@ -37,6 +40,7 @@ class Node:
         self._keys = keys
         self._mounter = mounter
         self._in_flight = InFlight()
+        self._starts = Semaphore(_STARTS_MAX)
 
     def publish(self, request: pb.PublishRequest) -> pb.Empty:
         """Mounts a volume, or replaces its dead mount.
@@ -54,6 +58,8 @@ class Node:
                     raise AlreadyExists(f"{path} has a mount of another volume or other options")
                 return pb.Empty()
             open_volume(self._cluster, volume_id)
+            if not self._starts.acquire(timeout=_TURN_S):
+                raise Busy("this node is starting other mounts: the kubelet will try again")
             try:
                 key = self._keys.create(volume_id, path, read_only=READ_ONLY in arguments)
                 mount = pb.MountInfo(
@@ -61,6 +67,7 @@ class Node:
                 )
                 _call(self._mounter.Mount, pb.MountRequest(mount=mount, token=key.token), _CHANGE_S)
             finally:
+                self._starts.release()
                 with suppress(HoldfastError, StatusError):  # The periodic job tries again.
                     self.revoke_unused_keys(path)
         return pb.Empty()
@@ -71,7 +78,9 @@ class Node:
         request.path = _checked_path(request.path)
         with self._in_flight.exclusive(request.path):
             _call(self._mounter.Unmount, request, _CHANGE_S)
-            self.revoke_unused_keys(request.path)
+            # An error would keep the pod from ending. The periodic job tries again.
+            with suppress(HoldfastError, StatusError):
+                self.revoke_unused_keys(request.path)
         return pb.Empty()
 
     def stats(self, request: pb.PublishedVolume) -> pb.VolumeStats:

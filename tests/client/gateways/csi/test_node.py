@@ -4,7 +4,7 @@ import errno
 import os
 import signal
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -208,6 +208,62 @@ def test_changes_that_can_never_be_committed_fail_one_unpublish(
     with refused("DATA_LOSS", "could not commit all changes"):
         node.unpublish(volume.name, path)
     assert not volume.exists("last")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_changes_that_a_stopped_mounter_has_lost_are_reported_by_the_next(
+    served, node, mounter, volume, path, is_killed
+):
+    node.publish(volume.name, path, "write-back", "timeout=2m" if is_killed else "timeout=3s")
+    for number in range(20):
+        (path / str(number)).write_text("first")
+    with paused(*(it.pid for it in served.data_nodes)):
+        (path / "last").write_bytes(os.urandom(50_000))
+        if is_killed:
+            os.kill(mounter.pid, signal.SIGTERM)
+            wait_for("the unmount", lambda: not mount_points.find(path), WAIT_S)
+        mounter.stop(signal.SIGKILL if is_killed else signal.SIGTERM)
+    mounter.start()
+    assert not volume.exists("last")
+    with refused("DATA_LOSS", "did not finish committing"):
+        node.unpublish(volume.name, path)
+
+
+@pytest.mark.full
+def test_a_pod_can_end_although_its_key_cannot_be_revoked_yet(served, node, volume, path, keys):
+    node.publish(volume.name, path)
+    impatient = Role("node", served, node.socket.parent)
+    impatient.command.append("--deadline=1s")
+    node.stop()
+    try:
+        with impatient, paused(*(it.pid for it in served.members)):
+            impatient.unpublish(volume.name, path)
+        assert not path.exists()
+    finally:
+        node.start()
+    wait_for("the revocation", lambda: not keys(), WAIT_S)
+
+
+@pytest.mark.parametrize("stem", ["gpu-", "n" * 252], ids=["short", "long"])
+def test_nodes_from_one_disk_image_tell_their_keys_apart(library, volume, tmp_path, stem):
+    first, second = (MountKeys(library, stem + it, tmp_path / "id") for it in "12")
+    key = first.create(volume.name, "/a", read_only=False)
+    assert ([it.id for it in first.list()], second.list()) == ([key.id], [])
+
+
+@pytest.mark.full
+def test_mounts_start_eight_at_a_time(node, mounter, volume, pods):
+    paths, starting = [pods / f"burst-{it}" for it in range(12)], []
+    with ThreadPoolExecutor(len(paths)) as threads:
+        calls = [threads.submit(node.publish, volume.name, it) for it in paths]
+        while wait(calls, timeout=0.1).not_done:
+            started = len(children_of(mounter.pid))
+            starting.append(started - sum(bool(mount_points.find(it)) for it in paths))
+    for call, path in zip(calls, paths, strict=True):
+        call.result()
+        node.unpublish(volume.name, path)
+    assert 1 < max(starting) <= 8
 
 
 def test_the_mounter_asks_for_a_flush_as_the_mount_expects():
