@@ -125,7 +125,7 @@ class RoleClient(MetadataClient):
             try:
                 return super().call(method, request, deadline_s, cancelled)
             except Unauthenticated as error:
-                if error.reason is Reason.NOT_APPLIED and getattr(request, "sequence", 0):
+                if error.reason is Reason.NOT_APPLIED and hasattr(request, "sequence"):
                     request.sequence += 1  # The cluster keeps the refusal as the command's result.
             self._wait_for_key(end_s, _CURABLE)
         raise Unavailable(f"the keys of role {self._identity.role} keep ending before their use")
