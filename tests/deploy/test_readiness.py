@@ -45,12 +45,16 @@ def has_caught_up(address: str) -> bool:
     return reply.status == reply.SERVING
 
 
-def stop(local, daemon):
+def wait_until_one_is_down(local):
     def is_down():
         return any(it.state == meta_pb2.NODE_STATE_DOWN for it in local.admin.list_nodes().nodes)
 
-    daemon.stop()
     wait_for("the node's absence", is_down, WAIT_S)
+
+
+def stop(local, daemon):
+    daemon.stop()
+    wait_until_one_is_down(local)
 
 
 @pytest.mark.process
@@ -72,6 +76,37 @@ def test_a_data_node_is_ready_once_it_has_what_it_missed(tmp_path, storage_class
         with first.config_path.open("a") as config:
             config.write("\n[workers]\nrebuild_mib_per_s = 1\n")
         first.start()
+        wait_until_ready(first)
+        stop(local, second)
+        with local.connect(timeouts=PATIENT) as cluster:
+            space, read = cluster.space("blocks"), np.zeros_like(written)
+            space.get(keys, space.register(read).blocks())
+        assert np.array_equal(read, written)
+
+
+@pytest.mark.full
+@pytest.mark.process
+def test_a_data_node_that_was_down_without_a_restart_rebuilds_before_it_is_ready(tmp_path):
+    keys = [b"%d" % number for number in range(2 * BLOCKS)]
+    written = np.random.default_rng(0).integers(0, 256, (len(keys), BLOCK_BYTES), dtype=np.uint8)
+    with LocalCluster(LocalLayout(data_nodes=2, arena_mib=64), tmp_path) as local:
+        first, second = local.data_nodes
+        first.stop()
+        with first.config_path.open("a") as config:
+            config.write("\n[workers]\nrebuild_mib_per_s = 1\n")
+        first.start()
+        with local.connect(timeouts=PATIENT) as cluster:
+            wait_until_ready(first, second)
+            cluster.space("blocks", create=True, block_bytes=BLOCK_BYTES, redundancy="mirror:2")
+        os.kill(first.pid, signal.SIGSTOP)
+        try:
+            wait_until_one_is_down(local)
+            with local.connect(timeouts=PATIENT) as cluster:
+                space = cluster.space("blocks")
+                assert space.put(keys, space.register(written).blocks()).kept == len(keys)
+        finally:
+            os.kill(first.pid, signal.SIGCONT)
+        wait_for("the node's lag", lambda: lag_of(first), WAIT_S)
         wait_until_ready(first)
         stop(local, second)
         with local.connect(timeouts=PATIENT) as cluster:

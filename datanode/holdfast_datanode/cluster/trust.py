@@ -67,8 +67,8 @@ class Trust:
         self._lease_until_s = -math.inf
         self._heard_epoch: int | None = None
         self._lapses = 0
-        self._needed_epoch = math.inf
-        """Repair must have covered every group under a map of at least this epoch."""
+        self.needed_epoch = math.inf
+        """Repair and rebuilding must cover every group under a map of at least this epoch."""
         if is_old_image and recovered_file is not None:
             write_durably(recovered_file, b"0\n")  # No flash store has this incarnation.
         if not is_new and self._has_new_flash():
@@ -99,19 +99,19 @@ class Trust:
         """Notes the answer to a heartbeat that was sent at `sent_s`, and the epoch in it."""
         with self._lock:
             if self._heard_epoch is None:
-                self._needed_epoch = epoch
+                self.needed_epoch = epoch
             elif self._monotonic_s() > self._lease_until_s:
                 self._lapses += 1
                 if epoch != self._heard_epoch:
                     self._state = min(self._state, SyncState.BEHIND)
-                    self._needed_epoch = epoch
+                    self.needed_epoch = epoch
             self._lease_until_s, self._heard_epoch = sent_s + lease_s, epoch
             self._publish()
 
     def note_repaired(self, epoch: int) -> None:
         """Notes that every group was found whole under a map of at least this epoch."""
         with self._lock:
-            if self._state is SyncState.CURRENT or epoch < self._needed_epoch:
+            if self._state is SyncState.CURRENT or epoch < self.needed_epoch:
                 return
             if self._state is SyncState.RECOVERING:
                 self._remember_flash()

@@ -43,8 +43,8 @@ class LagFile(Job):
             return "the node is fetching the durable writes that it missed"
         if assignment.pending:
             return "placement groups of the node are moving"
-        if not self._rebuild.has_made_a_pass:
-            return "the node is rebuilding its cache blocks"
+        if self._rebuild.passed_epoch < self._trust.needed_epoch:
+            return "the node is rebuilding its cache blocks, for which its peers must be up"
         return ""
 
     def _show(self, reason: str) -> None:

@@ -79,8 +79,8 @@ class _Outcome:
 
     begun_s: float = 0.0
     unheard: int = 0
-    was_up: bool = False
-    """Whether the survey's map had this node up."""
+    epoch: int = 0
+    """Of the survey's map; 0 if that map says that this node is down."""
     made: int = 0
     nbytes: int = 0
     failed: int = 0
@@ -124,8 +124,8 @@ class RebuildWorker(Job):
         self._next_step_s = math.inf
         self._surveyed: _Survey | None = None
         """The one that is under way."""
-        self.has_made_a_pass = False
-        """Whether the node has rebuilt what it could since it started. A full or busy cache may
+        self.passed_epoch = 0
+        """Of the last map under which the node rebuilt what it could. A full or busy cache may
         always lack some chunks."""
         self._planned = 0
         self._outcome = _Outcome()
@@ -207,7 +207,7 @@ class RebuildWorker(Job):
         self._progress["surveys"] += 1
         self._progress["chunks_missing"] = self._planned = missing
         is_up = any(node.id == view.node and node.is_asked for node in map_.nodes)
-        self._outcome = _Outcome(now_s, survey.unheard, is_up)
+        self._outcome = _Outcome(now_s, survey.unheard, map_.epoch if is_up else 0)
         if missing:
             _log.info("chunks missing", chunks=missing)
         else:
@@ -243,8 +243,8 @@ class RebuildWorker(Job):
         """Decides when to look again: at once to see whether all is there, later for what could not
         be had. What needs room that others have is left until the next regular survey."""
         outcome, now_s = self._outcome, self._monotonic_s()
-        if outcome.was_up and (outcome.without_room or not outcome.unheard):
-            self.has_made_a_pass = True
+        if outcome.without_room or not outcome.unheard:
+            self.passed_epoch = outcome.epoch
         if outcome.without_room:
             return
         if outcome.failed or outcome.unheard:
