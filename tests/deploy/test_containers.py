@@ -175,12 +175,26 @@ def test_a_replaced_metadata_pod_joins_and_scaling_restarts_no_pod(tmp_path):
         ({"datanode": {"replicas": None}}, "replicas"),
         ({"rdma": {"gateways": ["s3"]}}, "rdma.enabled must be true"),
         ({"identity": {"kubernetesIssuer": "issuer.example"}}, "kubernetesIssuer"),
+        ({"gateways": {"s3": {"serviceAnnotations": {"a..b/c": ""}}}}, "a..b/c"),
         ({"gateways": {"nfs": {"replicas": 1}}}, "nfs"),
         ({"gateways": {"site": {"replicas": 2}}}, "a site has one gateway"),
     ],
 )
 def test_wrong_values_are_named(tmp_path, values, message):
     assert message in helm(tmp_path, ["template", "hf"], values, status=1)
+
+
+def test_null_clears_the_settings_and_the_resources(tmp_path):
+    cleared = {"settings": None, "resources": None}
+    objects = render(tmp_path, {"metanode": cleared, "datanode": cleared})
+    (container,) = objects["StatefulSet", "hf-datanode"]["spec"]["template"]["spec"]["containers"]
+    assert container["resources"] == {"requests": {"memory": "17408Mi"}}
+
+
+def test_a_release_name_that_leaves_no_room_for_the_pods_labels_is_refused(tmp_path):
+    values = {"gateways": {"kafka": {"replicas": 1}}}
+    helm(tmp_path, ["template", "r" * 38], values)
+    assert "shorter release name" in helm(tmp_path, ["template", "r" * 39], values, status=1)
 
 
 def test_the_image_is_built_from_all_sources_and_has_one_version_everywhere():

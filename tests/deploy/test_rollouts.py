@@ -19,6 +19,7 @@ VALUES = {
     "datanode": {"replicas": 3, "minReadySeconds": 0},
     "gateways": {"s3": {"replicas": 1}},
 }
+CSI = "csi.enabled=true,csi.tenant=ai,csi.snapshots.enabled=false"
 METANODES = [f"hf-metanode-{ordinal}" for ordinal in (2, 1, 0)]
 DATANODES = [f"hf-datanode-{ordinal}" for ordinal in (2, 1, 0)]
 
@@ -169,10 +170,13 @@ def contents(kubelet):
         full_only("metanode.settings.member.data=/other", "member.data cannot"),
         full_only("metanode.settings.raft.tick_ms=50", "raft.tick_ms cannot"),
         full_only("metanode.settings.nodes.out_after_ms=200", "< out_after_ms must hold"),
+        full_only("identity.kubernetesIssuer=https://k8s.example:99999", "identity.issuers.0.url"),
         full_only("gateways.s3.args={--max-cals=1}", "--max-cals"),
         full_only("gateways.s3.args={--max-calls=0}", "--max-calls"),
         full_only("gatewayPods.extraVolumeMounts[0].name=absent", 'Not found: "absent"'),
         full_only("metanode.affinity.nodeAfinity.a=b", "nodeAfinity"),
+        full_only(f"{CSI},csi.controller.resources.limits.memory=1", "equal to memory limit"),
+        full_only(f"{CSI},csi.mounter.resources.limits.memory=1", "equal to memory limit"),
     ],
 )
 def test_a_change_that_cannot_work_is_refused_before_anything_changes(unchanging, change, message):
@@ -181,6 +185,40 @@ def test_a_change_that_cannot_work_is_refused_before_anything_changes(unchanging
     error = unchanging.upgrade(f"metrics=true,{change}", status=1)
     assert message in error + unchanging.log("preflight")
     assert contents(unchanging) == before
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("change", ["settings.unknown=1", "resources.limits.memory=1Gi"])
+def test_a_rollback_does_not_apply_a_revision_that_was_refused(installed, change):
+    installed.upgrade("gateways.s3.args={--max-calls=9}")
+    installed.upgrade(f"datanode.{change}", status=1)
+    installed.upgrade("gateways.s3.replicas=2")
+    before = contents(installed)
+    installed.helm("rollback", status=1)  # Helm chooses the previous revision, even a failed one.
+    assert contents(installed) == before
+    record = "--selector=owner=helm,name=hf,status=pending-rollback"
+    installed.kubernetes.kubectl("delete", "secret", "-n", installed.namespace, record)
+    installed.helm("rollback", "2", "--wait")
+    assert installed.stopped == []
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("kept", ["datanode.settings.unknown=1", "gateways.s3.args={--unknown}"])
+def test_a_new_image_checks_the_values_that_stay_the_same(kubelet, kept):
+    kubelet.helm("install", CHART, f"--set={kept}", values=VALUES)
+    kubelet.upgrade("image.tag=b", status=1)
+    assert "unknown" in kubelet.log("preflight")
+
+
+@pytest.mark.full
+def test_a_node_that_fails_during_the_preflight_check_holds_the_others_back(installed):
+    with ThreadPoolExecutor(1) as thread:
+        change = "image.tag=b,datanode.settings.weight=5"
+        upgrade = thread.submit(installed.upgrade, change, "--wait")
+        installed.wait_for("the hook", lambda: "hf-preflight" in installed.containers)
+        installed.lagging.add(("hf-datanode-0", "a"))
+        upgrade.result(WAIT_S)
+    assert installed.stopped == [*METANODES, "hf-datanode-0", "hf-datanode-2", "hf-datanode-1"]
 
 
 @pytest.mark.full

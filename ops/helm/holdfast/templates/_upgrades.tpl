@@ -3,17 +3,27 @@
 {{ list .Chart.Version .Values | toJson | sha256sum }}
 {{- end }}
 
+{{/* Takes the root context. Returns some text if there are values that only the image can check. */}}
+{{- define "holdfast.hasSettings" -}}
+{{- if or .Values.metanode.settings .Values.datanode.settings (.Values.identity).kubernetesIssuer }}yes{{ end }}
+{{- range .Values.gateways }}{{ if and .replicas .args }}yes{{ end }}{{ end }}
+{{- end }}
+
 {{/*
 Takes the root context. Returns the data nodes' partition. Kubernetes may replace the last pod
-itself if all are up to date and available, unless a new release needs the metadata nodes first.
+itself if all are up to date and available, unless a new release needs the metadata nodes first,
+or the preflight pod may run: another node could fail in the minutes that this can take.
 */}}
 {{- define "holdfast.partition" -}}
 {{- $replicas := int .Values.datanode.replicas }}
 {{- $name := include "holdfast.name" (list . "datanode") }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $version := dig "metadata" "labels" "app.kubernetes.io/version" "" $live }}
+{{- $metanodes := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "holdfast.name" (list . "metanode")) }}
+{{- $ids := dig "metadata" "annotations" "holdfast/ids" "" $metanodes }}
+{{- $mayWait := or (include "holdfast.hasSettings" .) (ne $ids (toJson .Values.metanode.ids)) }}
 {{- $available := 0 }}
-{{- if and (eq $version .Chart.AppVersion) (eq (dig "spec" "replicas" 0 $live | int) $replicas) }}
+{{- if and (not $mayWait) (eq $version .Chart.AppVersion) (eq (dig "spec" "replicas" 0 $live | int) $replicas) }}
 {{- $latest := sub (unixEpoch now) .Values.datanode.minReadySeconds }}
 {{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
 {{- $revision := dig "metadata" "labels" "controller-revision-hash" "none" . }}

@@ -17,7 +17,7 @@ rdma: {enabled: {{ .Values.rdma.enabled }}, insecure_network: {{ .Values.rdma.en
 flash: {path: /var/lib/holdfast/flash, size_mib: {{ . }}}
 {{- end }}
 {{- end }}
-{{- $settings := mergeOverwrite (include "holdfast.datanodeSettings" . | fromYaml) $values.settings }}
+{{- $settings := mergeOverwrite (include "holdfast.datanodeSettings" . | fromYaml) ($values.settings | default dict) }}
 {{- $config := include "holdfast.toml" (list "" $settings) | trim }}
 {{- if and (not $values.settings) (mod $values.arenaMiB 16) }}
 {{- fail "datanode.arenaMiB must be a multiple of 16" }}
@@ -106,7 +106,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 1
-          resources: {{ mergeOverwrite $resources $values.resources | toJson }}
+          resources: {{ mergeOverwrite $resources ($values.resources | default dict) | toJson }}
           volumeMounts:
             - {name: config, mountPath: /etc/holdfast/config, readOnly: true}
             - {name: secrets, mountPath: /etc/holdfast/secrets, readOnly: true}

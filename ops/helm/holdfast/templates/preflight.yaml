@@ -1,13 +1,21 @@
 {{- /*
 Refuses a change before Helm applies anything. It compares what the other templates render with
 the installed objects, and leaves to hooks what only the API server or Holdfast can judge.
+The hooks also precede a rollback, whose target may be a revision that they have refused.
 */}}
 {{- $plan := dict "configs" dict "gateways" list "ids" list "pods" list }}
-{{- range $file := list "datanode" "metanode" "gateways" }}
-{{- range include (printf "%s/%s.yaml" $.Template.BasePath $file) $ | splitList "\n---\n" }}
+{{- $files := dict "datanode" . "metanode" . "gateways" . }}
+{{- range $file := list "controller" "node" }}
+{{- with $.Subcharts.csi }}{{ $_ := set $files (print "../charts/csi/templates/" $file) . }}{{ end }}
+{{- end }}
+{{- range $file, $context := $files }}
+{{- range include (printf "%s/%s.yaml" $.Template.BasePath $file | clean) $context | splitList "\n---\n" }}
 {{- $new := fromYaml . }}
-{{- if has $new.kind (list "ConfigMap" "StatefulSet" "Deployment") }}
+{{- if has $new.kind (list "ConfigMap" "StatefulSet" "Deployment" "DaemonSet") }}
 {{- $name := $new.metadata.name }}
+{{- if and (eq $new.kind "StatefulSet") (gt (len $name) 52) }}
+  {{- fail (printf "%s has more than 52 characters, so Kubernetes could not create its pods: use a shorter release name" $name) }}
+{{- end }}
 {{- $old := lookup $new.apiVersion $new.kind $.Release.Namespace $name }}
 
 {{- if eq $new.kind "ConfigMap" }}
@@ -20,7 +28,7 @@ the installed objects, and leaves to hooks what only the API server or Holdfast 
   {{- /* A tag that was kept from an earlier chart may name an image that lacks a new setting. */}}
   {{- $version := dig "metadata" "labels" "app.kubernetes.io/version" $.Chart.AppVersion $old }}
   {{- $mayBeOld := and $.Values.image.tag (ne $version $.Chart.AppVersion) }}
-  {{- if and (or $mayBeOld (get $.Values $file).settings) (ne $before $after) }}
+  {{- if or $mayBeOld (include "holdfast.hasSettings" $) }}
     {{- $_ := set $plan.configs $file ($after | replace "@POD_NAME@" (print $name "-0")) }}
   {{- end }}
   {{- range $key, $text := $old.data }}
@@ -31,11 +39,10 @@ the installed objects, and leaves to hooks what only the API server or Holdfast 
   {{- end }}
 {{- else if eq $file "gateways" }}
   {{- $args := (first $new.spec.template.spec.containers).args }}
-  {{- $before := (dig "spec" "template" "spec" "containers" (list dict) $old | first).args }}
-  {{- if and (get $.Values.gateways (index $args 1)).args (not (deepEqual $args $before)) }}
+  {{- if (get $.Values.gateways (index $args 1)).args }}
     {{- $_ := set $plan "gateways" (append $plan.gateways $args) }}
   {{- end }}
-{{- else if $old }}
+{{- else if and $old (eq $new.kind "StatefulSet") }}
   {{- include "holdfast.checkStatefulSet" (list $file $old.spec $new.spec) }}
   {{- range untilStep (int $new.spec.replicas) (int $old.spec.replicas) 1 }}
     {{- $_ := set $plan "pods" (append $plan.pods (printf "%s-%d" $name .)) }}
@@ -56,7 +63,7 @@ metadata:
   name: {{ $name }}-preflight
   namespace: {{ $.Release.Namespace | quote }}
   annotations:
-    helm.sh/hook: pre-upgrade
+    helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
 spec:
@@ -71,6 +78,6 @@ spec:
 {{- if values $plan | compact }}
 {{- $_ := set $plan "address" (include "holdfast.members" .) }}
 ---
-{{ include "holdfast.hook" (list . "preflight" "pre-upgrade") }}
+{{ include "holdfast.hook" (list . "preflight" "pre-upgrade,pre-rollback") }}
   {{- include "holdfast.scriptPod" (list . "preflight" (toJson $plan)) | nindent 2 }}
 {{- end }}
