@@ -36,6 +36,7 @@ from holdfast_proto.recovery_pb2 import Problem
 _LOG = structlog.get_logger("cluster")
 _STORE_FULL_SHARE = 0.8
 """Beyond this share of `raft.state_bytes_max`, the rest is kept for deletes and for operators."""
+_STORE_OVERDRAWN_SHARE = 0.9
 
 
 class Problems:
@@ -136,6 +137,11 @@ class MemberContext:
         """Whether tenants must not make the metadata store grow any more."""
         bytes_max = self.config.raft.state_bytes_max
         return used_bytes(self.store, self.machine) > _STORE_FULL_SHARE * bytes_max
+
+    def is_store_overdrawn(self) -> bool:
+        """Whether half of the store's reserve is used too, so that roles get no new keys."""
+        bytes_max = self.config.raft.state_bytes_max
+        return used_bytes(self.store, self.machine) > _STORE_OVERDRAWN_SHARE * bytes_max
 
     def share_bytes(self) -> int:
         """See `tenant_share_bytes`."""

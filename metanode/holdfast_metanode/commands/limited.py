@@ -42,6 +42,8 @@ _EXEMPT = frozenset(
         "rewind_time",
     )
 )
+_WITH_MARGIN = ("assume_role", "rollback_volume")
+"""Each adds a little. A role needs a key to read or delete, and a rollback may free much."""
 _LIMITED_AT_SITES = ("begin_import", "import_rows", "lease_slices")
 """The others pair sites, move homes and keep leases, which a full tenant needs as well."""
 
@@ -69,7 +71,6 @@ def is_held_to_limits(command: records.Command) -> bool:
 @contextmanager
 def within_limits(change: Change, ledger: Ledger, operation: str) -> Iterator[None]:
     """Raises QuotaExceeded, and undoes the changes made in it, if a tenant had no room for them."""
-    may_use_margin = operation == "rollback_volume"  # It adds a little, and may free much.
     failure = None
     with change.savepoint():
         try:
@@ -78,12 +79,12 @@ def within_limits(change: Change, ledger: Ledger, operation: str) -> Iterator[No
             # A command that fails may have changes to keep, such as the recall of a read lease.
             failure = error
         else:
-            _check_growth(change, ledger, may_use_margin)
+            _check_growth(change, ledger, may_use_margin=operation in _WITH_MARGIN)
     if failure is not None:
         raise failure
 
 
-def _check_growth(change: Change, ledger: Ledger, may_use_margin: bool) -> None:
+def _check_growth(change: Change, ledger: Ledger, *, may_use_margin: bool) -> None:
     for tenant_number, growth in ledger.settle().items():
         try:
             allowance = change.allowance(tenant_number)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 
@@ -158,6 +159,18 @@ class Caller:
         if self.key is None or self.site:
             return ""
         return self.key.role.id if self.key.subject and not self.key.parent else self.key.id
+
+    @property
+    def creator_id(self) -> str:
+        """Marks the uploads, files and volumes that the caller makes.
+
+        AWS SDKs get a new key at each renewal, so a role's keys for one subject share theirs.
+        """
+        if self.key is None:
+            return ""
+        if not self.key.subject or self.key.parent:
+            return self.key.id
+        return f"{self.key.role.id}:{hashlib.sha256(self.key.subject.encode()).hexdigest()[:32]}"
 
     @cached_property
     def session_prefix(self) -> bytes:

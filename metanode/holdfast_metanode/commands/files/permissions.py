@@ -71,11 +71,11 @@ def check_effects(batch: Batch, declared: FileOperation, operation: ops.Operatio
 
 
 def creator_of(batch: Batch, target: ops.Target) -> str:
-    """Returns the id of the key, if it may go on to fill a new file only because it made it."""
-    key = batch.caller.key
-    if key is None or rights_of(batch, target.volume).allows(Action.WRITE, target.path):
+    """Returns the caller's mark, if it may go on to fill a new file only because it made it."""
+    caller = batch.caller
+    if caller.key is None or rights_of(batch, target.volume).allows(Action.WRITE, target.path):
         return ""
-    return key.id
+    return caller.creator_id
 
 
 def link_limit(batch: Batch, target: ops.Target) -> links.Limit:

@@ -24,7 +24,7 @@ def create_access_key(change: Change, key: records.AccessKeyRecord) -> records.R
 
 
 def add_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
-    """Stores a new key or role. Also removes a few expired keys, so that they do not pile up."""
+    """Stores a new key or role. Also removes a few keys that have ended, or they would pile up."""
     tenant, writer = change.tenant_of_number(key.tenant_number), change.writer
     if (existing := access.stored_access_key(writer, key.info.id)) is not None:
         if key.info.parent:  # Another gateway has just derived the same key.
@@ -38,7 +38,7 @@ def add_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
     ids = access.access_key_ids(writer, tenant.number, after=key.info.id)
     for key_id in list(islice(ids, _SEARCHED_FOR_EXPIRY)):
         other = access.stored_access_key(writer, key_id)
-        if other is not None and 0 < other.info.expires_at_ms <= change.now_ms:
+        if other is not None and _has_ended(change, other.info):
             retire(change, tenant, key_id, is_revoked=other.is_revoked)
     if tenant.access_keys >= ACCESS_KEYS_MAX:
         raise QuotaExceeded(
@@ -50,6 +50,10 @@ def add_key(change: Change, key: records.AccessKeyRecord) -> records.Result:
     change.put_tenant(tenant)
     change.audit_note = f"id={key.info.id}"
     return records.Result(access_key=key)
+
+
+def _has_ended(change: Change, key: namespace_pb2.AccessKeyInfo) -> bool:
+    return 0 < key.expires_at_ms <= change.now_ms or not access.has_current_role(change.writer, key)
 
 
 def _count_derived(change: Change, parent: records.AccessKeyRecord) -> None:

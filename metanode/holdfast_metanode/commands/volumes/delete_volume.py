@@ -52,7 +52,7 @@ def apply(change: Change, command: records.VolumeCommand) -> records.Result:
     diverged.forget(writer, volume)
     if caller.key is None:
         key_history.forget_limits(writer, volume)
-    elif is_bound(change, caller) and caller.key.id != volume.creator:
+    elif is_bound(change, caller) and caller.creator_id != volume.creator:
         key_history.remember_limits(writer, volume)
     for snapshot in list(catalog.scan_volumes(writer, tenant_number, volume.name)):
         _remove(writer, snapshot)

@@ -80,7 +80,7 @@ def update_volume(change: Change, command: records.VolumeCommand) -> records.Res
         require_history_right(caller, volume.name, "change lifecycle rules")
     apply_settings(change, caller, volume, request)
     require_unleased(change, volume)  # Quotas, versioning and the audit level concern mounts.
-    if caller.key is None or caller.key.id != volume.creator:
+    if caller.creator_id != volume.creator:
         volume.creator = ""
     if versioning := request.versioning:
         if versioning not in ns.Versioning.values():

@@ -110,7 +110,7 @@ def draft_volume(
     )
     if caller.key is not None and is_bound(change, caller):
         former = key_history.former_limits(change.reader, volume)
-        volume.creator = "" if former.ByteSize() else caller.key.id
+        volume.creator = "" if former.ByteSize() else caller.creator_id
         volume.audit = max(volume.audit, former.audit, key=strictness)
         for field in _QUOTAS:
             quotas = [getattr(it, field) for it in (former, source) if it is not None]

@@ -16,6 +16,7 @@ from holdfast_kvstore.security.audit import Category
 from holdfast_metanode.audit.call import CALL
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.services.calls.callers import ADMITTED_CALLER, Identity, authenticate
+from holdfast_metanode.state.access import find_access_key
 from holdfast_metanode.state.audit.archive import statements_key
 from holdfast_metanode.state.audit.bounds import Bounds
 from holdfast_metanode.state.audit.files import audit_level
@@ -24,6 +25,7 @@ from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import audit_pb2 as audit
+from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2
@@ -188,6 +190,9 @@ def _is_recorded(reader: Reader, tenant_number: int, request: Any, category: Cat
     match request, category:
         case audit.AuditStatement(), _:
             return reader.get(statements_key(tenant_number)) is not None
+        case records.AccessKeyRecord(), _:  # The key of a role, whose renewal leaves no record.
+            renewed = find_access_key(reader, request.info.id)
+            return renewed is None or renewed.info.expires_at_ms <= request.info.created_at_ms
         case streams_pb2.FetchRequest(), _:
             names = {it.topic for it in request.items}
         case ns.ReadBatch(), _:

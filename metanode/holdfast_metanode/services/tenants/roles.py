@@ -159,7 +159,7 @@ class TokenExchangeService(TokenExchangeServicer):
             subject=claims["sub"],
         )
         renewed = access.find_access_key(view.reader, info.id)
-        if renewed is None and self._member.is_store_full():
+        if renewed is None and self._member.is_store_overdrawn():
             raise StorageFull(STORE_FULL)
         # A secret that has expired never works again.
         salt = renewed.secret.salt if renewed and renewed.info.expires_at_ms > now_ms else b""
