@@ -16,7 +16,6 @@ from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast_kvstore.checks import check_integer, check_text
 from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.objects.access import ANY_TENANT, split_token
-from holdfast_kvstore.security.roles import read_token
 from holdfast_kvstore.security.secret import load_api_key
 from holdfast_kvstore.settings.addresses import split_addresses
 from holdfast_kvstore.settings.config_section import both_names_given
@@ -124,7 +123,7 @@ def _caller(
     if identity is not None:
         if tenant not in (None, ANY_TENANT, identity.tenant):
             raise InvalidArgument(f"role {identity.role} does not belong to tenant {tenant!r}")
-        read_token(identity.token_file)
+        identity.check_token_file()
         return identity.tenant, None, identity
     if tenant is None and key is not None and split_token(checked_key(key)):
         tenant = ANY_TENANT

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import logging
 import os
+import re
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -36,6 +37,7 @@ from holdfast_proto import identity_pb2 as pb
 _LOG = logging.getLogger("holdfast")
 _BACKOFF = Backoff(0.1, 2.0, jitter=0.5)
 _RENEWALS_MAX = 8
+_AWS_ACCOUNT = re.compile(r"(arn:[a-z-]+:iam::)?[0-9]+[:/]")
 _CURABLE = (Reason.ISSUER_DOWN, Reason.TOKEN_EXPIRED, Reason.TOKEN_INVALID, Reason.NOT_TRUSTED)
 """A token file or a role can be replaced. A revocation is final."""
 
@@ -52,6 +54,15 @@ class WebIdentity:
     def role(self) -> str:
         """The role as `connect` takes it."""
         return f"{self.tenant}/{self.name}"
+
+    def check_token_file(self) -> None:
+        """Raises ConfigInvalid unless the file has a token, and can be read more than once."""
+        with suppress(OSError):  # `read_token` names that cause.
+            if self.token_file.is_fifo():
+                raise ConfigInvalid(
+                    f"token file {self.token_file} is a pipe, which a renewal cannot read again"
+                )
+        read_token(self.token_file)
 
     @classmethod
     def configured(
@@ -83,11 +94,14 @@ class WebIdentity:
 
         A role in a numbered account is ignored, because its token is a credential for AWS.
         """
-        with suppress(KeyError, InvalidArgument):
-            role, path = os.environ["AWS_ROLE_ARN"], os.environ["AWS_WEB_IDENTITY_TOKEN_FILE"]
-            if not split_role(role)[0].isdigit():
-                return cls.configured(role, path)
-        return None
+        role, path = os.environ.get("AWS_ROLE_ARN"), os.environ.get("AWS_WEB_IDENTITY_TOKEN_FILE")
+        if not role or not path or _AWS_ACCOUNT.match(role.strip()):
+            return None
+        try:
+            return cls.configured(role, path)
+        except InvalidArgument as error:
+            _LOG.warning("AWS_ROLE_ARN is ignored: %s", error.message)
+            return None
 
 
 class RoleClient(MetadataClient):

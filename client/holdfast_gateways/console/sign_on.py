@@ -95,6 +95,8 @@ class SignOn:
             )
         except jwt.PyJWTError as error:
             raise Unauthenticated(f"the issuer's ID token is refused: {error}") from None
+        if claims.get("azp", self.config.client_id) != self.config.client_id:
+            raise Unauthenticated("the issuer's ID token was issued to another client")
         if claims.get("nonce") != _hash(f"nonce {verifier}"):
             raise Unauthenticated("the issuer's ID token belongs to another sign-on")
         return token

@@ -20,6 +20,7 @@ _NAME = "[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 _TENANT = "[A-Za-z0-9][A-Za-z0-9._/-]{0,127}"
 _FORMS = (f"({_TENANT})/({_NAME})", f"arn:[a-z-]+:iam::({_TENANT}):role/({_NAME})")
 _TOKEN = re.compile(r"[A-Za-z0-9_=-]+\.[A-Za-z0-9_=-]+\.[A-Za-z0-9_=-]*")
+_TOKEN_START = re.compile(r"eyJ[A-Za-z0-9_=-]{10,}\.")
 
 
 def check_role_name(name: str) -> None:
@@ -56,7 +57,7 @@ def parse_token(data: bytes) -> str:
 
 def read_token(path: Path) -> str:
     """Returns the token that a file holds now. Raises ConfigInvalid."""
-    if path.name.startswith("eyJ"):
+    if _TOKEN_START.search(str(path)):
         raise ConfigInvalid("a token was given in place of the path of the token file")
     try:
         with path.open("rb") as file:

@@ -287,15 +287,19 @@ def test_the_command_line_manages_and_assumes_roles(trusting_cluster, owner, iss
     assert owner.roles.list() == []
 
 
-def test_the_variables_of_aws_count_unless_they_are_for_aws(put_role, monkeypatch, token_file):
+def test_the_variables_of_aws_count_unless_they_are_for_aws(
+    put_role, monkeypatch, token_file, caplog
+):
     monkeypatch.delenv("HOLDFAST_ROLE")
     monkeypatch.setenv("AWS_WEB_IDENTITY_TOKEN_FILE", str(token_file))
     monkeypatch.setenv("AWS_ROLE_ARN", put_role().arn)
     with holdfast.connect(timeouts=PATIENT) as cluster:
         assert cluster.keys.list()[0].subject == SUBJECT
-    monkeypatch.setenv("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/agent")
-    with pytest.raises(ConfigInvalid, match="is configured"):
-        holdfast.connect()
+    for role in ("123456789012:role/agent", "123456789012:role/path/a@b", "local:roles/agent"):
+        monkeypatch.setenv("AWS_ROLE_ARN", f"arn:aws:iam::{role}")
+        with pytest.raises(ConfigInvalid, match="is configured"):
+            holdfast.connect()
+        assert ("AWS_ROLE_ARN is ignored" in caplog.text) == role.startswith("local")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -307,10 +311,13 @@ def test_a_token_file_reads_as_people_save_it(put_role, issuer, token_file, agen
 
 def test_wrong_arguments_are_named_without_the_token(token_file, tmp_path):
     token = token_file.read_text()
+    os.mkfifo(tmp_path / "pipe")
     for cause, arguments in {
         "cannot be read": {"token_file": tmp_path / "absent"},
         "not a JSON Web Token": {"token_file": os.devnull},
         "in place of the path": {"token_file": token},
+        "a token was given": {"token_file": f"Bearer {token}"},
+        "is a pipe": {"token_file": tmp_path / "pipe"},
         "TENANT/NAME": {"role": token},
         "either a key": {"role": "local/agent", "key": "hf_a"},
         "does not belong": {"tenant": "other"},

@@ -67,7 +67,15 @@ def test_a_code_works_once_and_only_for_who_began_the_sign_on(user, issuer):
 
 
 @pytest.mark.parametrize(
-    "claims", [{"nonce": "other"}, {"aud": "holdfast"}, {"iss": "a"}, {"exp": 1}, {"groups": []}]
+    "claims",
+    [
+        {"nonce": "other"},
+        {"aud": "holdfast"},
+        {"azp": "a"},
+        {"iss": "a"},
+        {"exp": 1},
+        {"groups": []},
+    ],
 )
 def test_a_wrong_id_token_opens_no_session(user, issuer, monkeypatch, claims):
     monkeypatch.setattr(issuer, "id_claims", claims)
