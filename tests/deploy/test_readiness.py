@@ -1,6 +1,7 @@
 """A node is ready only once the next one can stop. The daemons are real."""
 
 import os
+import shutil
 import signal
 
 import grpc
@@ -113,6 +114,35 @@ def test_a_data_node_that_was_down_without_a_restart_rebuilds_before_it_is_ready
             space, read = cluster.space("blocks"), np.zeros_like(written)
             space.get(keys, space.register(read).blocks())
         assert np.array_equal(read, written)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("loss", ["new disk", full_only("no durable flash")])
+def test_a_data_node_is_not_ready_while_its_data_lacks_a_copy(tmp_path, loss):
+    layout = LocalLayout(data_nodes=2, arena_mib=64, flash_mib=128, down_after_ms=20_000)
+    files = {str(number): os.urandom(20_000) for number in range(20)}
+    with LocalCluster(layout, tmp_path) as local, local.connect(timeouts=PATIENT) as cluster:
+        first, second = local.data_nodes
+        volume = cluster.volume("data", create=True, redundancy="mirror:2")
+        for name, content in files.items():
+            volume.put(name, content)
+        wait_until_ready(first, second)
+        first.kill()  # It returns before the leader has missed it.
+        if loss == "no durable flash":
+            config = first.config_path.read_text()
+            first.config_path.write_text(config.replace("[flash]", "[flash]\ndurable_percent = 0"))
+            first.start()
+            wait_for("the reason", lambda: "needs 2 nodes with flash" in lag_of(first), WAIT_S)
+            return
+        shutil.rmtree(first.config_path.parent / "state")
+        (first.config_path.parent / "flash").unlink()
+        first.start()
+        wait_for("the reason", lambda: "node 1 is down" in lag_of(first), WAIT_S)
+        wait_until_one_is_down(local)
+        local.admin.remove_node(1, force=True)
+        wait_until_ready(first, second)
+        stop(local, second)
+        assert {name: volume.get(name) for name in files} == files
 
 
 @pytest.mark.process

@@ -45,6 +45,22 @@ class LagFile(Job):
             return "placement groups of the node are moving"
         if self._rebuild.passed_epoch < self._trust.needed_epoch:
             return "the node is rebuilding its cache blocks, for which its peers must be up"
+        # A ready node stays ready, or one failure would hold back the rollout that corrects it.
+        return self._shown and self._missing_redundancy()
+
+    def _missing_redundancy(self) -> str:
+        """Finds gaps that no pod shows, such as the former id of a node that has a new disk."""
+        cluster_map, spaces = self._view.map, self._view.spaces
+        assert cluster_map is not None, "an assignment comes from a map"
+        owners = [cluster_map.nodes[slot] for slot in sorted(cluster_map.owning_slots)]
+        own_address = {it.tcp_address for it in cluster_map.nodes if it.id == self._view.node}
+        for node in owners:
+            is_replaced = node.id != self._view.node and node.tcp_address in own_address
+            if is_replaced or not node.is_asked:
+                return f"node {node.id} is down and still owns placement groups"
+        needed = max((count for *_, count, is_durable in spaces.values() if is_durable), default=0)
+        if (found := sum(node.takes_durable for node in owners)) < needed:
+            return f"durable data needs {needed} nodes with flash, and {found} have it"
         return ""
 
     def _show(self, reason: str) -> None:
