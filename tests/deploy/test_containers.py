@@ -103,6 +103,18 @@ def test_only_the_named_gateways_get_an_rdma_device_and_may_lock_memory(tmp_path
         assert found == (with_rdma if name == "s3" else (None, None, None))
 
 
+def test_pods_on_the_hosts_network_can_share_a_machine(tmp_path):
+    objects = render(tmp_path, EVERYTHING | {"rdma": {"enabled": True, "gateways": [*GATEWAYS]}})
+    pods = [
+        it["spec"]["template"]["spec"]
+        for it in objects.values()
+        if "template" in it.get("spec", ())
+    ]
+    on_host = [pod["containers"][0] for pod in pods if pod.get("hostNetwork")]
+    ports = [port["containerPort"] for container in on_host for port in container["ports"]]
+    assert len(set(ports)) == len(ports) == 2 * (1 + len(GATEWAYS))
+
+
 def test_the_usual_values_reach_the_pods_beside_the_charts_own(tmp_path):
     required, term = "requiredDuringSchedulingIgnoredDuringExecution", {"topologyKey": "rack"}
     given = {

@@ -158,8 +158,12 @@ def contents(kubelet):
         ("datanode.flashMiB=204800", "datanode.flashMiB cannot be changed"),
         ("encryption=true", "encryption cannot be changed"),
         ("metanode.storageClassName=fast", "metanode.storageClassName cannot"),
-        ("datanode.resources.limits.memory=1Gi", "less than or equal to memory limit"),
+        ("datanode.resources.limits.memory=16500Mi", "less than or equal to memory limit"),
         ("datanode.settings.workers.move_mib=1", "workers.move_mib"),
+        full_only("datanode.resources.limits.memory=1Gi", "more than datanode.arenaMiB"),
+        full_only("datanode.settings.flash.durable_percent=0", "cannot be lowered to 0"),
+        full_only(f"{CSI},csi.storageClass.parameters.redundancy=mirorr:2", "redundancy"),
+        full_only(f"{CSI},csi.storageClass.mountOptions={{writeback}}", "mountOptions"),
         full_only("datanode.flashMiB=0", "datanode.flashMiB cannot"),
         full_only("datanode.settings.flash.size_mib=64", "datanode.flashMiB cannot"),
         full_only("datanode.storageClassName=fast", "datanode.storageClassName cannot"),
@@ -188,7 +192,7 @@ def test_a_change_that_cannot_work_is_refused_before_anything_changes(unchanging
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("change", ["settings.unknown=1", "resources.limits.memory=1Gi"])
+@pytest.mark.parametrize("change", ["settings.unknown=1", "resources.limits.memory=16500Mi"])
 def test_a_rollback_does_not_apply_a_revision_that_was_refused(installed, change):
     installed.upgrade("gateways.s3.args={--max-calls=9}")
     installed.upgrade(f"datanode.{change}", status=1)
@@ -227,11 +231,63 @@ def test_other_changes_are_rolled_out(installed):
         "metrics=true,antiAffinity=false,metanode.storage=20480Mi,datanode.arenaMiB=32768",
         "datanode.settings.workers.move_mib_per_s=1GiB,metanode.settings.log_level=debug",
         "gateways.s3.args={--max-calls=9},gateways.s3.serviceType=NodePort",
+        "gateways.sql.replicas=1,gateways.sql.args={--spill-dir=/only/in/the/pod}",
         "gateways.kafka.replicas=2,datanode.podAnnotations.team=ai",
         "identity.kubernetesIssuer=https://issuer.example",
     ]
     installed.upgrade(",".join(changes), "--wait")
     assert sorted(installed.stopped) == sorted(METANODES + DATANODES)
+
+
+@pytest.mark.full
+def test_a_rollback_hook_that_never_starts_does_not_pause_rollouts(installed):
+    pod = {"metadata": {"name": "hf-rollback", "labels": {"app.kubernetes.io/instance": "hf"}}}
+    pod["spec"] = {"containers": [{"name": "rollout", "image": "holdfast:broken"}]}
+    installed.kubernetes.request(f"/api/v1/namespaces/{installed.namespace}/pods", "POST", pod)
+    installed.upgrade("image.tag=b", "--wait")
+    assert all_run(installed, "b")
+
+
+@pytest.mark.full
+def test_a_new_storage_class_neither_hides_the_removal_of_nodes_nor_is_rolled_back(kubelet):
+    kubelet.helm("install", CHART, "--set=metanode.storage=0.1Ti", "--wait", values=VALUES)
+    sets = f"/apis/apps/v1/namespaces/{kubelet.namespace}/statefulsets"
+    kubelet.kubernetes.request(f"{sets}/hf-datanode", "DELETE", {"propagationPolicy": "Background"})
+    dry_run = kubelet.upgrade("datanode.replicas=2", "--dry-run=server")
+    assert '\\"pods\\":[\\"hf-datanode-2\\"]' in dry_run
+    kubelet.upgrade("datanode.storageClassName=fast,metrics=true")
+    before = contents(kubelet)
+    kubelet.helm("rollback", status=1)
+    assert "would change datanode.storageClassName." in kubelet.log("rollback")
+    assert contents(kubelet) == before
+
+
+@pytest.mark.full
+def test_the_ticks_change_only_once_no_metadata_node_has_lease_reads(installed):
+    raft = "metanode.settings.raft"
+    installed.lagging.add(("hf-metanode-2", "b"))
+    installed.upgrade(f"image.tag=b,{raft}.lease_reads=false")
+    installed.wait_for_state("hf-metanode-2", "b", "Started")
+    assert "election_ticks cannot" in installed.upgrade(f"{raft}.election_ticks=30", status=1)
+    installed.lagging.clear()
+    installed.wait_for("the rollout", lambda: all_run(installed, "b"))
+    installed.upgrade(f"{raft}.election_ticks=30")
+    installed.helm("rollback", "1", status=1)
+    assert f"would change {raft}.election_ticks" in installed.log("rollback")
+
+
+@pytest.mark.full
+def test_the_csi_driver_stays_while_a_volume_needs_it(kubernetes):
+    kubelet = Kubelet(kubernetes, "default")  # It is not started, so no pod runs.
+    kubelet.helm("install", CHART, f"--set={CSI}", values=VALUES)
+    spec = {"accessModes": ["ReadWriteMany"], "capacity": {"storage": "1Gi"}}
+    spec["csi"] = {"driver": "csi.holdfast", "volumeHandle": "data"}
+    volumes = "/api/v1/persistentvolumes"
+    kubelet.kubernetes.request(volumes, "POST", {"metadata": {"name": "data"}, "spec": spec})
+    assert "PersistentVolume data needs" in kubelet.upgrade("csi.enabled=false", status=1)
+    kubelet.kubernetes.request(f"{volumes}/data", "PATCH", {"metadata": {"finalizers": None}})
+    kubelet.kubernetes.request(f"{volumes}/data", "DELETE")
+    kubelet.upgrade("csi.enabled=false")
 
 
 @pytest.mark.full

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from holdfast.errors import ConfigInvalid
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import Gateway
 from holdfast_gateways.runtime.options import Advertise
@@ -31,14 +33,7 @@ QuerySpill = Annotated[
     ),
 ]
 SpillDir = Annotated[
-    Path | None,
-    typer.Option(
-        help="Where statements spill.",
-        exists=True,
-        file_okay=False,
-        writable=True,
-        show_default="$TMPDIR or /var/tmp",
-    ),
+    Path | None, typer.Option(help="Where statements spill.", show_default="$TMPDIR or /var/tmp")
 ]
 
 
@@ -61,6 +56,9 @@ def create(
     from holdfast_gateways.sql.daemon import SqlGateway
     from holdfast_gateways.sql.protocol import QueryLimits
 
+    # The option does not check this, because `holdfast init` and Helm parse it on other machines.
+    if spill_dir and not (spill_dir.is_dir() and os.access(spill_dir, os.W_OK)):
+        raise ConfigInvalid(f"--spill-dir {spill_dir} is not a directory that this user can write")
     limits = QueryLimits(
         max_queries,
         query_memory,

@@ -97,6 +97,11 @@ class Release:
         pods = _call("GET", f"{self._pods}?labelSelector=app.kubernetes.io/instance={self.name}")
         return sets, {pod["metadata"]["name"]: pod for pod in pods["items"]}
 
+    def is_rolling_back(self, pods: dict[str, Json]) -> bool:
+        """Whether the hook runs. A pending one does not count, because it may never start."""
+        hook = pods.get(f"{self.name}-rollback")
+        return hook is not None and hook["status"]["phase"] == "Running"
+
     def promote(self, stateful_set: Json) -> None:
         """Makes Kubernetes create the pods below the partition from the newest template too."""
         metadata, status = stateful_set["metadata"], stateful_set["status"]
@@ -158,8 +163,7 @@ class Controller:
     def _step(self) -> str:
         """Changes at most one thing. Returns what it did or waits for, and nothing at the end."""
         sets, found = self._release.read()
-        hook = found.get(f"{self._release.name}-rollback")
-        if hook and hook["status"]["phase"] in ("Pending", "Running"):
+        if self._release.is_rolling_back(found):
             self._paused_until_s = time.monotonic() + PAUSE_S
         if time.monotonic() < self._paused_until_s:
             return "pausing for a rollback"
@@ -180,7 +184,7 @@ class Controller:
         return f"waiting for {', '.join(awaited)}" if awaited else ""
 
 
-def guard_rollback(release: Release, ids: str, replicas: int, partition: int) -> None:
+def guard_rollback(release: Release, checked: Json, replicas: int, partition: int) -> None:
     """Exits with a reason unless it is safe to return to a revision with these values."""
     advice = (
         "Nothing has changed. Delete Helm's record of the attempt with `kubectl delete secret "
@@ -188,11 +192,16 @@ def guard_rollback(release: Release, ids: str, replicas: int, partition: int) ->
         "use `helm upgrade` with the earlier values, which checks them against the cluster."
     )
     deadline_s = time.monotonic() + ROLLBACK_WAIT_S
+    while not release.is_rolling_back(release.read()[1]):
+        if time.monotonic() >= deadline_s:
+            sys.exit(f"Kubernetes does not report that this pod runs. {advice}")
+        time.sleep(POLL_S)
     while True:
         time.sleep(2 * POLL_S)  # The controller ends its step, sees this pod, and pauses.
         (metanodes, datanodes), found = release.read()
-        if metanodes["metadata"]["annotations"]["holdfast/ids"] != ids:
-            sys.exit(f"This rollback would change metanode.ids. {advice}")
+        installed = json.loads(metanodes["metadata"]["annotations"].get("holdfast/checked", "{}"))
+        if changed := [name for name, value in checked.items() if installed.get(name) != value]:
+            sys.exit(f"This rollback would change {', '.join(changed)}. {advice}")
         if datanodes["spec"]["replicas"] > replicas:
             sys.exit(f"This rollback would remove data nodes. {advice}")
         # Kubernetes replaces the pod above the partition whatever the state of the others.
@@ -208,7 +217,7 @@ def main(namespace: str, name: str, mode: str, *values: str) -> None:
     """Runs the controller, or the hook that precedes a rollback."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Process 1 has no default action.
     if mode == "rollback":
-        guard_rollback(Release(namespace, name), values[0], int(values[1]), int(values[2]))
+        guard_rollback(Release(namespace, name), *map(json.loads, values))
     else:
         Controller(Release(namespace, name), values[0]).run()
 

@@ -3,6 +3,28 @@
 {{ list .Chart.Version .Values | toJson | sha256sum }}
 {{- end }}
 
+{{/*
+Takes the root context. Returns the values whose changes only an upgrade can check, as JSON. A
+rollback renders nothing, so its hook refuses to change them.
+*/}}
+{{- define "holdfast.checkedValues" -}}
+{{- $metanode := .Values.metanode }}
+{{- $found := dict "metanode.ids" $metanode.ids }}
+{{- $_ := set $found "metanode.storage" (include "holdfast.bytes" (toString $metanode.storage)) }}
+{{- $_ := set $found "metanode.storageClassName" $metanode.storageClassName }}
+{{- $_ := set $found "datanode.storageClassName" .Values.datanode.storageClassName }}
+{{- range list "tick_ms" "election_ticks" "heartbeat_ticks" }}
+{{- $_ := set $found (print "metanode.settings.raft." .) (dig "raft" . "" ($metanode.settings | default dict)) }}
+{{- end }}
+{{- $csi := dict }}
+{{- with .Subcharts.csi }}
+{{- if .Values.enabled }}
+{{- $csi = merge (pick .Values "tenant" "driverName" "kubeletDir") (omit .Values.storageClass "mountOptions") }}
+{{- end }}
+{{- end }}
+{{- set $found "csi" $csi | toJson }}
+{{- end }}
+
 {{/* Takes the root context. Returns some text if there are values that only the image can check. */}}
 {{- define "holdfast.hasSettings" -}}
 {{- if or .Values.metanode.settings .Values.datanode.settings (.Values.identity).kubernetesIssuer }}yes{{ end }}
@@ -20,8 +42,8 @@ or the preflight pod may run: another node could fail in the minutes that this c
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $version := dig "metadata" "labels" "app.kubernetes.io/version" "" $live }}
 {{- $metanodes := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "holdfast.name" (list . "metanode")) }}
-{{- $ids := dig "metadata" "annotations" "holdfast/ids" "" $metanodes }}
-{{- $mayWait := or (include "holdfast.hasSettings" .) (ne $ids (toJson .Values.metanode.ids)) }}
+{{- $checked := dig "metadata" "annotations" "holdfast/checked" "" $metanodes }}
+{{- $mayWait := or (include "holdfast.hasSettings" .) (ne $checked (include "holdfast.checkedValues" .)) }}
 {{- $available := 0 }}
 {{- if and (not $mayWait) (eq $version .Chart.AppVersion) (eq (dig "spec" "replicas" 0 $live | int) $replicas) }}
 {{- $latest := sub (unixEpoch now) .Values.datanode.minReadySeconds }}
@@ -45,6 +67,10 @@ or the preflight pod may run: another node could fail in the minutes that this c
 {{- define "holdfast.bytes" -}}
 {{- $unit := regexFind "[a-zA-Z]*$" . }}
 {{- $bytes := trimSuffix $unit . | float64 }}
+{{- if eq $unit "m" }}
+{{- $bytes = divf $bytes 1000 }}
+{{- $unit = "" }}
+{{- end }}
 {{- range until (get (dict "K" 1 "M" 2 "G" 3 "T" 4 "P" 5) (trunc 1 $unit | upper) | int) }}
 {{- $bytes = mulf $bytes (ternary 1024 1000 (hasSuffix "i" $unit)) }}
 {{- end }}
@@ -59,14 +85,21 @@ or the preflight pod may run: another node could fail in the minutes that this c
 {{- end }}
 {{- end }}
 
-{{/* Takes a component, and its configuration file now and after the upgrade. */}}
+{{/*
+Takes a component, its configuration file now and after the upgrade, and its installed StatefulSet.
+*/}}
 {{- define "holdfast.checkConfig" -}}
 {{- $old := index . 1 }}
-{{- $new := last . }}
+{{- $new := index . 2 }}
+{{- $isRolledOut := eq (dig "status" "updatedReplicas" 0 (last .) | int) (dig "spec" "replicas" -1 (last .) | int) }}
+{{- $noDurable := `(?m)^flash\.durable_percent = 0$` }}
+{{- if and (regexMatch $noDurable $new) (not (regexMatch $noDurable $old)) }}
+{{- fail "datanode.settings.flash.durable_percent cannot be lowered to 0: no node would keep the durable data" }}
+{{- end }}
 {{- $fixed := dict "encryption" `encryption\b` "datanode.flashMiB" `flash\.size_mib = .*` }}
 {{- $_ := set $fixed "clusterDomain or metanode.bootstrapCount" "members = .*" }}
 {{- $settings := list "data_directory" "listen" "flash.path" "member.data" "member.listen" "cluster.groups" "cluster.width" }}
-{{- if not (and (contains "raft.lease_reads = false" $old) (contains "raft.lease_reads = false" $new)) }}
+{{- if not (and $isRolledOut (contains "raft.lease_reads = false" $old) (contains "raft.lease_reads = false" $new)) }}
 {{- $settings = concat $settings (list "raft.tick_ms" "raft.election_ticks" "raft.heartbeat_ticks") }}
 {{- end }}
 {{- range $settings }}

@@ -24,6 +24,12 @@ flash: {path: /var/lib/holdfast/flash, size_mib: {{ . }}}
 {{- end }}
 {{- $partition := include "holdfast.partition" . }}
 {{- $memory := printf "%dMi" (add $values.arenaMiB $values.overheadMiB) }}
+{{- with dig "limits" "memory" "" ($values.resources | default dict) }}
+{{- $isOverridden := hasKey ($values.settings | default dict) "arena_mib" }}
+{{- if and (not $isOverridden) (le (include "holdfast.bytes" (toString .) | int64) (mul $values.arenaMiB 1048576)) }}
+{{- fail "datanode.resources.limits.memory must be more than datanode.arenaMiB" }}
+{{- end }}
+{{- end }}
 {{- $resources := dict "requests" (dict "memory" $memory) }}
 {{- if $rdma }}
 {{- $_ := set $resources "limits" (dict .Values.rdma.resource 1) }}
@@ -122,5 +128,5 @@ spec:
     - {{ include "holdfast.claim" (list $values.storageClassName $storage) | indent 6 | trim }}
 ---
 {{ include "holdfast.hook" (list . "rollback" "pre-rollback") }}
-  {{- $target := list (toJson .Values.metanode.ids) (int $values.replicas) $partition }}
+  {{- $target := list (include "holdfast.checkedValues" .) (int $values.replicas) $partition }}
   {{- include "holdfast.scriptPod" (concat (list . "rollout" .Release.Namespace .Release.Name "rollback") $target) | nindent 2 }}

@@ -14,6 +14,8 @@
 {{- $isSite := eq $protocol "site" }}
 {{- $rdma := has $protocol ($.Values.rdma.gateways | default list) }}
 {{- $hostNetwork := and $rdma (dig "gatewayHostNetwork" true $.Values.rdma) }}
+{{- /* On the host's network, it must not take the port of a data node or another gateway. */}}
+{{- $metricsPort := ternary (add $port 2000) 9400 $hostNetwork }}
 {{- $device := ternary (dict "limits" (dict $.Values.rdma.resource 1)) dict $rdma }}
 {{- if and $isSite (gt (int $values.replicas) 1) }}
 {{- fail "gateways.site.replicas must be 0 or 1: a site has one gateway" }}
@@ -105,7 +107,7 @@ spec:
             - --advertise=$(POD_NAME).{{ include "holdfast.host" $component }}:{{ $port }}
             {{- end }}
             {{- if $.Values.metrics }}
-            - --metrics-listen=0.0.0.0:9400
+            - --metrics-listen=0.0.0.0:{{ $metricsPort }}
             - --metrics-token=file:/etc/holdfast/secrets/metrics.token
             {{- end }}
             {{- range $values.args }}
@@ -118,7 +120,7 @@ spec:
           ports:
             - {name: gateway, containerPort: {{ $port }}}
             {{- if $.Values.metrics }}
-            - {name: metrics, containerPort: 9400}
+            - {name: metrics, containerPort: {{ $metricsPort }}}
             {{- end }}
           {{- $probe := "httpGet: {port: gateway, scheme: HTTPS, path: /-/healthy}" }}
           {{- if ne $kind.scheme "http" }}

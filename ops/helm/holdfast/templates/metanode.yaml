@@ -59,7 +59,7 @@ metadata:
   {{- include "holdfast.metadata" $component | nindent 2 }}
   annotations:
     checksum/values: {{ include "holdfast.valuesChecksum" . | quote }}
-    holdfast/ids: {{ toJson $values.ids | quote }}
+    holdfast/checked: {{ include "holdfast.checkedValues" . | quote }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ len $values.ids }}

@@ -4,6 +4,15 @@ the installed objects, and leaves to hooks what only the API server or Holdfast 
 The hooks also precede a rollback, whose target may be a revision that they have refused.
 */}}
 {{- $plan := dict "configs" dict "gateways" list "ids" list "pods" list }}
+{{- $metanodes := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "holdfast.name" (list . "metanode")) }}
+{{- $driver := dig "metadata" "annotations" "holdfast/checked" "{}" $metanodes | fromJson | dig "csi" "driverName" "" }}
+{{- if and $driver (not (include "holdfast.checkedValues" . | fromJson).csi) }}
+{{- range (lookup "v1" "PersistentVolume" "" "").items }}
+{{- if eq (dig "spec" "csi" "driver" "" .) $driver }}
+{{- fail (printf "csi.enabled must stay true while the PersistentVolume %s needs the driver" .metadata.name) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- $files := dict "datanode" . "metanode" . "gateways" . }}
 {{- range $file := list "controller" "node" }}
 {{- with $.Subcharts.csi }}{{ $_ := set $files (print "../charts/csi/templates/" $file) . }}{{ end }}
@@ -23,7 +32,7 @@ The hooks also precede a rollback, whose target may be a revision that they have
   {{- $before := dig "data" $key "" $old | trim }}
   {{- $after := get $new.data $key | trim }}
   {{- if $before }}
-    {{- include "holdfast.checkConfig" (list $file $before $after) }}
+    {{- include "holdfast.checkConfig" (list $file $before $after (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name)) }}
   {{- end }}
   {{- /* A tag that was kept from an earlier chart may name an image that lacks a new setting. */}}
   {{- $version := dig "metadata" "labels" "app.kubernetes.io/version" $.Chart.AppVersion $old }}
@@ -42,9 +51,19 @@ The hooks also precede a rollback, whose target may be a revision that they have
   {{- if (get $.Values.gateways (index $args 1)).args }}
     {{- $_ := set $plan "gateways" (append $plan.gateways $args) }}
   {{- end }}
-{{- else if and $old (eq $new.kind "StatefulSet") }}
-  {{- include "holdfast.checkStatefulSet" (list $file $old.spec $new.spec) }}
-  {{- range untilStep (int $new.spec.replicas) (int $old.spec.replicas) 1 }}
+{{- else if eq $new.kind "StatefulSet" }}
+  {{- $count := dig "spec" "replicas" 0 $old }}
+  {{- if $old }}
+    {{- include "holdfast.checkStatefulSet" (list $file $old.spec $new.spec) }}
+  {{- else if $.Release.IsUpgrade }}
+    {{- /* It was deleted with --cascade=orphan, and will adopt its pods again. */}}
+    {{- range (lookup "v1" "Pod" $.Release.Namespace "").items }}
+      {{- if regexMatch (printf `^%s-\d+$` $name) .metadata.name }}
+        {{- $count = regexFind `\d+$` .metadata.name | add1 | max $count }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+  {{- range untilStep (int $new.spec.replicas) (int $count) 1 }}
     {{- $_ := set $plan "pods" (append $plan.pods (printf "%s-%d" $name .)) }}
   {{- end }}
 {{- end }}
