@@ -116,7 +116,7 @@ class FileSystem:
             self._locks.close()
         self._mount.posix.close()
         try:
-            self._mount.losses.report()
+            self._mount.losses.report_at_end()
         except OSError as error:
             raise Unavailable(f"changes are lost ({error.strerror}): the log names them") from None
 

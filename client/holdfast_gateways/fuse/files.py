@@ -16,6 +16,7 @@ from holdfast_gateways.fuse import protocol
 from holdfast_gateways.fuse.change_feed import LAG_S_MAX
 from holdfast_gateways.fuse.mounted import MountedVolume
 from holdfast_gateways.fuse.open_file import OpenFile
+from holdfast_gateways.fuse.processes import CALLER, sees_results
 from holdfast_gateways.fuse.protocol import failure
 from holdfast_gateways.fuse.tree import Node
 from holdfast_native import FuseRequest
@@ -145,7 +146,7 @@ class Files:
     ) -> int:
         """Buffers the data. It fails while the handle has an unreported failure."""
         handle = self._handle(number)
-        _check(handle)
+        self._check(handle.file, handle.failures)
         file = handle.file
         is_append = bool(flags & os.O_APPEND) and not is_from_page_cache
         growth = len(data) if is_append else max(len(data), offset + len(data) - file.size)
@@ -168,6 +169,8 @@ class Files:
     def _grow(self, file: OpenFile, nbytes: int, change: Callable[[], None]) -> None:
         """Makes a change. If it may not fit, it is committed at once, so that its caller hears."""
         headroom = self._mount.headroom
+        if nbytes > 0 and file.node.is_deleted:
+            self._check_unlinked(file, nbytes)
         if not file.dirty_since_s and nbytes + file.size > 0 and headroom.is_versioned():
             nbytes += file.size  # The present content may stay as a version.
         if nbytes <= 0 or file.node.is_deleted or headroom.claim(nbytes):
@@ -181,8 +184,13 @@ class Files:
             change()
             with self._mount.posix.undeferred():
                 file.commit()
-        if file.failures != failures:
-            raise failure(file.errno)
+        self._check(file, failures)
+
+    def _check_unlinked(self, file: OpenFile, nbytes: int) -> None:
+        """Unlinked files take this machine's disk, and the cluster cannot count them."""
+        local = (it for it in list(self._files.values()) if it is file or it.is_local)
+        if nbytes + sum(it.size for it in local) > self._mount.headroom.quota_bytes():
+            raise failure(errno.EDQUOT)
 
     def fallocate(
         self, _: FuseRequest, __: Node, number: int, offset: int, length: int, mode: int
@@ -230,7 +238,7 @@ class Files:
         """Commits a handle's file, and raises if any of its changes were lost."""
         handle = self._handles[number]
         handle.file.commit()
-        _check(handle)
+        self._check(handle.file, handle.failures)
 
     def fsync(self, _: FuseRequest, node: Node, number: int) -> None:
         """Makes the file durable. As on Linux, a failure is reported once to each handle."""
@@ -239,7 +247,7 @@ class Files:
             handle.file.commit()
             self._mount.posix.flush()
             losses.report(node.entry.inode)
-            _check(handle)
+            self._check(handle.file, handle.failures)
         finally:
             handle.failures = handle.file.failures
         if handle.is_writer:
@@ -292,7 +300,9 @@ class Files:
             largest.write_back(self._writers, wait=True)
             largest.commit()
 
-
-def _check(handle: _Handle) -> None:
-    if handle.failures != handle.file.failures:
-        raise failure(handle.file.errno)
+    def _check(self, file: OpenFile, known_failures: int) -> None:
+        """Raises if a further commit of the file has failed."""
+        if file.failures != known_failures:
+            if sees_results(CALLER.get()):
+                self._mount.losses.note_seen(file.node.entry.inode)
+            raise failure(file.errno)

@@ -30,16 +30,25 @@ class Headroom:
         self._uncommitted = uncommitted
         self._lock = Lock()
         self._read_at_s = self._full_until_s = -inf
-        self._free_bytes = self._free_files = inf
+        self._quota_bytes = self._free_bytes = self._free_files = inf
         self._bytes = self._files = 0
         self._is_versioned = False
 
     def is_versioned(self) -> bool:
         """Returns whether a change may keep what it replaces."""
         with self._lock:
-            if monotonic() - self._read_at_s > _AGE_S_MAX:
-                self._try_to_read()
+            self._refresh()
             return self._is_versioned
+
+    def quota_bytes(self) -> float:
+        """Returns the volume's own quota, which is infinite if it has none."""
+        with self._lock:
+            self._refresh()
+            return self._quota_bytes
+
+    def _refresh(self) -> None:
+        if monotonic() - self._read_at_s > _AGE_S_MAX:
+            self._try_to_read()
 
     def claim(self, nbytes: int, files: int = 0, share: float = 1.0) -> bool:
         """Returns whether all claims together take at most a share of the free space."""
@@ -73,6 +82,7 @@ class Headroom:
     def _read(self) -> VolumeInfo:
         began_s, uncommitted = monotonic(), self._uncommitted()
         info = self._volume.info()
+        self._quota_bytes = info.quota_bytes or inf
         self._free_bytes = inf if info.free_bytes is None else info.free_bytes
         self._free_files = inf if info.free_files is None else info.free_files
         self._bytes, self._files = uncommitted

@@ -17,15 +17,23 @@ class Losses:
         self._incomplete: LruCache[int, int] = LruCache(_FILES_MAX)
         """The error number, by inode."""
         self._unreported: LruCache[int, int] = LruCache(_FILES_MAX)
+        self._unseen: dict[int, int] = {}
+        """Those of which no program has learnt, for example because the writer was killed."""
 
     def add(self, inode: int, number: int) -> None:
-        """Notes a loss that the file's handles report."""
+        """Notes a loss that the file's handles report, or else the end of the mount."""
         self._incomplete.put(inode, number)
+        if len(self._unseen) < _FILES_MAX:
+            self._unseen[inode] = number
+
+    def note_seen(self, inode: int) -> None:
+        """Notes that a call on a handle has returned the file's loss to a program."""
+        self._unseen.pop(inode, None)
 
     def add_unreported(self, incomplete: set[int], number: int) -> None:
         """Notes a loss that the next `fsync` reports, and the next one of each incomplete file."""
         for inode in incomplete:
-            self.add(inode, number)
+            self._incomplete.put(inode, number)
         for inode in (*incomplete, _ANY):
             self._unreported.put(inode, number)
 
@@ -40,7 +48,14 @@ class Losses:
         if number := own or other:
             raise failure(number)
 
+    def report_at_end(self) -> None:
+        """Raises any loss that nobody has been told of, also one that only handles report."""
+        self.report()
+        for number in list(self._unseen.values()):
+            raise failure(number)
+
     def clear(self, inode: int) -> None:
         """Notes that a file is as its writer wants it again."""
         self._incomplete.pop(inode)
         self._unreported.pop(inode)
+        self._unseen.pop(inode, None)

@@ -157,6 +157,12 @@ class OpenFile:
         )
 
     @property
+    def is_local(self) -> bool:
+        """Whether it is unlinked and has changes, which only this machine keeps."""
+        has_changes = self.held_bytes > 0 or isinstance(self._content, LocalContent)
+        return self.node.is_deleted and has_changes
+
+    @property
     def pending_bytes(self) -> int:
         """The cost of the changes that no commit has taken yet."""
         return self._pending.overlay.nbytes

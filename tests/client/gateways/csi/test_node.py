@@ -4,6 +4,8 @@ import errno
 import os
 import signal
 import subprocess
+import sys
+import tempfile
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -228,6 +230,43 @@ def test_changes_that_a_stopped_mounter_has_lost_are_reported_by_the_next(
     assert not volume.exists("last")
     with refused("DATA_LOSS", "did not finish committing"):
         node.unpublish(volume.name, path)
+
+
+def test_the_lost_writes_of_a_killed_pod_fail_one_unpublish(served, node, mounter, volume, path):
+    node.publish(volume.name, path, "timeout=3s")
+    logged = len(mounter.log.read_text())
+    script = "import sys; f = open(sys.argv[1], 'wb', 0); print(flush=True); input(); "
+    script += "f.write(bytes(50_000)); print(flush=True); input()"
+    command = [sys.executable, "-c", script, path / "log"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as pod:
+        pod.stdout.readline()
+        with paused(*(it.pid for it in served.data_nodes)):
+            pod.stdin.write(b"\n")
+            assert pod.stdout.readline()
+            pod.kill()
+            wait_for("the loss", lambda: "are lost" in mounter.log.read_text()[logged:], WAIT_S)
+    assert volume.stat("log").size == 0
+    with refused("DATA_LOSS", "changes are lost"):
+        node.unpublish(volume.name, path)
+
+
+def test_unlinked_files_take_at_most_the_size_of_the_claim(node, volume, path):
+    node.publish(volume.name, path)
+    content = os.urandom(MIB * 3 // 4)
+    with tempfile.TemporaryFile(dir=path, buffering=0) as second:
+        with tempfile.TemporaryFile(dir=path, buffering=0) as first:
+            first.write(content)
+            with fails_with(errno.EDQUOT):
+                os.posix_fallocate(second.fileno(), 0, len(content))
+            with fails_with(errno.EDQUOT):
+                os.pwrite(first.fileno(), b"x", MIB)
+            assert os.pread(first.fileno(), MIB, 0) == content
+
+        def has_room():
+            with suppress(OSError):
+                return os.pwrite(second.fileno(), content, 0) == len(content)
+
+        wait_for("the release of the first file", has_room, WAIT_S)
 
 
 @pytest.mark.full
