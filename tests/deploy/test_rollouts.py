@@ -235,7 +235,7 @@ def test_other_changes_are_rolled_out(installed):
         "gateways.kafka.replicas=2,datanode.podAnnotations.team=ai",
         "identity.kubernetesIssuer=https://issuer.example",
     ]
-    installed.upgrade(",".join(changes), "--wait")
+    installed.upgrade(",".join(changes), "--wait=legacy")  # As with the CSI driver.
     assert sorted(installed.stopped) == sorted(METANODES + DATANODES)
 
 

@@ -10,8 +10,15 @@ from contextlib import suppress
 
 import grpc
 
-from holdfast import Cluster
-from holdfast.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from holdfast import Cluster, Volume
+from holdfast.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    QuotaExceeded,
+    StorageFull,
+)
 from holdfast_gateways.csi.names import Names
 from holdfast_gateways.csi.requests import check_names, open_volume, require
 from holdfast_gateways.csi.server import InFlight, StatusError
@@ -38,12 +45,20 @@ class Snapshots:
             try:
                 holder = self._cluster.volume(name)
             except NotFound:
-                holder = open_volume(self._cluster, request.source_volume_id).clone(name)
+                holder = self._create_holder(request.source_volume_id, name)
             if (origin := holder.info().origin) != request.source_volume_id:
                 raise AlreadyExists(f"snapshot {name!r} exists, and was taken of {origin!r}")
             with suppress(AlreadyExists):
                 holder.snapshot(_SNAPSHOT)
             return self._describe(f"{name}@{_SNAPSHOT}")
+
+    def _create_holder(self, source: str, name: str) -> Volume:
+        try:
+            return open_volume(self._cluster, source).clone(name)
+        except (QuotaExceeded, StorageFull) as error:
+            # After RESOURCE_EXHAUSTED, the sidecar assumes that the snapshot may still appear,
+            # and does not let anyone delete the VolumeSnapshot.
+            raise FailedPrecondition(error.message) from None
 
     def delete(self, request: pb.Reference) -> pb.Empty:
         """Deletes a snapshot that this driver has taken. Its clones stay."""
@@ -55,6 +70,11 @@ class Snapshots:
                 raise FailedPrecondition(
                     f"this driver did not take snapshot {request.id!r}, and does not delete it: "
                     "use the deletion policy Retain, or `holdfast volume delete`"
+                )
+            if any(it.name != request.id for it in self._cluster.volume(name).snapshots()):
+                raise FailedPrecondition(
+                    f"volume {name!r} has snapshots that were taken outside Kubernetes: clone "
+                    "those that you need, and delete them with `holdfast volume delete`"
                 )
             self._cluster.delete_volume(name, force=True)
         return pb.Empty()

@@ -91,6 +91,27 @@ def test_the_driver_deletes_only_what_it_has_made(controller, library):
     controller.claim(volume_content_source={"snapshot": {"id": by_hand}})
 
 
+def test_a_snapshot_stays_while_its_holder_has_others(controller, library):
+    snapshot = controller.snapshot(controller.claim()).snapshot_id
+    holder = library.volume(snapshot.partition("@")[0])
+    holder.snapshot("mine")
+    with refused("FAILED_PRECONDITION", "outside Kubernetes"):
+        controller.DeleteSnapshot(id=snapshot)
+    holder.delete_snapshot("mine")
+    controller.DeleteSnapshot(id=snapshot)
+    assert holder.name not in library.volumes()
+
+
+def test_a_snapshot_beyond_the_quota_fails_for_good(served, controller, library):
+    library.volume(name := controller.claim()).put("file", bytes(100_000))
+    served.admin.set_volume_quota(served.tenant, quota_bytes=1)
+    try:
+        with refused("FAILED_PRECONDITION", "quota"):
+            controller.snapshot(name)
+    finally:
+        served.admin.set_volume_quota(served.tenant, quota_bytes=0)
+
+
 def test_deleting_a_claim_revokes_the_keys_of_lost_nodes(controller, library, tmp_path):
     name, lost = controller.claim(), MountKeys(library, "lost", tmp_path / "id")
     lost.create(name, "/a", read_only=False)

@@ -61,7 +61,8 @@ mounter:
 sidecars:
   provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
   resizer: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
-  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.2.0
+  # Version 8.2.0 leaks a snapshot that is deleted while its creation is being retried.
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
   registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.14.0
   resources:
     requests: {cpu: 10m, memory: 32Mi}

@@ -31,6 +31,10 @@ spec:
             {{- if eq . "resizer" }}
             # Volumes grow while they are in use, so the resizer need not watch pods.
             - --handle-volume-inuse-error=false
+            {{- else if eq . "snapshotter" }}
+            - --feature-gates=CSIVolumeGroupSnapshot=false
+            # Only a resync may notice that a snapshot was deleted while it was being created.
+            - --resync-period=1m
             {{- end }}
         {{- end }}
       volumes:
