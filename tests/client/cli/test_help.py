@@ -15,6 +15,7 @@ import holdfast
 from holdfast_cli.app import app
 from holdfast_cli.checks import local_layout
 from holdfast_cli.checks.local_layout import changes_of, check_arenas
+from tests.client.command_runner import run_with
 
 
 def names(of: typer.Typer, before: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
@@ -31,10 +32,9 @@ def names(of: typer.Typer, before: tuple[str, ...] = ()) -> Iterator[tuple[str, 
 
 
 @pytest.mark.parametrize("command", list(names(app)), ids=" ".join)
-def test_help_cuts_nothing(command: tuple[str, ...], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("COLUMNS", "80")
-    shown = CliRunner().invoke(app, [*command, "--help"])
-    assert shown.exit_code == 0
+def test_help_cuts_nothing(command: tuple[str, ...]) -> None:
+    shown = run_with({"COLUMNS": "80"}, *command, "--help")
+    assert "Usage:" in shown.stdout
     assert "\u2026" not in shown.output
 
 
