@@ -67,6 +67,7 @@ def test_sql_reads_and_changes_a_table_of_the_home(shared, clients):
     assert len(home.load_table(("db", "t")).scan().to_arrow()) == 3
 
 
+@pytest.mark.full
 @pytest.mark.timeout(600)
 def test_the_steps_of_the_guide(tmp_path):
     page = (ROOT / "docs/guides/sites.md").read_text()

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ops.engines.vllm_sources import TESTED
-from tests.rounds import rounds
+from tests.rounds import full_only, rounds
 
 ROOT = Path(__file__).parents[3]
 LIMIT_S = rounds(900, 7200)
@@ -17,7 +17,7 @@ LIMIT_S = rounds(900, 7200)
 @pytest.mark.process
 @pytest.mark.slow
 @pytest.mark.timeout(LIMIT_S + 30)
-@pytest.mark.parametrize("version", TESTED)
+@pytest.mark.parametrize("version", [*map(full_only, TESTED[:-1]), TESTED[-1]])
 def test_loaded_kv_is_right(version):
     command = (
         *(sys.executable, "-m", "pytest", "-q", "--tb=short", f"--timeout={LIMIT_S}"),

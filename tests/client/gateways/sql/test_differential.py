@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.tables import Warehouse
+from tests.rounds import full_only
 
 pytestmark = pytest.mark.process
 
@@ -206,7 +207,10 @@ QUICK = settings(
 )
 
 
-@pytest.mark.parametrize("writer", WRITERS)
+@pytest.mark.parametrize(
+    "writer",
+    [full_only(with_pyarrow), with_page_index, full_only(with_pandas), with_duckdb, "pyiceberg"],
+)
 @QUICK
 @given(rows=tables(), split=st.integers(0, 10))
 @example(rows=table_of(words=["", "", *LONG[:2]], ratio=[1.0, math.nan, 1.0, 1.0]), split=0)

@@ -39,6 +39,7 @@ def spilled(folder):
     return [start for start in found if len(start) > 100_000]
 
 
+@pytest.mark.full
 def test_a_join_of_four_times_the_memory_on_each_side(small, library):
     query = (
         f"SELECT count(*), sum(a.n), count(*) FILTER (WHERE a.s = b.s) FROM {WIDE} a "
