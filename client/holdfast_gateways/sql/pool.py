@@ -52,6 +52,7 @@ _IDLE_S_MAX = 120.0
 _QUEUED_S_MAX = 30.0
 _QUEUE_CHECK_S = 0.1
 _KEPT_BYTES_MAX = 8 << 20
+_STOPPED = "the gateway has stopped"
 _MEMORY = {"limit": "memory"}
 
 
@@ -111,6 +112,12 @@ class _Worker:
             "deeply, or the gateway's host may be out of memory"
         )
 
+    def kill_for(self, reason: HoldfastError) -> None:
+        """Ends a busy worker. Its call raises `reason`."""
+        self.killed_for = reason
+        with suppress(OSError):
+            self.process.kill()
+
     def close(self) -> None:
         self.process.kill()
         self.connection.close()
@@ -137,12 +144,15 @@ class WorkerPool:
         Thread(target=self._sweep, name="sql-spill-sweeper", daemon=True).start()
 
     def stop(self) -> None:
-        """Ends the idle workers. Call it when no call is in progress."""
+        """Ends all workers, also those whose calls have outlasted the gateway's grace period."""
         self._stopping.set()
         with self._changed:
             idle, self._idle = self._idle, []
+            for worker in (busy := list(self._busy)):
+                worker.kill_for(Closed(_STOPPED))
         for worker in idle:
             worker.close()
+        for worker in (*idle, *busy):
             worker.process.join(_EXIT_S)
         worker_directories.sweep(self._limits.spill_directory)
 
@@ -204,6 +214,8 @@ class WorkerPool:
                 with self._starting:
                     worker = _Worker(tenant, self._upstream, self._limits)
             with self._changed:
+                if self._stopping.is_set():
+                    raise Closed(_STOPPED)
                 call.start_s = call.start_s or time.monotonic()
                 self._busy[worker] = call
             yield worker
@@ -233,9 +245,7 @@ class WorkerPool:
                 self._changed.wait(_WATCH_S if self._busy else 10 * _WATCH_S)
                 for worker, call in self._busy.items():
                     if worker.killed_for is None and (reason := self._offence(worker, call)):
-                        worker.killed_for = reason
-                        with suppress(OSError):
-                            worker.process.kill()
+                        worker.kill_for(reason)
                 while self._idle and (
                     len(self._idle) > self._limits.queries_max
                     or time.monotonic() - self._idle[0].since_s > _IDLE_S_MAX

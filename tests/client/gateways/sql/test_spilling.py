@@ -91,9 +91,9 @@ def test_spilled_rows_are_encrypted_and_go_with_a_killed_worker(served, library,
         with running_gateway(served, **limits) as small:
             running = threads.submit(library.sql, query, gateway=small.url)
             wait_for(lambda: starts.extend(spilled(tmp_path)) or starts)
+        assert not list(tmp_path.iterdir())
         assert running.exception()
     assert not any(SECRET.encode() in start for start in starts)
-    wait_for(lambda: not list(tmp_path.iterdir()))
 
 
 def test_the_room_on_disk_is_limited(served, library, tmp_path):
