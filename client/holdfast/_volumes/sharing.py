@@ -42,6 +42,8 @@ class SiteCopy:
     as_of_ms: int
     """The Unix time at which the home had the replica's state."""
     problem: str
+    is_refused: bool = False
+    """Whether the problem keeps the site from carrying out the latest change of the sharing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,10 +116,10 @@ class Sharing:
 
         def has_answered(status: SharingStatus) -> bool:
             copy = status.copy_at(site)
-            return force or copy is None or copy.is_current or bool(copy.problem)
+            return force or copy is None or copy.is_current or copy.is_refused
 
         status = self._wait(has_answered, self._wait_s, site)
-        if (copy := status.copy_at(site)) and copy.problem and not copy.is_current:
+        if (copy := status.copy_at(site)) and copy.is_refused:
             if is_new:
                 self._change(methods.UNSHARE_VOLUME, self._request(site, False))
             raise FailedPrecondition(f"site {site!r} refuses volume {self._name!r}: {copy.problem}")
@@ -235,6 +237,7 @@ def _status_of(status: pb.SharingStatus) -> SharingStatus:
             each.lag_ms / 1000,
             each.as_of_ms,
             each.problem,
+            bool(each.problem) and not (each.is_current or each.is_replication_problem),
         )
         for each in status.copies
     )

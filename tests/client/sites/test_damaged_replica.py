@@ -36,6 +36,10 @@ def test_lost_chunks_are_named_and_fetched_from_the_home_again():
             wait_for("the rest", lambda: lost() == [("data", "lost at both sites", True)], 90)
             wait_for("the problem", lambda: "has lost chunks" in at_us().problem, 30)
             assert "has lost chunks" in away.sharing("data").status().copy_at("us").problem
+            for fence_after in (600, 0):  # A problem of replication is no refusal of a change.
+                copy = home.sharing("data").share("us", fence_after=fence_after).copy_at("us")
+                assert copy.is_current
+                assert not copy.is_refused
             volume.delete("lost at both sites")
             wait_for("its end", lambda: not lost() and not at_us().problem, 90)
             eu.gateways["site"].kill()

@@ -37,6 +37,7 @@ def sharing_status(
     for site in sorted({*shared.sharing.sites, *shared.seen}):
         export = records.export_of(reader, volume.id, site)
         copy = status.copies.add(site=site, problem=shared.problems.get(site) or export.problem)
+        copy.is_replication_problem = bool(export.problem) and not shared.problems.get(site)
         copy.is_current = shared.seen.get(site) == shared.sharing.version
         if export.HasField("position"):
             copy.has_replica, copy.position, copy.as_of_ms = True, export.position, export.as_of_ms
