@@ -4,7 +4,11 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 MAKEFLAGS += --no-print-directory --no-builtin-rules
 
-HOST_PYTHON ?= $(shell command -v python3.11 || command -v python3)
+# The distribution's Python comes first, if it has its venv and dev packages. The image runs it,
+# and it is built with optimizations that those of pyenv and similar tools lack.
+HOST_PYTHON ?= $(shell test -e /usr/include/python3.11/Python.h \
+	&& /usr/bin/python3.11 -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null \
+	|| command -v python3.11 || command -v python3)
 VENV := .venv
 BIN := $(VENV)/bin
 PYTHON := $(BIN)/python
