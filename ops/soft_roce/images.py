@@ -136,6 +136,8 @@ def _lay_python(root: Path) -> None:
     library = Path(sysconfig.get_path("stdlib"))
     shutil.copytree(library, root / _site_packages().parent, ignore=UNUSED_OF_PYTHON)
     (root / _site_packages()).mkdir()
+    # Debian's Python looks for packages under this name.
+    (root / _site_packages()).with_name("dist-packages").symlink_to("site-packages")
 
 
 def _copy_distribution(distribution: metadata.Distribution, target: Path) -> None:
