@@ -51,8 +51,8 @@ class Losses:
     def report_at_end(self) -> None:
         """Raises any loss that nobody has been told of, also one that only handles report."""
         self.report()
-        for number in list(self._unseen.values()):
-            raise failure(number)
+        if numbers := list(self._unseen.values()):
+            raise failure(numbers[0])
 
     def clear(self, inode: int) -> None:
         """Notes that a file is as its writer wants it again."""

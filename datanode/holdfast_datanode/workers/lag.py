@@ -46,7 +46,8 @@ class LagFile(Job):
         if self._rebuild.passed_epoch < self._trust.needed_epoch:
             return "the node is rebuilding its cache blocks, for which its peers must be up"
         # A ready node stays ready, or one failure would hold back the rollout that corrects it.
-        return self._shown and self._missing_redundancy()
+        is_ready = not self._shown
+        return "" if is_ready else self._missing_redundancy()
 
     def _missing_redundancy(self) -> str:
         """Finds gaps that no pod shows, such as the former id of a node that has a new disk."""

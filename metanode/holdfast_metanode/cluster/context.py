@@ -135,13 +135,14 @@ class MemberContext:
 
     def is_store_full(self) -> bool:
         """Whether tenants must not make the metadata store grow any more."""
-        bytes_max = self.config.raft.state_bytes_max
-        return used_bytes(self.store, self.machine) > _STORE_FULL_SHARE * bytes_max
+        return self._uses_more_than(_STORE_FULL_SHARE)
 
     def is_store_overdrawn(self) -> bool:
         """Whether half of the store's reserve is used too, so that roles get no new keys."""
-        bytes_max = self.config.raft.state_bytes_max
-        return used_bytes(self.store, self.machine) > _STORE_OVERDRAWN_SHARE * bytes_max
+        return self._uses_more_than(_STORE_OVERDRAWN_SHARE)
+
+    def _uses_more_than(self, share: float) -> bool:
+        return used_bytes(self.store, self.machine) > share * self.config.raft.state_bytes_max
 
     def share_bytes(self) -> int:
         """See `tenant_share_bytes`."""
