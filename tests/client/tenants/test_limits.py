@@ -112,19 +112,27 @@ def use_everything(cluster):
     assert cluster.keys.create().token
 
 
-def fill(features, names):
-    """Uses the features in turn until each of them is refused."""
-    left = list(names)
+def is_refused(feature, n):
+    try:
+        feature(n)
+    except QuotaExceeded as error:
+        assert "share of the metadata store" in str(error)  # noqa: PT017
+        return True
+    return False
+
+
+def fill(cluster, features, names):
+    """Uses the features until one round refuses them all. Returns the account before that round.
+
+    The leader can make room at any time, by moving audit records and topics' records to the data
+    nodes. So a refused feature must be tried again, and a later account may not be full.
+    """
     for n in range(3000):
-        for name in list(left):
-            try:
-                getattr(features, name)(n)
-            except QuotaExceeded as error:
-                assert "share of the metadata store" in str(error)  # noqa: PT017
-                left.remove(name)
-        if not left:
-            return
-    raise AssertionError(f"{left} never reached the limit")
+        account = cluster.describe_tenant().account
+        accepted = [name for name in names if not is_refused(getattr(features, name), n)]
+        if not accepted:
+            return account
+    raise AssertionError(f"{accepted} never reached the limit")
 
 
 def test_tenants_that_use_every_feature_to_the_limit_leave_their_neighbor_working(
@@ -134,12 +142,12 @@ def test_tenants_that_use_every_feature_to_the_limit_leave_their_neighbor_workin
     for cluster in greedy:
         features = Features(small_store, cluster)
         with features.reader, features.held:
-            fill(features, FEATURES)
+            full = fill(cluster, features, FEATURES)
+        assert full.metadata_bytes > 0.8 * full.metadata_limit_bytes
         use_everything(neighbor)
         account = cluster.describe_tenant().account
         assert account.has_default_share
-        # The leader has since moved some audit records and topics' records to the data nodes.
-        assert 0.8 * account.metadata_limit_bytes < account.metadata_bytes < 1.25 * STORE_BYTES / 4
+        assert account.metadata_bytes < 1.25 * STORE_BYTES / 4
     for name in greedy[0].volumes():
         greedy[0].delete_volume(name, force=True)
 
@@ -158,7 +166,7 @@ def test_each_feature_is_charged_to_its_tenant(small_store, new_tenant, feature)
     used = cluster.describe_tenant().account.metadata_bytes
     small_store.admin.set_tenant_limits(cluster.tenant, metadata_bytes=used + 3000)
     with features.reader, features.held:
-        fill(features, [feature])
+        fill(cluster, features, [feature])
     cluster.volume("work").delete("file")
 
 

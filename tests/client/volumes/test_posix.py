@@ -135,6 +135,18 @@ def test_random_locks_match_a_model_of_each_byte(local):
                 mine[start:end] = [mode] * (end - start)
 
 
+def test_a_file_refuses_more_than_1024_locks_until_one_is_released(local):
+    file, extra = created(local.posix), FileLock("shared", 1024)
+    with local.posix.lock_session(lease_s=600) as session:
+        for owner in range(1024):
+            assert session.lock(file, FileLock("shared", owner))[0] is None
+        with pytest.raises(holdfast.QuotaExceeded, match="a file can have 1024 locks"):
+            session.lock(file, extra)
+        assert session.lock(created(local.posix, "other"), extra)[0] is None
+        session.unlock(file.inode, FileLock("shared", 0))
+        assert session.lock(file, extra)[0] is None
+
+
 def test_a_silent_session_loses_its_locks_only_to_a_waiter_and_is_then_fenced(in_process, local):
     posix, file, lock = local.posix, created(local.posix), FileLock("exclusive")
     with posix.lock_session(lease_s=600) as silent, posix.lock_session(lease_s=600) as waiter:
