@@ -4,6 +4,9 @@ The rollout controller and the hooks run as processes, with their service accoun
 other pods only get a status, unless a subclass runs them.
 """
 
+import base64
+import json
+import re
 import shutil
 import subprocess
 import sys
@@ -11,6 +14,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import cached_property
 from urllib.error import HTTPError
 
 from holdfast.local_cluster.waiting import wait_for
@@ -106,6 +110,12 @@ class Kubelet:
             token = self.kubernetes.request(path, "POST", {})["status"]["token"]
             (folder / "token").write_text(token)
             shutil.copy(self.kubernetes.ca_file, folder / "ca.crt")
+        for volume in container.pod["spec"]["volumes"]:
+            (folder / volume["name"]).mkdir()
+            if (name := volume.get("secret", {}).get("secretName", "")).startswith("hf-gateway-"):
+                for file, data in self._secrets[name].items():
+                    (path := folder / volume["name"] / file).write_bytes(base64.b64decode(data))
+                    path.chmod(volume["secret"]["defaultMode"])
         _, *words = self._relocated(container, container.spec["command"] + container.spec["args"])
         variables = {"HOME": str(folder), "KUBERNETES_SERVICE_HOST": "127.0.0.1"}
         variables["KUBERNETES_SERVICE_PORT"] = str(self.kubernetes.port)
@@ -131,12 +141,22 @@ class Kubelet:
             container.process.terminate()
             container.process.wait(WAIT_S)
 
+    @cached_property
+    def _secrets(self) -> dict[str, dict[str, str]]:
+        config = self.folder / "k8s.toml"
+        config.write_text(f'[kubernetes]\nrelease = "hf"\nnamespace = "{self.namespace}"')
+        command = [sys.executable, "-m", "holdfast_cli", "init", config]
+        subprocess.run(command, check=True, capture_output=True, timeout=WAIT_S)
+        found = json.loads((self.folder / "k8s/secrets.json").read_text())["items"]
+        return {it["metadata"]["name"]: it["data"] for it in found}
+
     def _relocated(self, container: Container, words: list[str]) -> list[str]:
         """Puts the pod's own folder in the place of its volumes."""
-        folder = str(self.folder / container.pod["metadata"]["uid"])
-        for path in ("/var/run/secrets/kubernetes.io/serviceaccount", "/run/holdfast"):
-            words = [word.replace(path, folder) for word in words]
-        return words
+        folder = self.folder / container.pod["metadata"]["uid"]
+        places = {it["mountPath"]: folder / it["name"] for it in container.spec["volumeMounts"]}
+        places["/var/run/secrets/kubernetes.io/serviceaccount"] = folder
+        pattern = "|".join(map(re.escape, places))
+        return [re.sub(pattern, lambda it: str(places[it[0]]), word) for word in words]
 
     def _run(self) -> None:
         while not self._ending.wait(0.2):

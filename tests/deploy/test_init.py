@@ -296,6 +296,7 @@ def test_a_file_as_people_save_it_reads_like_a_clean_one(init, output, saved):
             "max_call = 1\nnames =",
             "max_call is not an option of `holdfast gateway grpc`",
         ),
+        ("names =", "check = true\nnames =", "exit instead of serving"),
         ("names =", "max_calls = 0\nnames =", "--max-calls"),
         (GATEWAYS, "[kubernetes]", "[kubernetes] must be the only section"),
     ],

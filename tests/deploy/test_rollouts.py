@@ -177,6 +177,14 @@ def contents(kubelet):
         full_only("identity.kubernetesIssuer=https://k8s.example:99999", "identity.issuers.0.url"),
         full_only("gateways.s3.args={--max-cals=1}", "--max-cals"),
         full_only("gateways.s3.args={--max-calls=0}", "--max-calls"),
+        ("gateways.site.replicas=1,gateways.site.args={--secret=file:/absent}", "/absent"),
+        full_only("gateways.site.replicas=1,gateways.site.args={--listen=nowhere}", "[::]:7380"),
+        full_only("gateways.s3.args={--listen=127.0.0.1:7320}", "--listen=0.0.0.0:7320"),
+        full_only("gateways.s3.args={--listen=0.0.0.0:1},gatewayPods.checkStart=false", "probes"),
+        full_only("gateways.s3.args={--token=nonsense}", "gateway token"),
+        full_only("gateways.s3.args={--check}", "instead of serving"),
+        full_only("gateways.s3.args={--help}", "instead of serving"),
+        full_only("gateways.sql.replicas=1,gateways.sql.args={--spill-dir=/absent}", "--spill-dir"),
         full_only("gatewayPods.extraVolumeMounts[0].name=absent", 'Not found: "absent"'),
         full_only("metanode.affinity.nodeAfinity.a=b", "nodeAfinity"),
         full_only(f"{CSI},csi.controller.resources.limits.memory=1", "equal to memory limit"),
@@ -232,11 +240,22 @@ def test_other_changes_are_rolled_out(installed):
         "datanode.settings.workers.move_mib_per_s=1GiB,metanode.settings.log_level=debug",
         "gateways.s3.args={--max-calls=9},gateways.s3.serviceType=NodePort",
         "gateways.sql.replicas=1,gateways.sql.args={--spill-dir=/only/in/the/pod}",
+        "gatewayPods.extraVolumes[0].name=disk,gatewayPods.extraVolumeMounts[0].name=disk",
+        "gatewayPods.extraVolumeMounts[0].mountPath=/only/in/the/pod",
         "gateways.kafka.replicas=2,datanode.podAnnotations.team=ai",
         "identity.kubernetesIssuer=https://issuer.example",
     ]
     installed.upgrade(",".join(changes), "--wait=legacy")  # As with the CSI driver.
     assert sorted(installed.stopped) == sorted(METANODES + DATANODES)
+
+
+@pytest.mark.full
+def test_a_file_that_only_the_gateway_can_get_needs_the_check_turned_off(installed):
+    change = "gateways.s3.args={--token=file:/injected/token}"
+    installed.upgrade(change, status=1)
+    assert "/injected/token" in installed.log("preflight")
+    installed.upgrade(f"{change},gatewayPods.checkStart=false")
+    assert "/injected/token" in json.dumps(contents(installed))
 
 
 @pytest.mark.full

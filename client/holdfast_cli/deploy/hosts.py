@@ -230,6 +230,8 @@ def _checked_words(role: str, options: Settings) -> list[str]:
         key, parameter = name.replace("-", "_"), known.get(f"--{name}")
         if parameter is None:
             raise ConfigInvalid(f"{key} is not an option of `holdfast gateway {role}`")
+        if name == "check":
+            raise ConfigInvalid("check would make the gateway exit instead of serving: remove it")
         if parameter.is_flag != isinstance(value, bool):
             kind = "true or false" if parameter.is_flag else "a number, or text in quotes"
             raise ConfigInvalid(f"{key} must be {kind}")

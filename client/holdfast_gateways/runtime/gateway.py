@@ -24,7 +24,8 @@ ADMISSION_S = 10.0
 class Gateway(ABC):
     """A server of one protocol. Raises ConfigInvalid.
 
-    A gateway derives from `HttpGateway` or `RpcGateway` if it speaks HTTP or gRPC.
+    A gateway derives from `HttpGateway` or `RpcGateway` if it speaks HTTP or gRPC. Its constructor
+    checks all options and files but uses no network, because `--check` runs only that.
     """
 
     name: ClassVar[str]

@@ -24,6 +24,7 @@ from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.metrics import Histogram, Metric, families
 from holdfast_kvstore.runtime.metrics_server import MetricsServer, is_private
 from holdfast_kvstore.runtime.request_metrics import OTHER, RequestMetrics
+from holdfast_kvstore.security.secret import load_secret
 
 PREFIX = "holdfast_gateway_"
 _PER_TENANT = (
@@ -92,6 +93,11 @@ class MetricsEndpoint:
                 f"other machines can reach the metrics address {self.listen}: pass "
                 "--metrics-token, or listen on 127.0.0.1"
             )
+
+    def check(self) -> None:
+        """Raises ConfigInvalid if the token cannot be read."""
+        if self.token is not None:
+            load_secret(self.token, what="metrics token")
 
 
 class GatewayMetrics(Collector):

@@ -75,6 +75,13 @@ OptionalToken = Annotated[
         show_default=False,
     ),
 ]
+Check = Annotated[
+    bool,
+    typer.Option(
+        "--check",
+        help="Check the options and the files that they name, and exit. Uses no network.",
+    ),
+]
 
 
 def with_shared_options(kind: GatewayKind, create: Callable[..., Any]) -> Callable[..., None]:
@@ -94,15 +101,21 @@ def with_shared_options(kind: GatewayKind, create: Callable[..., Any]) -> Callab
         shared["token"] = shared["token"].replace(annotation=RequiredToken)
     _, *own = inspect.signature(create, eval_str=True).parameters.values()
 
-    def run(**options: Any) -> None:
+    def run(*, check: Check = False, **options: Any) -> None:
         from holdfast_gateways.runtime.workers import serve
 
         if missing := kind.missing_extra():
             raise ConfigInvalid(missing)
         config = _config(kind, **{name: options.pop(name) for name in shared})
-        serve(partial(create, **options), config)
+        if check:
+            config.metrics.check()
+            create(config, **options).stop()
+            typer.echo(f"the options of the {kind.name} gateway are valid")
+        else:
+            serve(partial(create, **options), config)
 
     context, listen, *others = shared.values()
+    others.append(inspect.signature(run, eval_str=True).parameters["check"])
     parameters = [one.replace(kind=one.KEYWORD_ONLY) for one in (context, listen, *own, *others)]
     run.__doc__ = create.__doc__
     run.__annotations__ = {one.name: one.annotation for one in parameters}

@@ -24,16 +24,31 @@ SCRATCH = Path("/run/holdfast")
 DEADLINE_S = 30.0
 
 
-def check_arguments(arguments: list[str]) -> None:
-    """Parses the command line of a gateway without running it. Exits if it is wrong."""
-    module = "holdfast_cli.app" if find_spec("holdfast_cli") else "holdfast.cli.app"  # In 0.2.0.
-    command: Any = typer.main.get_command(import_module(module).app)
-    command.commands["gateway"].commands[arguments[1]].callback = lambda **_: None
+def run_command(command: Any, arguments: list[str]) -> None:
+    """Runs `holdfast` in this process, and exits only if it fails."""
     try:
         command.main(arguments, prog_name="holdfast")
     except SystemExit as ended:
         if ended.code:
             raise
+
+
+def check_gateway(arguments: list[str], port: int, *, has_files: bool) -> None:
+    """Raises HoldfastError, or exits, unless a gateway with this command line would serve."""
+    module = "holdfast_cli.app" if find_spec("holdfast_cli") else "holdfast.cli.app"  # In 0.2.0.
+    command: Any = typer.main.get_command(import_module(module).app)
+    gateway = command.commands["gateway"].commands[arguments[1]]
+    value = f"gateways.{arguments[1]}.args"
+    options: dict[str, Any] = {}
+    callback, gateway.callback = gateway.callback, options.update
+    run_command(command, arguments)
+    if not options or options.get("check"):
+        sys.exit(f"{value}: the gateway would exit instead of serving")
+    if options["listen"] not in (f"0.0.0.0:{port}", f"[::]:{port}"):
+        sys.exit(f"{value}: the Service and the probes need --listen=0.0.0.0:{port} or [::]:{port}")
+    if has_files and "check" in options:  # 0.2.0 lacks the option.
+        gateway.callback = callback
+        run_command(command, [*arguments[:2], "--check", *arguments[2:]])
 
 
 def still_needed(status: meta_pb2.StatusReply, ids: list[int], pods: list[str]) -> Iterator[str]:
@@ -57,8 +72,8 @@ def main(plan: dict[str, Any]) -> None:
     for component, text in plan["configs"].items():
         (path := SCRATCH / f"{component}.settings").write_text(text, encoding="utf-8")
         import_module(f"holdfast_{component}.config").load_config(path)
-    for arguments in plan["gateways"]:
-        check_arguments(arguments)
+    for gateway in plan["gateways"]:
+        check_gateway(**gateway)
     if plan["ids"] or plan["pods"]:
         secret, tls = f"file:{SECRETS}/secret", Tls(SECRETS / "ca.pem")
         with AdminClient(plan["address"], secret, DEADLINE_S, tls) as admin:

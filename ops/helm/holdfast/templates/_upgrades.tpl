@@ -175,3 +175,23 @@ spec:
   restartPolicy: Never
   activeDeadlineSeconds: 900
 {{- end }}
+
+{{/*
+Takes the root context, the spec of a gateway's pod, and what to check. Returns a hook's pod with
+the gateway's files, user and nodes. It takes no port or device that a running gateway may hold.
+*/}}
+{{- define "holdfast.gatewayHook" -}}
+{{- $gateway := index . 1 }}
+{{- $plan := dict "configs" dict "gateways" (list (last .)) "ids" list "pods" list }}
+{{- $pod := include "holdfast.scriptPod" (list (first .) "preflight" (toJson $plan)) | fromYaml }}
+{{- range $field, $value := pick $gateway "volumes" "nodeSelector" "tolerations" }}
+{{- $_ := set $pod $field $value }}
+{{- end }}
+{{- $_ := set $pod "affinity" (pick ($gateway.affinity | default dict) "nodeAffinity") }}
+{{- range $field, $value := pick (first $gateway.containers) "volumeMounts" "securityContext" }}
+{{- $_ := set (first $pod.containers) $field $value }}
+{{- end }}
+{{- $component := print "preflight-" (index (last .).arguments 1) }}
+{{- include "holdfast.hook" (list (first .) $component "pre-upgrade,pre-rollback") }}
+  {{- toYaml $pod | nindent 2 }}
+{{- end }}

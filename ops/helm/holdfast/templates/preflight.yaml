@@ -47,9 +47,17 @@ The hooks also precede a rollback, whose target may be a revision that they have
     {{- end }}
   {{- end }}
 {{- else if eq $file "gateways" }}
-  {{- $args := (first $new.spec.template.spec.containers).args }}
-  {{- if (get $.Values.gateways (index $args 1)).args }}
-    {{- $_ := set $plan "gateways" (append $plan.gateways $args) }}
+  {{- $container := first $new.spec.template.spec.containers }}
+  {{- if (get $.Values.gateways (index $container.args 1)).args }}
+    {{- $args := toJson $container.args | replace "$(POD_NAME)" (print $name "-0") | fromJsonArray }}
+    {{- $hasFiles := dig "checkStart" true $.Values.gatewayPods }}
+    {{- $check := dict "arguments" $args "port" (first $container.ports).containerPort "has_files" $hasFiles }}
+    {{- if $hasFiles }}
+---
+{{ include "holdfast.gatewayHook" (list $ $new.spec.template.spec $check) }}
+    {{- else }}
+      {{- $_ := set $plan "gateways" (append $plan.gateways $check) }}
+    {{- end }}
   {{- end }}
 {{- else if eq $new.kind "StatefulSet" }}
   {{- $count := dig "spec" "replicas" 0 $old }}
