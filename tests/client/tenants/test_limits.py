@@ -147,7 +147,8 @@ def test_tenants_that_use_every_feature_to_the_limit_leave_their_neighbor_workin
         use_everything(neighbor)
         account = cluster.describe_tenant().account
         assert account.has_default_share
-        assert account.metadata_bytes < 1.25 * STORE_BYTES / 4
+        # Since then, archiving may have lowered the usage, and raised the share by twice as much.
+        assert 0.5 * account.metadata_limit_bytes < account.metadata_bytes < 1.25 * STORE_BYTES / 4
     for name in greedy[0].volumes():
         greedy[0].delete_volume(name, force=True)
 
