@@ -47,6 +47,7 @@ class Kubelet:
     def __init__(self, kubernetes: Kubernetes, namespace: str):
         self.kubernetes, self.namespace = kubernetes, namespace
         self.folder = kubernetes.folder.parent / namespace
+        self.pod_ip = "127.0.0.1"
         self.lagging: set[tuple[str, str]] = set()
         """The pods, by name and tag, that start but do not become ready."""
         self.stopped: list[str] = []
@@ -118,6 +119,9 @@ class Kubelet:
                     path.chmod(volume["secret"]["defaultMode"])
         _, *words = self._relocated(container, container.spec["command"] + container.spec["args"])
         variables = {"HOME": str(folder), "KUBERNETES_SERVICE_HOST": "127.0.0.1"}
+        fields = {"metadata.name": container.name, "status.podIP": self.pod_ip}
+        for it in container.spec.get("env", ()):
+            variables[it["name"]] = fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
         variables["KUBERNETES_SERVICE_PORT"] = str(self.kubernetes.port)
         with (self.folder / f"{container.name.split('-')[1]}.log").open("w") as log:
             container.process = subprocess.Popen(

@@ -61,6 +61,23 @@ def loaded(tmp_path, load, text):
     return load(tmp_path / "node.toml")
 
 
+def test_a_gateway_with_extra_volumes_is_checked_in_a_pod_like_its_own(tmp_path):
+    pods = {
+        "extraVolumes": [{"name": "disk", "hostPath": {"path": "/disk"}}],
+        "extraVolumeMounts": [{"name": "disk", "mountPath": "/disk", "subPathExpr": "$(POD_NAME)"}],
+        "nodeSelector": {"disk": "ssd"},
+        "priorityClassName": "high",
+    }
+    objects = render(tmp_path, {"gateways": {"sql": {"replicas": 1}}, "gatewayPods": pods})
+    gateway = objects["StatefulSet", "hf-gateway-sql"]["spec"]["template"]["spec"]
+    hook = objects["Pod", "hf-preflight-sql"]["spec"]
+    for field in ("volumes", "nodeSelector", "priorityClassName", "securityContext"):
+        assert hook[field] == gateway[field]
+    (checking,), (serving,) = hook["containers"], gateway["containers"]
+    assert checking["volumeMounts"] == serving["volumeMounts"]
+    assert all(it in checking["env"] for it in serving["env"])
+
+
 @pytest.mark.parametrize("values", [{}, EVERYTHING | {"rdma": {"enabled": True}}])
 def test_the_chart_lints_and_every_workload_has_probes_and_a_budget(tmp_path, values):
     helm(tmp_path, ["lint", "--strict"], values)
@@ -287,6 +304,7 @@ class Pod:
         (self.container,) = spec["containers"]
         assert str(spec["securityContext"]["runAsUser"]) == USER
         fields = {"metadata.name": machine.name, "spec.nodeName": f"node-of-{machine.name}"}
+        fields["status.podIP"] = machine.address
         self.variables = {
             it["name"]: fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
             for it in self.container.get("env", ())

@@ -182,6 +182,8 @@ def contents(kubelet):
         full_only("gateways.s3.args={--listen=127.0.0.1:7320}", "--listen=0.0.0.0:7320"),
         full_only("gateways.s3.args={--listen=0.0.0.0:1},gatewayPods.checkStart=false", "probes"),
         full_only("gateways.s3.args={--token=nonsense}", "gateway token"),
+        full_only("gateways.s3.args={--metrics-listen=0.0.0.0:7320}", "a port of its own"),
+        full_only("gateways.s3.args={--metrics-listen=a..b:9400}", "on one of 0.0.0.0"),
         full_only("gateways.s3.args={--check}", "instead of serving"),
         full_only("gateways.s3.args={--help}", "instead of serving"),
         full_only("gateways.sql.replicas=1,gateways.sql.args={--spill-dir=/absent}", "--spill-dir"),
@@ -256,6 +258,15 @@ def test_a_file_that_only_the_gateway_can_get_needs_the_check_turned_off(install
     assert "/injected/token" in installed.log("preflight")
     installed.upgrade(f"{change},gatewayPods.checkStart=false")
     assert "/injected/token" in json.dumps(contents(installed))
+
+
+@pytest.mark.full
+def test_a_gateway_that_listens_only_on_ipv6_needs_a_pod_with_ipv6(installed):
+    change = "gateways.s3.args={--listen=[::]:7320}"
+    installed.upgrade(change, status=1)
+    assert installed.log("preflight").endswith("need --listen=0.0.0.0:7320\n")
+    installed.pod_ip = "::1"
+    installed.upgrade(change)
 
 
 @pytest.mark.full

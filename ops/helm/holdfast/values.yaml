@@ -105,8 +105,9 @@ gatewayPods:
   podAnnotations: {}
   extraVolumes: []
   extraVolumeMounts: []
-  # Before an upgrade, a pod with the same volumes checks each gateway that has `args`. Turn it off
-  # if that pod cannot get their files, as with a ReadWriteOnce claim or an injected secret.
+  # Before an upgrade, a pod with the same volumes checks each gateway that has `args` or extra
+  # volumes. Turn it off if that pod cannot get the files, as with a ReadWriteOnce claim or an
+  # injected secret.
   checkStart: true
 
 # Further options of `holdfast validate`, which `helm test` runs.

@@ -6,6 +6,7 @@ The argument is the JSON that templates/preflight.yaml writes.
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Iterator
 from importlib import import_module
@@ -22,6 +23,9 @@ from holdfast_proto import meta_pb2
 SECRETS = Path("/etc/holdfast/secrets")
 SCRATCH = Path("/run/holdfast")
 DEADLINE_S = 30.0
+DUAL_STACK = ("grpc", "sql", "site")
+"""The gateways that also accept IPv4 when they listen on [::]."""
+METRICS_HOSTS = ("0.0.0.0", "[::]", "127.0.0.1", "[::1]", "localhost")
 
 
 def run_command(command: Any, arguments: list[str]) -> None:
@@ -31,6 +35,20 @@ def run_command(command: Any, arguments: list[str]) -> None:
     except SystemExit as ended:
         if ended.code:
             raise
+
+
+def address_problem(name: str, options: dict[str, Any], port: int) -> str:
+    """Returns why a gateway's addresses cannot work in its pod, or nothing."""
+    allowed = [f"0.0.0.0:{port}"]
+    if name in DUAL_STACK or ":" in os.environ["POD_IP"]:
+        allowed.append(f"[::]:{port}")
+    if options["listen"] not in allowed:
+        return f"the Service and the probes need --listen={' or '.join(allowed)}"
+    if address := options.get("metrics_listen"):
+        host, _, metrics_port = address.rpartition(":")
+        if host not in METRICS_HOSTS or metrics_port == str(port):
+            return f"--metrics-listen needs a port of its own, on one of {', '.join(METRICS_HOSTS)}"
+    return ""
 
 
 def check_gateway(arguments: list[str], port: int, *, has_files: bool) -> None:
@@ -44,8 +62,8 @@ def check_gateway(arguments: list[str], port: int, *, has_files: bool) -> None:
     run_command(command, arguments)
     if not options or options.get("check"):
         sys.exit(f"{value}: the gateway would exit instead of serving")
-    if options["listen"] not in (f"0.0.0.0:{port}", f"[::]:{port}"):
-        sys.exit(f"{value}: the Service and the probes need --listen=0.0.0.0:{port} or [::]:{port}")
+    if problem := address_problem(arguments[1], options, port):
+        sys.exit(f"{value}: {problem}")
     if has_files and "check" in options:  # 0.2.0 lacks the option.
         gateway.callback = callback
         run_command(command, [*arguments[:2], "--check", *arguments[2:]])

@@ -28,7 +28,7 @@ rollback renders nothing, so its hook refuses to change them.
 {{/* Takes the root context. Returns some text if there are values that only the image can check. */}}
 {{- define "holdfast.hasSettings" -}}
 {{- if or .Values.metanode.settings .Values.datanode.settings (.Values.identity).kubernetesIssuer }}yes{{ end }}
-{{- range .Values.gateways }}{{ if and .replicas .args }}yes{{ end }}{{ end }}
+{{- range .Values.gateways }}{{ if and .replicas (or .args $.Values.gatewayPods.extraVolumes) }}yes{{ end }}{{ end }}
 {{- end }}
 
 {{/*
@@ -153,6 +153,12 @@ containers:
       - |
         {{- $root.Files.Get (printf "files/%s.py" $script) | trim | nindent 8 }}
     args: {{ slice . 2 | toStrings | toJson }}
+    {{- if eq $script "preflight" }}
+    env:
+      - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+      # A gateway's volume mounts may refer to it.
+      - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+    {{- end }}
     resources: {requests: {cpu: 50m, memory: 128Mi}, limits: {cpu: "1", memory: 1Gi}}
     volumeMounts:
       - {name: run, mountPath: /run/holdfast}
@@ -184,7 +190,7 @@ the gateway's files, user and nodes. It takes no port or device that a running g
 {{- $gateway := index . 1 }}
 {{- $plan := dict "configs" dict "gateways" (list (last .)) "ids" list "pods" list }}
 {{- $pod := include "holdfast.scriptPod" (list (first .) "preflight" (toJson $plan)) | fromYaml }}
-{{- range $field, $value := pick $gateway "volumes" "nodeSelector" "tolerations" }}
+{{- range $field, $value := pick $gateway "volumes" "nodeSelector" "tolerations" "priorityClassName" }}
 {{- $_ := set $pod $field $value }}
 {{- end }}
 {{- $_ := set $pod "affinity" (pick ($gateway.affinity | default dict) "nodeAffinity") }}

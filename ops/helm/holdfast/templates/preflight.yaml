@@ -48,7 +48,7 @@ The hooks also precede a rollback, whose target may be a revision that they have
   {{- end }}
 {{- else if eq $file "gateways" }}
   {{- $container := first $new.spec.template.spec.containers }}
-  {{- if (get $.Values.gateways (index $container.args 1)).args }}
+  {{- if or (get $.Values.gateways (index $container.args 1)).args $.Values.gatewayPods.extraVolumes }}
     {{- $args := toJson $container.args | replace "$(POD_NAME)" (print $name "-0") | fromJsonArray }}
     {{- $hasFiles := dig "checkStart" true $.Values.gatewayPods }}
     {{- $check := dict "arguments" $args "port" (first $container.ports).containerPort "has_files" $hasFiles }}
