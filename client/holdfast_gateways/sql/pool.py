@@ -46,6 +46,7 @@ _LOG = structlog.get_logger("gateway")
 _WATCH_S = 0.02
 _SWEEP_S = 2.0
 _EXIT_S = 5.0
+_REMOVAL_S = 15.0
 _REUSABLE_PART = 0.7
 """Of its memory, what a worker may keep between calls: its cache, and what it has freed."""
 _IDLE_S_MAX = 120.0
@@ -135,6 +136,9 @@ class WorkerPool:
         self._starting = Lock()
         self._idle: list[_Worker] = []
         self._busy: dict[_Worker, _Call] = {}
+        self._living: set[_Worker] = set()
+        """Also has the workers that were killed, whose directories stay locked until they exit."""
+        self._removing = Lock()
         self._stopping = Event()
 
     def start(self) -> None:
@@ -148,13 +152,14 @@ class WorkerPool:
         self._stopping.set()
         with self._changed:
             idle, self._idle = self._idle, []
-            for worker in (busy := list(self._busy)):
+            living = list(self._living)
+            for worker in self._busy:
                 worker.kill_for(Closed(_STOPPED))
         for worker in idle:
             worker.close()
-        for worker in (*idle, *busy):
+        for worker in living:
             worker.process.join(_EXIT_S)
-        worker_directories.sweep(self._limits.spill_directory)
+        self._remove_directories()
 
     def run(
         self, job: Job, requests: Iterator[bytes], is_active: Callable[[], bool]
@@ -214,6 +219,8 @@ class WorkerPool:
                 with self._starting:
                     worker = _Worker(tenant, self._upstream, self._limits)
             with self._changed:
+                if worker not in self._living:
+                    self._living = {worker, *(it for it in self._living if it.process.is_alive())}
                 if self._stopping.is_set():
                     raise Closed(_STOPPED)
                 call.start_s = call.start_s or time.monotonic()
@@ -233,11 +240,19 @@ class WorkerPool:
                 self._changed.notify_all()
             if worker is not None and worker.connection.closed:
                 worker.process.join(_EXIT_S)
+                self._remove_directories()
+
+    def _remove_directories(self) -> None:
+        """Waits for other threads first, because a sweep skips what another one is removing."""
+        if self._removing.acquire(timeout=_REMOVAL_S):
+            try:
                 worker_directories.sweep(self._limits.spill_directory)
+            finally:
+                self._removing.release()
 
     def _sweep(self) -> None:
         while not self._stopping.wait(_SWEEP_S):
-            worker_directories.sweep(self._limits.spill_directory)
+            self._remove_directories()
 
     def _watch(self) -> None:
         while not self._stopping.is_set():

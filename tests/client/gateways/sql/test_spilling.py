@@ -1,5 +1,6 @@
 """Statements that need more than their memory."""
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -94,6 +95,17 @@ def test_spilled_rows_are_encrypted_and_go_with_a_killed_worker(served, library,
         assert not list(tmp_path.iterdir())
         assert running.exception()
     assert not any(SECRET.encode() in start for start in starts)
+
+
+def test_a_stop_waits_for_the_removal_of_files_that_has_begun(served, tmp_path):
+    (folder := tmp_path / "left").mkdir()
+    (folder / "file").touch()
+    for number in range(30_000):
+        (folder / str(number)).hardlink_to(folder / "file")
+    with (folder / "file").open() as file, running_gateway(served, spill_directory=str(tmp_path)):
+        folder.rename(tmp_path / "holdfast-sql-of-a-killed-worker")
+        wait_for(lambda: os.fstat(file.fileno()).st_nlink < 30_000)
+    assert not list(tmp_path.iterdir())
 
 
 def test_the_room_on_disk_is_limited(served, library, tmp_path):
