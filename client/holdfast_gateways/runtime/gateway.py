@@ -25,7 +25,7 @@ class Gateway(ABC):
     """A server of one protocol. Raises ConfigInvalid.
 
     A gateway derives from `HttpGateway` or `RpcGateway` if it speaks HTTP or gRPC. Its constructor
-    checks all options and files but uses no network, because `--check` runs only that.
+    must check its own options and files without the network, because `--check` never starts it.
     """
 
     name: ClassVar[str]

@@ -137,7 +137,7 @@ class WorkerPool:
         self._idle: list[_Worker] = []
         self._busy: dict[_Worker, _Call] = {}
         self._living: set[_Worker] = set()
-        """Also has the workers that were killed, whose directories stay locked until they exit."""
+        """Workers that may not have exited. A killed one locks its directory until it has."""
         self._removing = Lock()
         self._stopping = Event()
 

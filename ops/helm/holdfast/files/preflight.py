@@ -52,18 +52,19 @@ def address_problem(name: str, options: dict[str, Any], port: int) -> str:
 
 
 def check_gateway(arguments: list[str], port: int, *, has_files: bool) -> None:
-    """Raises HoldfastError, or exits, unless a gateway with this command line would serve."""
+    """Raises HoldfastError, or exits, if it finds a fault in a gateway's command line."""
     module = "holdfast_cli.app" if find_spec("holdfast_cli") else "holdfast.cli.app"  # In 0.2.0.
     command: Any = typer.main.get_command(import_module(module).app)
-    gateway = command.commands["gateway"].commands[arguments[1]]
-    value = f"gateways.{arguments[1]}.args"
+    name = arguments[1]
+    gateway = command.commands["gateway"].commands[name]
     options: dict[str, Any] = {}
+    # The first run only parses. With --help, it does not reach the callback.
     callback, gateway.callback = gateway.callback, options.update
     run_command(command, arguments)
     if not options or options.get("check"):
-        sys.exit(f"{value}: the gateway would exit instead of serving")
-    if problem := address_problem(arguments[1], options, port):
-        sys.exit(f"{value}: {problem}")
+        sys.exit(f"gateways.{name}.args: the gateway would exit instead of serving")
+    if problem := address_problem(name, options, port):
+        sys.exit(f"gateways.{name}.args: {problem}")
     if has_files and "check" in options:  # 0.2.0 lacks the option.
         gateway.callback = callback
         run_command(command, [*arguments[:2], "--check", *arguments[2:]])
