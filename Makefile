@@ -46,7 +46,7 @@ run_options := $(if $(TRACE),--trace '$(TRACE)') $(if $(BLOCK_KIB),--block-kib $
 	$(if $(REDUNDANCY),--redundancy '$(REDUNDANCY)')
 
 .PHONY: run
-run: install  ## replay the trace on a real cluster (TRACE= BLOCK_KIB= ARENA_MIB= KILL=0 REDUNDANCY=ec:4+2)
+run: install  ## replay the trace on a real cluster (TRACE= BLOCK_KIB= ARENA_MIB= KILL=0 REDUNDANCY=single)
 	@$(PYTHON) -m bench.replay $(run_options)
 
 .PHONY: demo

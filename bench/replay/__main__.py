@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 from rich.console import Console
-from rich.table import Table
 
 import holdfast
 from bench.replay.faults import Faults
@@ -17,6 +16,7 @@ from bench.replay.ledger import Ledger
 from bench.replay.plan import Plan, PlanError, plan_for
 from bench.replay.player import Player
 from bench.replay.progress import Progress
+from bench.replay.report import failure, introduction, summary
 from bench.replay.trace import Trace, TraceError
 from bench.replay.warm_restart import warm_restart
 from holdfast_kvstore.cluster.redundancy import Redundancy
@@ -29,7 +29,13 @@ EXCERPT = Path(__file__).parent.parent / "trace_excerpt.jsonl"
 def main() -> int:
     """0 when every block was right and no request was lost without an error."""
     arguments = _arguments()
-    console = Console(width=None if sys.stdout.isatty() else PIPE_COLUMNS)
+    console = Console(
+        width=None if sys.stdout.isatty() else PIPE_COLUMNS,
+        highlight=False,
+        markup=False,
+        emoji=False,
+        soft_wrap=True,
+    )
     try:
         trace = Trace.load(arguments.trace)
         plan = plan_for(
@@ -40,21 +46,29 @@ def main() -> int:
             redundancy=Redundancy.parse(arguments.redundancy),
         )
     except (TraceError, PlanError, holdfast.InvalidArgument, OSError) as error:
-        console.print(f"cannot replay: {error}", highlight=False)
+        console.print(f"cannot replay: {error}")
         return 2
     ledger = Ledger(len(trace.requests), trace.prefix_blocks_possible(), plan.kill)
-    _say_plan(console, trace, plan)
+    console.print(introduction(trace, plan))
+    try:
+        _run(trace, plan, ledger, console)
+        ledger.write(arguments.out)
+    except (holdfast.HoldfastError, OSError) as error:
+        console.print(failure(error))
+        return 1
+    console.print("", *summary(plan, ledger), f"All figures are in {arguments.out}.", sep="\n")
+    return 0 if ledger.good else 1
+
+
+def _run(trace: Trace, plan: Plan, ledger: Ledger, console: Console) -> None:
     with holdfast.local(
         plan.data_nodes, plan.metadata_nodes, plan.arena_mib, flash_mib=plan.flash_mib
     ) as local:
         asyncio.run(_replay(local, trace, plan, ledger, console))
         ledger.finish()
         if plan.flash_mib:
-            console.print("stopping the whole cluster and starting it again ...", highlight=False)
-            ledger.hit_rate_after_restart = warm_restart(local, trace, plan)
-    ledger.write(arguments.out)
-    _say_summary(console, plan, ledger, arguments.out)
-    return 0 if ledger.good else 1
+            console.print("Restarting the whole cluster ...")
+            ledger.hit_rate_after_restart = warm_restart(local, trace, plan, ledger)
 
 
 def _arguments() -> argparse.Namespace:
@@ -63,7 +77,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--block-kib", type=int, help="block size; by default what fits")
     parser.add_argument("--arena-mib", type=int, help="memory of each data node")
     parser.add_argument(
-        "--redundancy", default="single", help='"single", "mirror:2", "ec:4+2": of the space'
+        "--redundancy", default="ec:4+2", help='"single", "mirror:2", "ec:4+2": of the space'
     )
     parser.add_argument("--kill", type=int, default=1, choices=(0, 1), help="0: nobody dies")
     parser.add_argument("--out", type=Path, default=Path("build/run.json"))
@@ -75,7 +89,7 @@ async def _replay(
 ) -> None:
     done = asyncio.Event()
     watch = FillWatch(local)
-    with local.connect() as cluster:
+    with local.connect(timeouts=plan.timeouts) as cluster:
         space = cluster.space(
             "replay",
             block_bytes=plan.block_bytes,
@@ -98,59 +112,6 @@ async def _replay(
             if faults is not None:
                 faults.cancel()
                 await asyncio.gather(faults, return_exceptions=True)
-
-
-def _say_plan(console: Console, trace: Trace, plan: Plan) -> None:
-    footprint = trace.distinct_blocks * plan.block_bytes / 1e9
-    console.print(
-        f"{len(trace.requests)} requests, {trace.distinct_blocks} distinct blocks of "
-        f"{plan.block_bytes >> 10} KiB ({footprint:.1f} GB) on {plan.metadata_nodes} metadata "
-        f"nodes and {plan.data_nodes} data nodes of {plan.arena_mib} MiB over {plan.flash_mib} MiB "
-        f"of flash, {plan.redundancy}",
-        highlight=False,
-    )
-    console.print("starting them, every page of their arenas is touched ...", highlight=False)
-
-
-def _say_summary(console: Console, plan: Plan, ledger: Ledger, out: Path) -> None:
-    table = Table("figure", "value", title="replay")
-    for name, value in ledger.as_json().items():
-        table.add_row(name, _shown(value))
-    console.print(table)
-    gone = ledger.blocks_matched - ledger.blocks_verified
-    if gone > 0:
-        console.print(
-            f"{gone} blocks that match had found were not there any more when get asked for them "
-            "(their node was killed between the two, or they were evicted): misses, put again",
-            highlight=False,
-        )
-    if ledger.data_node_killed is not None and not plan.redundancy.failures:
-        console.print(
-            f"what {ledger.data_node_killed} served was missing while it was away, and what had "
-            "not come to its flash is lost (the space keeps single copies); a prefix ends at its "
-            "first missing block; KILL=0 finds every prefix",
-            highlight=False,
-        )
-    if "copy_lost" in ledger.errors:
-        console.print(
-            "copy_lost: blocks that are kept, but were put while one of their nodes was away or "
-            "slow; it makes its part anew from the others",
-            highlight=False,
-        )
-    if ledger.fault_missed:
-        console.print("the trace was over before every node had been killed", style="red")
-    if ledger.wrong_blocks:
-        console.print(f"{ledger.wrong_blocks} blocks had wrong bytes", style="bold red")
-    if ledger.requests_lost:
-        console.print(f"{ledger.requests_lost} requests were lost without an error", style="red")
-    console.print(f"written to {out}", highlight=False)
-
-
-def _shown(value: object) -> str:
-    """A figure for people."""
-    if isinstance(value, dict):
-        return ", ".join(f"{name} {count}" for name, count in value.items()) or "none"
-    return "none" if value is None else str(value)
 
 
 if __name__ == "__main__":

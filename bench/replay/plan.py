@@ -8,9 +8,12 @@ import tempfile
 from dataclasses import dataclass
 
 from bench.replay.trace import Trace
+from holdfast import Timeouts
 from holdfast_kvstore.cluster.redundancy import Redundancy
 
 BLOCK_KIB_MAX = 256
+ARENAS_BYTES = 1536 << 20
+"""The default memory of all arenas together. With the processes, a replay stays under 3 GB."""
 DATA_NODES_MIN = 4
 EXTENT_MIB = 16
 FLASH_SPARE_MIB = 256
@@ -44,6 +47,12 @@ class Plan:
     deadline_s: float
     kill: bool
 
+    @property
+    def timeouts(self) -> Timeouts:
+        """Long enough that a busy machine is not mistaken for a failed node."""
+        wait_s = self.deadline_s
+        return Timeouts(get_s=wait_s, put_s=wait_s, metadata_s=wait_s, connect_s=wait_s)
+
 
 def plan_for(
     trace: Trace,
@@ -54,9 +63,9 @@ def plan_for(
     redundancy: Redundancy,
     metadata_nodes: int = 3,
     requests_in_flight: int = 24,
-    deadline_s: float = 3.0,
+    deadline_s: float = 30.0,
 ) -> Plan:
-    """The largest power of two of KiB whose arenas fit in half of the machine's memory.
+    """Returns the plan. By default, blocks are as large as fits in `ARENAS_BYTES`.
 
     Raises:
         PlanError: not even 1 KiB fits, or an override is out of range.
@@ -66,7 +75,7 @@ def plan_for(
     if block_kib is None:
         block_kib = BLOCK_KIB_MAX
         while block_kib > 1 and _arena_mib(trace, block_kib << 10, redundancy, data_nodes) << 20 > (
-            half // data_nodes
+            min(half, ARENAS_BYTES) // data_nodes
         ):
             block_kib //= 2
     if not 1 <= block_kib <= 16 << 10:

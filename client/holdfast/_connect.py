@@ -18,7 +18,7 @@ from holdfast_kvstore.metadata.members import Members
 from holdfast_kvstore.objects.access import ANY_TENANT, split_token
 from holdfast_kvstore.security.secret import load_api_key
 from holdfast_kvstore.settings.addresses import split_addresses
-from holdfast_kvstore.settings.config_section import both_names_given
+from holdfast_kvstore.settings.config_file import both_names_given
 from holdfast_native import rdma_devices
 
 _TRANSPORTS = ("auto", "tcp", "shm", "rdma")

@@ -8,8 +8,12 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
 from holdfast.errors import ConfigInvalid
-from holdfast_kvstore.settings.config_file import expand_home, read_toml, resolve_moved_path
-from holdfast_kvstore.settings.config_section import both_names_given
+from holdfast_kvstore.settings.config_file import (
+    both_names_given,
+    expand_home,
+    read_toml,
+    resolve_moved_path,
+)
 
 
 @dataclass(frozen=True, slots=True)

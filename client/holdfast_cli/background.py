@@ -14,9 +14,10 @@ from pathlib import Path
 import typer
 
 from holdfast.errors import DeadlineExceeded
+from holdfast_kvstore.runtime.progress import START_S_MAX
 
 LOCK_FILE = "up.lock"
-_START_DEADLINE_S = 900.0
+_START_DEADLINE_S = 2 * START_S_MAX
 """Longer than the deadlines of the start's own steps, whose errors say more."""
 _FLOCK = struct.Struct("hhqqi4x")
 """Linux's `struct flock`: type, whence, start, length and process id."""

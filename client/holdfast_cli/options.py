@@ -8,8 +8,7 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
-from holdfast_kvstore.settings.config_file import expand_home
-from holdfast_kvstore.settings.config_section import both_names_given
+from holdfast_kvstore.settings.config_file import both_names_given, expand_home
 from holdfast_kvstore.settings.option_parsers import size, time_option
 from holdfast_kvstore.settings.units import parse_size
 from holdfast_kvstore.version import VERSION

@@ -5,18 +5,38 @@ Only the readers of secrets, configuration and PEM files do input or output. The
 names; values and errors are here.
 """
 
-from holdfast_kvstore import errors, keys, placement
-from holdfast_kvstore.cluster.cluster_map import HOLE, Capacity, ClusterMap, Node, NodeState
-from holdfast_kvstore.cluster.map_codec import decode_map, encode_map
-from holdfast_kvstore.cluster.redundancy import Redundancy
-from holdfast_kvstore.cluster.spaces import SpaceSpec, check_name
+from typing import TYPE_CHECKING
+
 from holdfast_kvstore.errors import *
-from holdfast_kvstore.policies import LIMITS, TIMES, Limits, Times
 from holdfast_kvstore.runtime import moved_modules as _moved_modules  # noqa: F401
-from holdfast_kvstore.security import secret, tickets
-from holdfast_kvstore.security.secret import ReplayCache, Secret, load_secret
-from holdfast_kvstore.security.tickets import Ticket, TicketKind
-from holdfast_kvstore.segments import HasBytes, Plane, Segments, contiguous
+from holdfast_kvstore.runtime.lazy_exports import lazy_exports as _lazy_exports
+
+_EXPORTS = {
+    ".cluster.cluster_map": "HOLE Capacity ClusterMap Node NodeState",
+    ".cluster.map_codec": "decode_map encode_map",
+    ".cluster.redundancy": "Redundancy",
+    ".cluster.spaces": "SpaceSpec check_name",
+    ".policies": "LIMITS TIMES Limits Times",
+    ".security": "secret tickets",
+    ".security.secret": "ReplayCache Secret load_secret",
+    ".security.tickets": "Ticket TicketKind",
+    ".segments": "HasBytes Plane Segments contiguous",
+}
+"""What is imported at its first use. Type checkers read the same names below."""
+
+if TYPE_CHECKING:
+    from holdfast_kvstore import errors, keys, placement
+    from holdfast_kvstore.cluster.cluster_map import HOLE, Capacity, ClusterMap, Node, NodeState
+    from holdfast_kvstore.cluster.map_codec import decode_map, encode_map
+    from holdfast_kvstore.cluster.redundancy import Redundancy
+    from holdfast_kvstore.cluster.spaces import SpaceSpec, check_name
+    from holdfast_kvstore.policies import LIMITS, TIMES, Limits, Times
+    from holdfast_kvstore.security import secret, tickets
+    from holdfast_kvstore.security.secret import ReplayCache, Secret, load_secret
+    from holdfast_kvstore.security.tickets import Ticket, TicketKind
+    from holdfast_kvstore.segments import HasBytes, Plane, Segments, contiguous
+else:
+    __getattr__, __dir__ = _lazy_exports(__name__, _EXPORTS)
 
 __all__ = [
     "HOLE",

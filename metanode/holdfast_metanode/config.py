@@ -285,6 +285,8 @@ class MetanodeConfig(ConfigSection):
     identity: IdentitySection = IdentitySection()
     ticket_life_s: int = Field(default=TIMES.ticket_life_s, ge=5, le=86_400)
     """Lifetime of a ticket."""
+    temporary: bool = False
+    """Whether the cluster's data is disposable, so that nothing warns of missing backups."""
     tls: TlsSection | None = None
     encryption: EncryptionSection | None = None
     metrics: MetricsSection = MetricsSection()

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from bench.replay.trace import Trace
-from tests.rounds import rounds
+from tests.rounds import full_only, rounds
 
 EXCERPT = Path(__file__).parents[2] / "bench" / "trace_excerpt.jsonl"
 DEADLINE_S = 240
@@ -56,13 +56,24 @@ def test_with_room_for_everything_every_prefix_is_found(tmp_path: Path) -> None:
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_killed_nodes_cost_misses_and_nothing_else(tmp_path: Path) -> None:
+@pytest.mark.parametrize("options", [(), full_only(("--redundancy", "single"))])
+def test_killed_nodes_cost_only_misses_and_by_default_none(tmp_path: Path, options) -> None:
     trace = excerpt(tmp_path, 900)
-    status, run, printed = replay(tmp_path, trace, "--kill", "1", "--block-kib", rounds("4", "64"))
+    status, run, printed = replay(tmp_path, trace, "--block-kib", rounds("4", "64"), *options)
     assert status == 0, printed
     assert (run["requests"], run["requests_failed"], run["wrong_blocks"]) == (900, 0, 0)
     assert run["data_node_killed"] and run["leader_killed"]
     assert run["requests_in_flight_at_kill"] >= 16
+    possible = Trace.load(trace).prefix_blocks_possible()
+    assert (f"delivered {possible:,} of {possible:,} possible hits" in printed) == (not options)
+
+
+@pytest.mark.process
+def test_a_cluster_that_cannot_start_is_one_line_with_a_remedy(tmp_path: Path) -> None:
+    status, _, printed = replay(tmp_path, excerpt(tmp_path, 1), "--arena-mib", str(1 << 40))
+    (line,) = printed.splitlines()[2:]
+    assert status == 1
+    assert "data-1 exited" in line and "needs less memory" in line
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff\xfe\x00", b"{}\n", b'{"hash_ids": [-1]}\n'])

@@ -23,6 +23,7 @@ from holdfast_proto import meta_pb2 as pb
 from tests.chaos.network import Network
 from tests.patience import PATIENT
 from tests.rounds import SECURE
+from tests.support.processes import ExecutedDaemon
 
 METADATA_HOSTS = ("meta-1", "meta-2", "meta-3")
 DATA_HOSTS = tuple(f"data-{number}" for number in range(1, 10))
@@ -36,16 +37,13 @@ START_DEADLINE_S = 120.0
 _TENANT = "chaos"
 
 
-class Daemon(holdfast.DaemonProcess):
+class Daemon(ExecutedDaemon):
     """A daemon whose command is prefixed with the words that put it on its host."""
 
     def __init__(self, folder: Path, module: str, launcher: Sequence[str]) -> None:
         super().__init__(folder.name, module, folder / "config.toml", folder.with_suffix(".log"))
         self.folder = folder
-        self._launcher = launcher
-
-    def _command(self, descriptor: int) -> Sequence[str]:
-        return (*self._launcher, *super()._command(descriptor))
+        self.launcher = launcher
 
     def is_ready(self) -> bool:
         """Whether the present process of a data node serves. Raises Unavailable if it ended."""

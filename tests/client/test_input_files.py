@@ -20,9 +20,9 @@ from holdfast_datanode import load_config as load_data_node
 from holdfast_metanode.config import load_config as load_metadata_node
 from holdfast_metanode.raft.channels import TlsFiles
 from tests.chaos.certificate import write_self_signed
-from tests.client.command_process import run_command
 from tests.metanode.member_processes import Members
 from tests.patience import PATIENT
+from tests.support.processes import run_command
 from tests.support.secure_clusters import exactly
 
 DATA_NODE = """data_directory = "state"

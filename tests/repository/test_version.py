@@ -16,6 +16,7 @@ from tests.repository.source_files import ROOT
         ("native/Cargo.toml", r'^version = "(.*)"'),
         ("native/Cargo.lock", r'^name = "holdfast-.*\nversion = "(.*)"'),
         ("ops/helm/holdfast/Chart.yaml", r"^(?:version|appVersion): (.*)"),
+        ("ops/helm/holdfast/charts/csi/Chart.yaml", r"^(?:version|appVersion): (.*)"),
         ("ops/container/compose.yaml", r"image: holdfast:(.*)"),
         ("ops/container/Containerfile", r"--tag holdfast:(\S*)"),
         ("docs/operations/containers.md", r"--tag holdfast:(\S*)"),

@@ -8,7 +8,6 @@ import secrets
 import socket
 import subprocess
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 
 import tomli_w
@@ -20,6 +19,7 @@ from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
+from tests.support.processes import ExecutedDaemon
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 180
@@ -38,13 +38,6 @@ def runs_release(pid: int) -> bool:
     """Returns whether a process has loaded a release's native module."""
     maps = Path(f"/proc/{pid}/maps").read_text()
     return bool(re.search(r"/build/release-\w+/site/holdfast_native/", maps))
-
-
-class Daemon(holdfast.DaemonProcess):
-    prefix: tuple[str, ...] = ()
-
-    def _command(self, descriptor: int) -> Sequence[str]:
-        return (*self.prefix, *super()._command(descriptor))
 
 
 class Load:
@@ -106,11 +99,11 @@ class ReleaseCluster:
             daemon.kill()
         self.admin.close()
 
-    def upgrade(self, daemon: Daemon) -> None:
+    def upgrade(self, daemon: ExecutedDaemon) -> None:
         """Restarts a daemon with this build, and waits until the cluster has settled."""
         assert runs_release(daemon.pid)
         daemon.stop(DEADLINE_S)
-        daemon.prefix = ()
+        daemon.launcher = ()
         daemon.start()
 
         def is_back() -> bool:
@@ -142,7 +135,7 @@ class ReleaseCluster:
             for node in listed.nodes
         )
 
-    def _metadata_node(self, number: int) -> Daemon:
+    def _metadata_node(self, number: int) -> ExecutedDaemon:
         members = [{"id": n, "address": address} for n, address in enumerate(self.members, 1)]
         data = str(self.folder / f"meta-{number}" / "state")
         config = {
@@ -151,7 +144,7 @@ class ReleaseCluster:
         }
         return self._daemon(f"meta-{number}", "holdfast_metanode", config)
 
-    def _data_node(self, number: int, address: str) -> Daemon:
+    def _data_node(self, number: int, address: str) -> ExecutedDaemon:
         config = {
             "data_directory": "state",
             "members": self.members,
@@ -165,12 +158,12 @@ class ReleaseCluster:
         }
         return self._daemon(f"data-{number}", "holdfast_datanode", config)
 
-    def _daemon(self, name: str, module: str, config: dict[str, object]) -> Daemon:
+    def _daemon(self, name: str, module: str, config: dict[str, object]) -> ExecutedDaemon:
         path = self.folder / name / "config.toml"
         path.parent.mkdir()
         path.write_text(tomli_w.dumps(config))
-        daemon = Daemon(name, module, path, self.folder / f"{name}.log")
-        daemon.prefix = self.as_release
+        daemon = ExecutedDaemon(name, module, path, self.folder / f"{name}.log")
+        daemon.launcher = self.as_release
         return daemon
 
 

@@ -10,7 +10,7 @@ import grpc
 from holdfast.errors import ConfigInvalid
 from holdfast_kvstore.metadata.calls import TlsPems
 from holdfast_kvstore.security.tls_files import read_certificates, read_private_key
-from holdfast_kvstore.settings.config_section import both_names_given
+from holdfast_kvstore.settings.config_file import both_names_given
 
 
 @dataclass(frozen=True, slots=True, init=False)

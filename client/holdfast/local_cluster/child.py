@@ -7,7 +7,8 @@ the first byte: until then it only loads its code, so that many load theirs at t
 pipe ends with the parent, however that dies. (PR_SET_PDEATHSIG is tied to the thread that started
 the child, not to the process, so that a pool's worker would take its daemons with it.)
 
-It runs as a script, so that a daemon does not import the client library.
+A local cluster calls `run` in a forked process. The script starts a daemon in a new interpreter,
+which may be in another network namespace or have another release's packages.
 """
 
 from __future__ import annotations
@@ -24,8 +25,12 @@ STOP_DEADLINE_S = 5.0
 
 
 def main() -> None:
+    """Runs the daemon that the command line names."""
+    run(sys.argv[2], sys.argv[3:], int(sys.argv[1]))
+
+
+def run(module: str, arguments: list[str], descriptor: int) -> None:
     """Watches the parent on a thread and becomes the daemon on this one."""
-    descriptor, module = int(sys.argv[1]), sys.argv[2]
     # Modules are never garbage. Not scanning them, here or at exit, saves a third of the CPU time
     # that starting and stopping takes.
     gc.disable()
@@ -37,7 +42,7 @@ def main() -> None:
     threading.Thread(
         target=_end_with_parent, args=(descriptor,), name="parent-watch", daemon=True
     ).start()
-    sys.argv = [module, *sys.argv[3:]]
+    sys.argv = [module, *arguments]
     runpy.run_module(module.partition(".")[0], run_name="__main__", alter_sys=True)
 
 

@@ -40,6 +40,7 @@ def member_config(
     text = tomli_w.dumps(
         {
             "ticket_life_s": layout.ticket_life_s,
+            "temporary": directory.temporary,
             **identity,
             "member": {
                 "id": member,

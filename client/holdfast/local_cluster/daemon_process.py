@@ -1,4 +1,4 @@
-"""One daemon as a child process."""
+"""One daemon of a local cluster."""
 
 from __future__ import annotations
 
@@ -6,20 +6,21 @@ import contextlib
 import os
 import signal
 import subprocess
-import sys
-from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from holdfast.errors import FailedPrecondition, Unavailable
+from holdfast.local_cluster import child
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_kvstore.runtime.forking.client import fork
+from holdfast_kvstore.runtime.forking.process import ForkedProcess
 
 LOG_TAIL_LINES = 12
 STOP_DEADLINE_S = 10.0
-_CHILD = Path(__file__).with_name("child.py")
 
 
 class DaemonProcess:
-    """A daemon in a child process, which exits when this process does.
+    """A daemon in a process of its own, which exits when this process does.
 
     Tests and demos can kill, pause and restart it.
 
@@ -35,7 +36,7 @@ class DaemonProcess:
         self.config_path = config_path
         self.log_path = log_path
         self._module = module
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: ForkedProcess | subprocess.Popen[bytes] | None = None
         self._lifeline = -1
         self._began = False
 
@@ -76,23 +77,30 @@ class DaemonProcess:
         theirs, self._lifeline = os.pipe()
         try:
             with self.log_path.open("ab") as log:
-                self._process = subprocess.Popen(
-                    self._command(theirs),
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    pass_fds=(theirs,),
-                    # Daemons multiply no matrices, and numpy would start a spinning thread a core.
-                    env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},
-                    # Ctrl-C reaches this process alone, which then stops its daemons in order.
-                    start_new_session=True,
-                )
+                self._process = self._spawn(theirs, log.fileno())
         finally:
             os.close(theirs)
 
-    def _command(self, descriptor: int) -> Sequence[str]:
-        daemon = (self._module, "--config", str(self.config_path))
-        return (sys.executable, "-P", str(_CHILD), str(descriptor), *daemon)
+    def _spawn(self, lifeline: int, log: int) -> ForkedProcess | subprocess.Popen[bytes]:
+        """The daemon gets its own session, so that Ctrl-C reaches only this process."""
+        modules = [child.__name__, f"{self._module}.daemon"]
+        if self._module.startswith("holdfast_gateways."):
+            modules += [f"{self._module}.command", "holdfast_gateways.runtime.workers"]
+        try:
+            return fork(
+                self.name,
+                partial(child.run, self._module, ["--config", str(self.config_path)]),
+                [lifeline],
+                modules=modules,
+                output=(log, log),
+                # Daemons multiply no matrices, and numpy would start a spinning thread a core.
+                environment={**os.environ, "OPENBLAS_NUM_THREADS": "1"},
+            )
+        except OSError as error:
+            raise Unavailable(
+                f"cannot start {self.name}: {error}; check the free memory and the limit on "
+                "processes, and try again"
+            ) from error
 
     def check_running(self) -> None:
         """Raises Unavailable with the end of the log if the process has exited."""
@@ -156,7 +164,8 @@ class DaemonProcess:
     def _signal(self, number: signal.Signals) -> None:
         if self._process is not None and self._process.poll() is None:
             # A daemon stops its own workers in order, but cannot pass the other signals on.
-            (os.kill if number == signal.SIGTERM else os.killpg)(self._process.pid, number)
+            with contextlib.suppress(ProcessLookupError):
+                (os.kill if number == signal.SIGTERM else os.killpg)(self._process.pid, number)
 
     def _state(self) -> str:
         stat = Path(f"/proc/{self.pid}/stat").read_text()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import weakref
 from collections.abc import Callable, Sequence
@@ -35,6 +34,14 @@ from holdfast.local_cluster.daemon_configs import (
 from holdfast.local_cluster.daemon_process import DaemonProcess
 from holdfast.local_cluster.directory import ClusterDirectory, Ports, write_private
 from holdfast.local_cluster.layout import LocalLayout
+from holdfast.local_cluster.readiness import (
+    described,
+    has_joined,
+    is_ready,
+    is_responsive,
+    is_settled,
+    wait_for_start,
+)
 from holdfast.local_cluster.security import create_credentials
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.security.secret import load_api_key, load_secret
@@ -45,7 +52,7 @@ _running: weakref.WeakSet[LocalCluster] = weakref.WeakSet()
 ADMIN_DEADLINE_S = 20.0
 """The deadline of an admin call. It is generous because starting all daemons loads the machine."""
 START_DEADLINE_S = 60.0
-"""The deadline for starting the cluster, which includes prefaulting the arenas."""
+"""The default deadline of `wait_for_members`."""
 
 
 def local(
@@ -85,7 +92,7 @@ def local(
     Raises:
         InvalidArgument: An argument is out of range.
         Unavailable: On entering, a daemon exited. The message has the end of its log.
-        DeadlineExceeded: On entering, the cluster was not ready after a minute.
+        DeadlineExceeded: On entering, the start made no progress for a minute.
     """
     layout = LocalLayout(
         data_nodes=data_nodes,
@@ -207,7 +214,7 @@ class LocalCluster:
         Raises:
             FailedPrecondition: The cluster is already running.
             Unavailable: A daemon exited.
-            DeadlineExceeded: The cluster was not ready after a minute.
+            DeadlineExceeded: The start made no progress for a minute.
         """
         if self in _running:
             raise FailedPrecondition("this local cluster is already running: stop it first")
@@ -253,7 +260,7 @@ class LocalCluster:
         for daemon in (*self.data_nodes, *self.gateways.values()):
             daemon.load()
         with self._interruptible():
-            wait_for("election of a metadata leader", self._has_leader, START_DEADLINE_S)
+            wait_for_start("election of a metadata leader", self._has_leader, lambda: self.members)
             found = self.admin.status()
             if found.level < found.level_max:  # started here before by an older build
                 self.admin.raise_level(found.level_max)
@@ -289,9 +296,7 @@ class LocalCluster:
             daemon.start()
             if new and daemon is not self.data_nodes[-1]:
                 # Ids are given in the order of joins: data-2 is to be node 2.
-                joined = partial(_has_joined, daemon)
-                with self._interruptible():
-                    wait_for(f"join of {daemon.name}", joined, START_DEADLINE_S)
+                self._wait_for(daemon, has_joined)
         with self._interruptible():
             self.wait_for_nodes(len(self.data_nodes))
 
@@ -306,15 +311,18 @@ class LocalCluster:
             say(f"starting the {name} gateway at {self.gateway_address(name)}")
             daemon.start()
         for daemon in self.gateways.values():
-            with self._interruptible():
-                wait_for(f"start of {daemon.name}", partial(is_serving, daemon), START_DEADLINE_S)
+            self._wait_for(daemon, is_serving)
 
-    def wait_for_nodes(self, count: int, deadline_s: float = START_DEADLINE_S) -> None:
+    def _wait_for(self, daemon: DaemonProcess, condition: Callable[[DaemonProcess], bool]) -> None:
+        with self._interruptible():
+            wait_for_start(f"start of {daemon.name}", partial(condition, daemon), lambda: [daemon])
+
+    def wait_for_nodes(self, count: int, deadline_s: float | None = None) -> None:
         """Waits until data nodes serve the newest map and rebalancing has finished.
 
         Args:
             count: The number of data nodes to wait for.
-            deadline_s: Seconds to wait.
+            deadline_s: Seconds to wait. By default, the wait ends after a minute without progress.
 
         Raises:
             DeadlineExceeded: The deadline passed. The message has the state of every node.
@@ -333,16 +341,25 @@ class LocalCluster:
                     raise
                 return False
             seen[:] = listed.nodes
-            settled = all(_is_settled(node, listed.epoch) for node in seen)
+            settled = all(is_settled(node, listed.epoch) for node in seen)
             # Until it is missed, the leader takes a node that was killed for the one that it was.
-            ready = sum(map(_is_ready, self.data_nodes))
-            return min(ready, sum(map(_is_responsive, seen))) >= count and settled
+            ready = sum(map(is_ready, self.data_nodes))
+            return min(ready, sum(map(is_responsive, seen))) >= count and settled
 
+        def starting() -> list[DaemonProcess]:
+            return [daemon for daemon in self.data_nodes if not is_ready(daemon)]
+
+        def states() -> str:
+            return "; ".join(map(described, seen)) or "no data node has joined"
+
+        what = f"start of {count} data nodes"
+        if deadline_s is None:
+            wait_for_start(what, are_serving, starting, states)
+            return
         try:
-            wait_for(f"start of {count} data nodes", are_serving, deadline_s)
+            wait_for(what, are_serving, deadline_s)
         except DeadlineExceeded as error:
-            states = "; ".join(map(_described, seen)) or "no data node has joined"
-            raise DeadlineExceeded(f"{error.message}: {states}") from None
+            raise DeadlineExceeded(f"{error.message}: {states()}") from None
 
     def wait_for_members(self, deadline_s: float = START_DEADLINE_S) -> None:
         """Waits until there is a leader that reaches every member. Raises DeadlineExceeded."""
@@ -378,7 +395,7 @@ class LocalCluster:
         self._stop_daemons()
         for daemon in self.members:
             daemon.start()
-        wait_for("election of a metadata leader", self._has_leader, START_DEADLINE_S)
+        wait_for_start("election of a metadata leader", self._has_leader, lambda: self.members)
         self._reset_removed_nodes()
         for daemon in self.data_nodes:
             daemon.start()
@@ -432,46 +449,3 @@ def _let_go_in_child() -> None:
 
 
 os.register_at_fork(after_in_child=_let_go_in_child)
-
-
-def _has_joined(daemon: DaemonProcess) -> bool:
-    """Returns whether a data node has been given its id. Raises Unavailable if it has exited."""
-    daemon.check_running()
-    return (daemon.config_path.parent / "state" / "identity.json").exists()
-
-
-def _is_ready(daemon: DaemonProcess) -> bool:
-    """Returns whether the running process has written its ready file."""
-    try:
-        ready = json.loads((daemon.config_path.parent / "state" / "ready.json").read_bytes())
-    except FileNotFoundError:
-        return False
-    return daemon.running and ready["process"] == daemon.pid
-
-
-def _is_responsive(node: pb.NodeInfo) -> bool:
-    """Returns whether a data node is up, or is draining and sends heartbeats to the leader."""
-    return node.state == pb.NODE_STATE_UP or (
-        node.state == pb.NODE_STATE_DRAINING and node.HasField("load")
-    )
-
-
-def _is_settled(node: pb.NodeInfo, epoch: int) -> bool:
-    """Returns whether a node has its groups and serves the newest map.
-
-    Before that, it would refuse keys or store blocks that have to move again. A node without
-    weight gets no groups.
-    """
-    if node.state != pb.NODE_STATE_UP:
-        return True
-    if node.load.epoch < epoch:
-        return False
-    return not node.groups_to_move and (node.groups > 0 or node.weight == 0)
-
-
-def _described(node: pb.NodeInfo) -> str:
-    state = pb.NodeState.Name(node.state).removeprefix("NODE_STATE_").lower()
-    return (
-        f"node {node.id} at {node.tcp_address} is {state} with {node.groups} groups, "
-        f"{node.groups_to_move} to rebalance, at map epoch {node.load.epoch}"
-    )

@@ -19,7 +19,6 @@ from holdfast.errors import (
 from holdfast_gateways.iceberg import worker
 from holdfast_gateways.iceberg.messages import error_body, status_of
 from holdfast_gateways.iceberg.operations import OPERATIONS, Json
-from holdfast_gateways.runtime import process
 from holdfast_gateways.runtime.claims import is_well_formed
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.http_gateway import HttpGateway, Record
@@ -29,7 +28,6 @@ from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
 from holdfast_kvstore.objects.access import split_token, token_of
 from holdfast_kvstore.runtime.http import Response
 
-process.PRELOADED.append(worker.__name__)
 WORKER_MEMORY_BYTES = 4 << 30
 _BODY_BYTES_MAX = 4 << 20
 _FORM_BYTES_MAX = 4 << 10

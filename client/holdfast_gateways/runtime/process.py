@@ -4,23 +4,15 @@ from __future__ import annotations
 
 import ctypes
 import mmap
-import multiprocessing
-import os
 import resource
-import signal
-import sys
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from multiprocessing import forkserver
-from multiprocessing.connection import wait
+from functools import partial
 from pathlib import Path
-from threading import Thread
 
+from holdfast_kvstore.runtime.forking.client import fork
 from holdfast_kvstore.runtime.logs import configure_logging
 
-PROCESSES = multiprocessing.get_context("forkserver")
-"""It makes a worker in milliseconds, which shares the libraries with the others."""
-PRELOADED: list[str] = []
-"""The modules of the fork server. A gateway adds its workers' module when it is imported."""
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 
 
@@ -37,32 +29,38 @@ def keep_freed_memory() -> None:
         mallopt(_M_TRIM_THRESHOLD, 256 << 20)
 
 
-def start_fork_server() -> None:
-    """Starts the fork server, which loads the libraries in the background."""
-    # A new process imports the main module again, which may be the `holdfast` command.
-    command = [name for name in ["holdfast_cli"] if name in sys.modules]
-    PROCESSES.set_forkserver_preload([*PRELOADED, *command])
-    forkserver.ensure_running()
+class WorkerProcess:
+    """A process for a tenant's work, which ends with the gateway. Raises OSError.
+
+    Args:
+        function: What it calls, with its copy of `descriptor`.
+        descriptor: Its end of a connection to the gateway.
+        modules: The libraries that it shares with other workers, through the fork server.
+    """
+
+    def __init__(
+        self, function: Callable[[int], None], descriptor: int, modules: Sequence[str]
+    ) -> None:
+        work = partial(_work, function)
+        self.process = fork(
+            "gateway-worker", work, [descriptor], modules=modules, ends_with_caller=True
+        )
+        self._inherited_bytes = private_memory_bytes(self.process.pid)
+
+    def memory_bytes(self) -> int:
+        """Returns its memory beyond what it shares with the fork server."""
+        return max(0, private_memory_bytes(self.process.pid) - self._inherited_bytes)
 
 
-def become_worker() -> None:
-    """Prepares a process that a gateway has started with `multiprocessing`, and may kill."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Calls get the gateway's grace period.
-    Thread(target=_end_with_gateway, daemon=True).start()
+def _work(function: Callable[[int], None], descriptor: int) -> None:
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000")
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # A dump would hold keys and data.
     configure_logging()
+    function(descriptor)
 
 
-def _end_with_gateway() -> None:
-    gateway = multiprocessing.parent_process()
-    assert gateway is not None
-    wait([gateway.sentinel])
-    os._exit(0)
-
-
-def private_memory_bytes(pid: int | None) -> int:
+def private_memory_bytes(pid: int) -> int:
     """Returns a process's memory, without libraries and what it shares with data nodes."""
     try:
         _, resident, shared, *_ = Path(f"/proc/{pid}/statm").read_text().split()

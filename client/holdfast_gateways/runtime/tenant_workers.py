@@ -12,22 +12,24 @@ import json
 import os
 import socket
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 import structlog
 
 from holdfast import Cluster, on_behalf_of
 from holdfast.errors import HoldfastError, Internal, OutcomeUnknown
-from holdfast_gateways.runtime import process
 from holdfast_gateways.runtime.client import Client
 from holdfast_gateways.runtime.client_cache import SWEEP_S, ClientCache
 from holdfast_gateways.runtime.config import GatewayConfig, Upstream
+from holdfast_gateways.runtime.process import WorkerProcess
 from holdfast_kvstore.errors import from_wire
 from holdfast_kvstore.reasons import Reason
+from holdfast_kvstore.runtime.forking.client import preload
 from holdfast_kvstore.runtime.http import Disconnected, Response
 from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_kvstore.text import shortened
@@ -58,28 +60,21 @@ class Caller:
 
 
 class _Worker:
-    def __init__(self, *arguments: object) -> None:
+    def __init__(self) -> None:
         self.control, self._theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         """It carries the sockets of calls, which wait in it until the process has started."""
         self.control.setblocking(False)
         self.calls = 0
         self.used_s = 0.0
         self.end_reason = ""
-        self._process = process.PROCESSES.Process(
-            target=_work, args=(self._theirs, *arguments), daemon=True
-        )
-        self._pid: int | None = None
-        self._inherited_bytes = 0
+        self._started: WorkerProcess | None = None
 
-    def start(self) -> None:
+    def start(self, work: Callable[[int], None], modules: Sequence[str]) -> None:
         with self._theirs:
             try:
-                self._process.start()
-            except (EOFError, OSError) as error:
+                self._started = WorkerProcess(work, self._theirs.fileno(), modules)
+            except OSError as error:
                 _LOG.error("cannot start a worker", reason=repr(error))
-                return
-        self._inherited_bytes = process.private_memory_bytes(self._process.pid)
-        self._pid = self._process.pid
 
     def connect(self) -> socket.socket:
         ours, theirs = socket.socketpair()
@@ -94,30 +89,37 @@ class _Worker:
         return False
 
     def memory_bytes(self) -> int:
-        return max(0, process.private_memory_bytes(self._pid) - self._inherited_bytes)
+        return self._started.memory_bytes() if self._started else 0
 
     def kill(self) -> None:
-        if self._pid is not None and self._process.is_alive():
-            self._process.kill()
+        if self._started:
+            self._started.process.kill()
 
     def reap(self) -> None:
         self.kill()  # It may have started since the first attempt.
-        if self._pid is not None:
-            self._process.join(_EXIT_S)
+        if self._started:
+            self._started.process.has_exited(_EXIT_S)
 
 
 class TenantWorkers:
     """The workers of one gateway, for one event loop.
 
     A worker is killed beyond half of `memory_bytes`. When all together exceed it, idle workers are
-    killed first, and then the largest.
+    killed first, and then the largest. Workers share the handler's module and `libraries`.
     """
 
     def __init__(
-        self, handler: Handler, upstream: Upstream, config: GatewayConfig, memory_bytes: int
+        self,
+        handler: Handler,
+        upstream: Upstream,
+        config: GatewayConfig,
+        memory_bytes: int,
+        libraries: Sequence[str] = (),
     ) -> None:
+        self._modules = [__name__, handler.__module__, *libraries]
         self._token = upstream.token
-        self._arguments = (
+        self._work = partial(
+            _work,
             handler,
             replace(upstream, token=None),
             config.calls_max,
@@ -131,7 +133,7 @@ class TenantWorkers:
 
     def start(self) -> None:
         """Loads the workers' libraries in the background."""
-        process.start_fork_server()
+        preload(self._modules)
 
     def stop(self) -> None:
         """Kills the workers. Call it when the event loop has ended."""
@@ -192,8 +194,8 @@ class TenantWorkers:
         if (worker := self._workers.get(tenant)) is not None and worker.has_ended():
             self._end(tenant, worker, "it has crashed")
         if tenant not in self._workers:
-            self._workers[tenant] = _Worker(*self._arguments)
-            self._starter.submit(self._workers[tenant].start)
+            self._workers[tenant] = _Worker()
+            self._starter.submit(self._workers[tenant].start, self._work, self._modules)
         self._watching = self._watching or asyncio.create_task(self._watch())
         return self._workers[tenant]
 
@@ -290,9 +292,9 @@ def _described(error: Exception) -> tuple[str, str]:
 
 
 def _work(
-    control: socket.socket, handler: Handler, upstream: Upstream, calls_max: int, clients_max: int
+    handler: Handler, upstream: Upstream, calls_max: int, clients_max: int, descriptor: int
 ) -> None:
-    process.become_worker()
+    control = socket.socket(fileno=descriptor)
     server = CallServer(handler, upstream, clients_max)
     Jobs().every("sweep", server.clients.sweep, SWEEP_S)
     threads = ThreadPoolExecutor(calls_max, "gateway-call")

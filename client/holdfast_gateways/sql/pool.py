@@ -9,10 +9,11 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import asdict, replace
+from functools import partial
 from itertools import chain
-from multiprocessing.connection import Connection
+from multiprocessing.connection import Connection, Pipe
 from threading import Condition, Event, Lock, Thread
 
 import structlog
@@ -20,12 +21,7 @@ import structlog
 from holdfast.errors import Closed, DeadlineExceeded, HoldfastError, Internal, QuotaExceeded
 from holdfast_gateways.runtime.call_slots import CallSlots
 from holdfast_gateways.runtime.config import Upstream
-from holdfast_gateways.runtime.process import (
-    PRELOADED,
-    PROCESSES,
-    private_memory_bytes,
-    start_fork_server,
-)
+from holdfast_gateways.runtime.process import WorkerProcess
 from holdfast_gateways.sql import worker_directories
 from holdfast_gateways.sql.protocol import (
     ATTEMPTS,
@@ -40,8 +36,9 @@ from holdfast_gateways.sql.protocol import (
 )
 from holdfast_gateways.tables.maintainer import Maintainer
 from holdfast_kvstore.errors import from_wire
+from holdfast_kvstore.runtime.forking.client import preload
 
-PRELOADED.append("holdfast_gateways.sql.worker.main")
+_WORKER_MODULES = (__name__, "holdfast_gateways.sql.worker.main")
 _LOG = structlog.get_logger("gateway")
 _WATCH_S = 0.02
 _SWEEP_S = 2.0
@@ -57,10 +54,10 @@ _STOPPED = "the gateway has stopped"
 _MEMORY = {"limit": "memory"}
 
 
-def _work(connection: Connection, upstream: Upstream, limits: QueryLimits) -> None:
+def _work(upstream: Upstream, limits: QueryLimits, descriptor: int) -> None:
     from holdfast_gateways.sql.worker.main import serve  # The server itself needs no DataFusion.
 
-    serve(connection, upstream, limits)
+    serve(Connection(descriptor), upstream, limits)
 
 
 class _Call:
@@ -87,27 +84,20 @@ class _Call:
         return may_retry and self.is_repeatable
 
 
-class _Worker:
+class _Worker(WorkerProcess):
     def __init__(self, tenant: str, upstream: Upstream, limits: QueryLimits) -> None:
         self.tenant = tenant
-        self.connection, theirs = PROCESSES.Pipe()
+        self.connection, theirs = Pipe()
         with theirs:
-            self.process = PROCESSES.Process(
-                target=_work, args=(theirs, upstream, limits), daemon=True
-            )
-            self.process.start()
-        self._inherited_bytes = private_memory_bytes(self.process.pid)
+            super().__init__(partial(_work, upstream, limits), theirs.fileno(), _WORKER_MODULES)
         self.since_s = time.monotonic()
         """When it last became idle."""
         self.killed_for: HoldfastError | None = None
 
-    def memory_bytes(self) -> int:
-        return private_memory_bytes(self.process.pid) - self._inherited_bytes
-
     def crash(self) -> Internal:
         """Logs that it has ended by itself, and returns the error for its caller."""
-        self.process.join(1)
-        _LOG.error("a worker ended", tenant=self.tenant, exit_code=self.process.exitcode)
+        self.process.has_exited(1)
+        _LOG.error("a worker ended", tenant=self.tenant, exit_code=self.process.poll())
         return Internal(
             "the process that ran the statement has ended: an expression may be nested too "
             "deeply, or the gateway's host may be out of memory"
@@ -116,8 +106,7 @@ class _Worker:
     def kill_for(self, reason: HoldfastError) -> None:
         """Ends a busy worker. Its call raises `reason`."""
         self.killed_for = reason
-        with suppress(OSError):
-            self.process.kill()
+        self.process.kill()
 
     def close(self) -> None:
         self.process.kill()
@@ -133,7 +122,6 @@ class WorkerPool:
         self._limits = limits
         self._slots = CallSlots(limits.queries_max)
         self._changed = Condition()
-        self._starting = Lock()
         self._idle: list[_Worker] = []
         self._busy: dict[_Worker, _Call] = {}
         self._living: set[_Worker] = set()
@@ -143,7 +131,7 @@ class WorkerPool:
 
     def start(self) -> None:
         """Starts the fork server and the watchdog."""
-        start_fork_server()
+        preload(_WORKER_MODULES)
         Thread(target=self._watch, name="sql-watchdog", daemon=True).start()
         Thread(target=self._sweep, name="sql-spill-sweeper", daemon=True).start()
 
@@ -158,7 +146,7 @@ class WorkerPool:
         for worker in idle:
             worker.close()
         for worker in living:
-            worker.process.join(_EXIT_S)
+            worker.process.has_exited(_EXIT_S)
         self._remove_directories()
 
     def run(
@@ -210,17 +198,19 @@ class WorkerPool:
                 if time.monotonic() > end_s:
                     raise self._slots.refusal()
             idle = [each for each in self._idle if each.tenant == tenant and not job.attempt]
-            worker = next((each for each in reversed(idle) if each.process.is_alive()), None)
+            worker = next((each for each in reversed(idle) if not each.process.has_exited()), None)
             if worker is not None:
                 self._idle.remove(worker)
         is_reusable = False
         try:
             if worker is None:
-                with self._starting:
-                    worker = _Worker(tenant, self._upstream, self._limits)
+                worker = _Worker(tenant, self._upstream, self._limits)
             with self._changed:
                 if worker not in self._living:
-                    self._living = {worker, *(it for it in self._living if it.process.is_alive())}
+                    self._living = {
+                        worker,
+                        *(it for it in self._living if not it.process.has_exited()),
+                    }
                 if self._stopping.is_set():
                     raise Closed(_STOPPED)
                 call.start_s = call.start_s or time.monotonic()
@@ -239,7 +229,7 @@ class WorkerPool:
                 self._slots.give_back(tenant)
                 self._changed.notify_all()
             if worker is not None and worker.connection.closed:
-                worker.process.join(_EXIT_S)
+                worker.process.has_exited(_EXIT_S)
                 self._remove_directories()
 
     def _remove_directories(self) -> None:

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import json
 import math
-import multiprocessing
 import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import asdict, dataclass, field, replace
-from multiprocessing.connection import Connection
+from functools import partial
+from multiprocessing.connection import Connection, Pipe
 from threading import Lock
 from typing import Any
 
@@ -25,7 +25,7 @@ import structlog
 from holdfast.errors import HoldfastError
 from holdfast_gateways.runtime.config import Upstream
 from holdfast_gateways.runtime.metrics import GatewayMetrics
-from holdfast_gateways.runtime.process import become_worker, private_memory_bytes
+from holdfast_gateways.runtime.process import WorkerProcess
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.jobs import Job
 from holdfast_kvstore.runtime.request_metrics import OK
@@ -156,7 +156,7 @@ class Maintainer(Job):
         limits, outcome = self._limits, None
         try:
             if self._worker and (
-                self._worker.tenant != tenant or not self._worker.process.is_alive()
+                self._worker.tenant != tenant or self._worker.process.has_exited()
             ):
                 self._close_worker()
             self._worker = worker = self._worker or _Worker(tenant, self._upstream, limits)
@@ -165,13 +165,13 @@ class Maintainer(Job):
             while outcome is None and not worker.connection.poll(_WATCH_S):
                 if self.is_stopping or time.monotonic() > end_s:
                     outcome = _failure("DeadlineExceeded", f"it took over {limits.time_s:g} s")
-                elif private_memory_bytes(worker.process.pid) > limits.memory_bytes:
+                elif worker.memory_bytes() > limits.memory_bytes:
                     outcome = _failure(
                         "QuotaExceeded", f"it needs over {limits.memory_bytes >> 20} MiB"
                     )
             if outcome is None:
                 outcome = dict(json.loads(worker.connection.recv_bytes()))
-                if private_memory_bytes(worker.process.pid) < limits.memory_bytes // 4:
+                if worker.memory_bytes() < limits.memory_bytes // 4:
                     return outcome
         except (EOFError, OSError) as error:
             outcome = _failure("Internal", f"its process has ended or cannot start: {error!r}")
@@ -182,7 +182,7 @@ class Maintainer(Job):
         if self._worker is not None:
             self._worker.process.kill()
             self._worker.connection.close()
-            self._worker.process.join(1)
+            self._worker.process.has_exited(1)
             self._worker = None
 
     def _record(self, tenant: str, table: TablePath, outcome: dict[str, Any]) -> None:
@@ -200,21 +200,16 @@ def _failure(code: str, reason: str) -> dict[str, Any]:
     return {"error": code, "reason": reason[:1000]}
 
 
-class _Worker:
+class _Worker(WorkerProcess):
     def __init__(self, tenant: str, upstream: Upstream, limits: MaintenanceLimits) -> None:
-        processes = multiprocessing.get_context("spawn")
         self.tenant = tenant
-        self.connection, theirs = processes.Pipe()
+        self.connection, theirs = Pipe()
         with theirs:
-            arguments = (theirs, upstream, tenant, limits)
-            self.process = processes.Process(target=_work, args=arguments, daemon=True)
-            self.process.start()
+            super().__init__(partial(_work, upstream, tenant, limits), theirs.fileno(), [__name__])
 
 
-def _work(
-    connection: Connection, upstream: Upstream, tenant: str, limits: MaintenanceLimits
-) -> None:
-    become_worker()
+def _work(upstream: Upstream, tenant: str, limits: MaintenanceLimits, descriptor: int) -> None:
+    connection = Connection(descriptor)
     # The SQL gateway's server needs neither pyiceberg nor pyarrow.
     from pyiceberg.exceptions import NoSuchTableError
 

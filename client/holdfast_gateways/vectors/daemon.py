@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack
 from urllib.parse import parse_qsl
 
 from holdfast import errors
-from holdfast_gateways.runtime import process, sigv4
+from holdfast_gateways.runtime import sigv4
 from holdfast_gateways.runtime.call_slots import Budget, QueuedCallSlots, Reservation
 from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.gateway import ADMISSION_S
@@ -24,7 +24,7 @@ from holdfast_kvstore.runtime.http import Exchange, Response
 from holdfast_kvstore.runtime.lru import LruCache
 from holdfast_kvstore.text import shortened
 
-process.PRELOADED += ["pyarrow.compute", handle.__module__]  # Lance must not be forked.
+_LIBRARIES = ["pyarrow.compute"]  # Lance must not be forked.
 WORKER_MEMORY_BYTES = 8 << 30
 _BODY_BYTES_MAX = 20 << 20
 _BODIES_BYTES = 512 << 20
@@ -63,7 +63,7 @@ class VectorGateway(HttpGateway):
 
     def __init__(self, config: GatewayConfig, memory_bytes: int = WORKER_MEMORY_BYTES) -> None:
         super().__init__(config)
-        self._workers = TenantWorkers(handle, self.upstream, config, memory_bytes)
+        self._workers = TenantWorkers(handle, self.upstream, config, memory_bytes, _LIBRARIES)
         self._body_slots = QueuedCallSlots(config.calls_max, ADMISSION_S)
         self._bodies = Budget(min(_BODIES_BYTES, max(memory_bytes // 16, 3 * _BODY_BYTES_MAX)))
         self._proven: LruCache[tuple[str, str], None] = LruCache(_PROVEN_MAX)

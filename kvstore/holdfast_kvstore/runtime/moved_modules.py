@@ -115,7 +115,7 @@ _MERGED = {
 MOVED = {
     "holdfast.cli": "holdfast_cli",
     "holdfast.gateways": "holdfast_gateways",
-    "holdfast_cli.output.help_text": "holdfast_cli.app",
+    "holdfast_cli.output.help_text": "holdfast_cli.command_table",
     "holdfast_cli.output.findings": "holdfast_cli.checks.finding",
     "holdfast_cli.context_file": "holdfast_cli.commands.running.up",
     "holdfast_kvstore.config_aliases": "holdfast_kvstore.settings.config_section",

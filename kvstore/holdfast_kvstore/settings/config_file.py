@@ -48,6 +48,11 @@ def read_toml(path: Path, what: str = "configuration") -> dict[str, Any]:
         raise ConfigInvalid(f"{what} {path} is not TOML: {error}") from None
 
 
+def both_names_given(name: str, old_name: str) -> str:
+    """Returns the error message for a setting that was given under both of its names."""
+    return f"{name} and {old_name} are two names for the same setting: use only {name}"
+
+
 def expand_home(path: str | Path) -> Path:
     """Expands a leading `~` or `~user`; as in a shell, an unknown user's name stays as it is."""
     try:

@@ -16,6 +16,7 @@ from pydantic import (
     model_validator,
 )
 
+from holdfast_kvstore.settings.config_file import both_names_given
 from holdfast_kvstore.settings.units import parse_size, parse_whole_duration
 from holdfast_native import rdma_devices
 
@@ -32,11 +33,6 @@ class AliasedModel(BaseModel):
                 if len(given) > 1:
                     raise ValueError(both_names_given(*given))
         return values
-
-
-def both_names_given(name: str, old_name: str) -> str:
-    """Returns the error message for a setting that was given under both of its names."""
-    return f"{name} and {old_name} are two names for the same setting: use only {name}"
 
 
 def _level_name(value: object) -> object:

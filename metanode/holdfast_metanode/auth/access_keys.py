@@ -123,6 +123,13 @@ def _checked_rule(scope: ns.AccessScope) -> ns.AccessScope:
     for prefix in scope.prefixes:
         if not encode_prefix(prefix):
             raise InvalidArgument("a prefix is empty: leave it out to permit all paths")
+        if prefix.endswith("*"):
+            meant = prefix.rstrip("*")
+            advice = f"write {shortened(meant)}" if meant else "leave the prefix out"
+            raise InvalidArgument(
+                f"the prefix {shortened(prefix)} ends with '*', but a prefix has no wildcards and "
+                f"covers all paths that start with it: {advice}"
+            )
     if unknown := set(scope.actions) - set(Action):
         raise InvalidArgument(
             f"action {shortened(min(unknown))} is not known: use {', '.join(Action)}"

@@ -112,7 +112,7 @@ class BackupSchedule:
         newest_ms = max((it.created_at_ms for it in backups if it.sealed), default=0)
         age_s = (member.clock.unix_ms() - newest_ms) // 1000
         age_s_max = 2 * self._settings.interval_s + 1 if is_scheduled else _UNSCHEDULED_AGE_S_MAX
-        if not has_data or age_s <= age_s_max:
+        if not has_data or member.config.temporary or age_s <= age_s_max:
             member.problems.clear("backup")
             return
         found = "no backup of the metadata is kept"

@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from tests.chaos.cluster import START_DEADLINE_S
+from tests.support.processes import ExecutedDaemon
 
 VOLUME = "shared"
 ROOT = "root"
@@ -35,7 +35,7 @@ class Failure(NamedTuple):
     """The name of an errno, or an HTTP status and S3's code."""
 
 
-class Gateway(holdfast.DaemonProcess, ABC):
+class Gateway(ExecutedDaemon, ABC):
     """A command of `holdfast` on the clients' host. Start it from the main thread."""
 
     def __init__(
@@ -48,7 +48,7 @@ class Gateway(holdfast.DaemonProcess, ABC):
         self.is_up = False
         self._arguments = arguments
 
-    def _command(self, descriptor: int) -> Sequence[str]:
+    def command(self, lifeline: int) -> Sequence[str]:
         """The kernel kills the process when the thread that started it ends."""
         cli = (sys.executable, "-m", "holdfast_cli", *self._arguments)
         return ("setpriv", "--pdeathsig", "KILL", *cli)

@@ -12,8 +12,8 @@ import pytest
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
-from tests.client.command_process import run_command
 from tests.client.command_runner import Run, runner
+from tests.support.processes import run_command
 
 pytestmark = pytest.mark.process
 

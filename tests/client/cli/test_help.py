@@ -18,20 +18,17 @@ from holdfast_cli.checks.local_layout import changes_of, check_arenas
 from tests.client.command_runner import run_with
 
 
-def names(of: typer.Typer, before: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
+def names(command, before: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
     """Every command and group."""
     yield before
-    for command in of.registered_commands:
-        yield (*before, str(command.name))
-    for group in of.registered_groups:
-        assert group.typer_instance is not None
-        if group.name:
-            yield from names(group.typer_instance, (*before, group.name))
-        else:  # Its commands join their parent's.
-            yield from (it for it in names(group.typer_instance, before) if it != before)
+    for name, subcommand in getattr(command, "commands", {}).items():
+        yield from names(subcommand, (*before, name))
 
 
-@pytest.mark.parametrize("command", list(names(app)), ids=" ".join)
+COMMANDS = list(names(typer.main.get_command(app)))
+
+
+@pytest.mark.parametrize("command", COMMANDS, ids=" ".join)
 def test_help_cuts_nothing(command: tuple[str, ...]) -> None:
     shown = run_with({"COLUMNS": "80"}, *command, "--help")
     assert "Usage:" in shown.stdout
@@ -55,7 +52,7 @@ def test_the_main_help_describes_the_product_and_groups_every_command(
     assert {"volume", "cp", "mount"} <= set(listed["Volumes and files"])
     assert max(map(len, listed.values())) <= 12
     shown = sorted(name for commands in listed.values() for name in commands)
-    assert shown == sorted(command[0] for command in names(app) if len(command) == 1)
+    assert shown == sorted(command[0] for command in COMMANDS if len(command) == 1)
 
 
 def test_paragraphs_break_where_the_terminal_ends(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,9 +16,9 @@ import pytest
 
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
-from tests.client.command_process import run_command
 from tests.client.command_runner import run_with
 from tests.rounds import full_only
+from tests.support.processes import run_command
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

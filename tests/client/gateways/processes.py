@@ -3,13 +3,12 @@
 import contextlib
 import json
 import re
-import subprocess
-import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.runtime.key_lookup import token_from_secret
+from tests.support.processes import start_command
 
 WAIT_S = 120
 MIB = 1 << 20
@@ -48,13 +47,11 @@ def gateway_processes(served, folder, **options):
     gateways = {}
     with contextlib.ExitStack() as stack:
         for name, own in options.items():
-            command = [sys.executable, "-m", "holdfast", "gateway", name, *shared, *own]
+            command = ["gateway", name, *shared, *own, "--grace", "0s", "--deadline", "60"]
             log = folder / f"{name}.log"
-            child = subprocess.Popen(
-                [*command, "--grace", "0s", "--deadline", "60"],
-                stderr=stack.enter_context(log.open("w")),
-            )
-            stack.enter_context(child)
+            log.unlink(missing_ok=True)
+            child = start_command(command, log, modules=[f"holdfast_gateways.{name}.daemon"])
+            stack.callback(child.wait, WAIT_S)
             stack.callback(child.terminate)
             gateways[name] = GatewayProcess(child.pid, log)
         for gateway in gateways.values():

@@ -9,11 +9,9 @@ import pytest
 
 from holdfast.errors import OutcomeUnknown
 from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
-from holdfast_gateways.runtime.process import PRELOADED, start_fork_server
 from holdfast_gateways.runtime.tenant_workers import Caller, TenantWorkers
 
 pytestmark = pytest.mark.process
-PRELOADED.append(TenantWorkers.__module__)
 _kept = []
 
 
@@ -36,7 +34,7 @@ def test_idle_workers_go_first_and_then_the_largest(served):
             return facts["pid"]
 
     async def scenario():
-        start_fork_server()
+        workers.start()
         idle = await call("idle")
         sizes = {"small": 110, "medium": 130, "large": 175}
         pids = {tenant: await call(tenant) for tenant in sizes}
@@ -68,7 +66,7 @@ def test_a_worker_that_responds_before_the_gateway_runs_again_has_not_crashed(se
             assert closed.poll(120_000)
 
     async def call():
-        start_fork_server()
+        workers.start()
         caller = Caller("tenant", served.key, "127.0.0.1")
         async with workers.call(caller, {"mib": 0, "stays": False}, b"") as (facts, _):
             return facts["pid"]

@@ -81,7 +81,7 @@ def outcome(row, cell):
 
 
 class Run:
-    """Runs one row against every key, and collects what is wrong."""
+    """Runs one row against several keys, and collects what is wrong."""
 
     def __init__(self, deployment, protocol, name):
         self._deployment, self._protocol, self._name = deployment, protocol, name
@@ -89,14 +89,24 @@ class Run:
         self._caller = Caller(deployment.addresses)
         self._problems = []
 
-    def problems(self):
+    def problems(self, *, with_every_key):
         tenant, keys = self._tenant, list(map(self._as_seen, self._tenant.keys))
+        keys = keys if with_every_key else self._boundary_keys(keys)
         tenant.is_usable = False
         with self._caller:
             self._run(keys)
         self._check_records(keys)
         tenant.is_usable = not self._problems
         return self._problems
+
+    def _boundary_keys(self, keys):
+        """Returns the narrowest permitted key, the nearest refused one, and the foreign one."""
+        needs = f"{self._row.needs}; {self._row.reaches}".split("; ")
+        own = sorted((it for it in keys if not it.is_foreign), key=lambda it: it.breadth)
+        permitted = [it for it in own if self._is_permitted(it)]
+        refused = [it for it in own if it not in permitted]
+        refused.sort(key=lambda it: sum(map(it.has, needs)))
+        return [*permitted[:1], *refused[-1:], *(it for it in keys if it.is_foreign)]
 
     def _as_seen(self, key):
         is_unusable = key.rules is None and not self._protocol.takes_api_keys
@@ -206,7 +216,8 @@ class Run:
             own = [it for it in own if it.address == self._caller.address]
             if not self._is_permitted(key) or self._row.needs == NO_KEY:
                 continue
-            is_optional = action == "*" or (self._row.given and key in keys[:2] and not action)
+            has_prepared = self._row.given and key in self._tenant.keys[:2]
+            is_optional = action == "*" or (has_prepared and not action)
             found = [(it.action, it.path or it.detail) for it in own]
             is_found = any(
                 fnmatchcase(it, action) and fnmatchcase(name, pattern or "*") for it, name in found

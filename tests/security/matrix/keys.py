@@ -9,6 +9,7 @@ needs have no target: `tenant` (its own API key), `operator`, `audit`, `underive
 
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from functools import cached_property
 
 SINGLE = ("read", "list", "write", "create", "delete", "delete-current", "manage", "audit")
 _WHOLE = {"create": "write", "delete-current": "delete"}
@@ -57,6 +58,17 @@ MARKERS = {
     "hidden-key": "tenant",
 }
 """Texts that are stored in every tenant, each with what a key needs to get it in a response."""
+_TARGETS = (
+    "in/file",
+    "out/file",
+    "hidden/",
+    "volume",
+    "volume=other",
+    "topic",
+    "topic=other",
+    "space",
+)
+_RIGHTS = ["tenant", "underived", *(f"{action} {it}" for action in SINGLE for it in _TARGETS)]
 
 
 class Rule:
@@ -104,6 +116,11 @@ class Key:
     @property
     def is_foreign(self):
         return self.kind == "another tenant"
+
+    @cached_property
+    def breadth(self):
+        """How many of a fixed list of rights the key has."""
+        return sum(map(self.has, _RIGHTS))
 
     def has(self, needs):
         """Returns whether the key meets all of these needs, which `; ` separates."""

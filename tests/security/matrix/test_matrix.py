@@ -1,13 +1,14 @@
-"""Every operation of every protocol, against each kind of key. The tests share one cluster."""
+"""Every operation of every protocol, against each kind of key."""
 
 from contextlib import ExitStack
 
 import pytest
 
 from holdfast_kvstore.security.audit import CLIENT_ADDRESS_HEADER, GATEWAY_HEADER
+from tests.rounds import FULL
 from tests.security.matrix.caller import Caller
 from tests.security.matrix.console_rows import CONSOLE
-from tests.security.matrix.deployment import Deployment
+from tests.security.matrix.deployment import Audit, Deployment
 from tests.security.matrix.framework import Cell, Run, outcome
 from tests.security.matrix.grpc_rows import GRPC
 from tests.security.matrix.iceberg_rows import ICEBERG
@@ -19,10 +20,20 @@ from tests.security.matrix.s3_rows import S3
 from tests.security.matrix.sql_rows import FILE, SQL, statement
 from tests.security.matrix.vectors_rows import VECTORS
 
-PROTOCOLS = {
-    it.name: it for it in (OPERATOR, GRPC, S3, KAFKA, ICEBERG, VECTORS, SQL, CONSOLE, NATIVE)
+PARTS = {
+    "native": (OPERATOR, NATIVE),
+    "objects": (GRPC, S3, CONSOLE),
+    "services": (KAFKA, ICEBERG, VECTORS, SQL),
 }
-ROWS = [(protocol.name, name) for protocol in PROTOCOLS.values() for name in protocol.rows]
+"""Each part runs on one worker, with a cluster of its own."""
+PROTOCOLS = {it.name: it for protocols in PARTS.values() for it in protocols}
+pytestmark = pytest.mark.part("services")
+ROWS = [
+    pytest.param(protocol.name, name, marks=pytest.mark.part(part))
+    for part, protocols in PARTS.items()
+    for protocol in protocols
+    for name in protocol.rows
+]
 READS = {
     "native": "Read.OPEN",
     "grpc": "Get",
@@ -37,8 +48,13 @@ READS = {
 
 @pytest.fixture(scope="module")
 def deployment(tmp_path_factory):
+    """Ends with the checks of all that the tests have left in the logs."""
     with ExitStack() as stack:
-        yield Deployment(stack, tmp_path_factory.mktemp("gateways"))
+        running = Deployment(stack, tmp_path_factory.mktemp("gateways"))
+        yield running
+        missing = running.audit.missing()
+        assert not missing, "refusals are missing from the audit log:\n" + "\n".join(missing)
+        assert not running.leaked_secrets()
 
 
 @pytest.fixture
@@ -58,7 +74,8 @@ def test_the_rows_are_those_of_the_declared_operations(protocol):
 @pytest.mark.process
 @pytest.mark.parametrize(("protocol", "name"), ROWS)
 def test_each_key_gets_what_it_permits(deployment, protocol, name):
-    problems = Run(deployment, PROTOCOLS[protocol], name).problems()
+    run = Run(deployment, PROTOCOLS[protocol], name)
+    problems = run.problems(with_every_key=FULL or READS.get(protocol) == name)
     assert not problems, "\n".join(problems)
 
 
@@ -100,11 +117,11 @@ def test_a_client_of_sql_cannot_state_its_own_address(deployment, cell):
 
 
 @pytest.mark.process
-def test_finally_every_refusal_is_in_the_audit_log(deployment):
-    missing = deployment.audit.missing()
-    assert not missing, "\n".join(missing)
-
-
-@pytest.mark.process
-def test_finally_no_part_of_a_secret_is_written_anywhere(deployment):
-    assert not deployment.leaked_secrets()
+def test_the_final_checks_see_a_missing_refusal_and_a_leaked_secret(deployment, cell):
+    audit = Audit(deployment.local.admin.audit)
+    audit.expect(cell.tenant.name, cell.caller.address, lambda it: it.outcome == "denied", "none")
+    assert audit.missing(deadline_s=0) == ["none"]
+    deployment.errors.append(f"the key {cell.key.secret[3:20]} is wrong")
+    leaks = deployment.leaked_secrets()
+    deployment.errors.pop()
+    assert leaks == ["an error"]

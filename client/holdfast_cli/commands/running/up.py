@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 from dataclasses import asdict
 from pathlib import Path
 from threading import Event
@@ -19,7 +20,7 @@ from holdfast.local_cluster.directory import write_private
 from holdfast.local_cluster.gateway_kinds import GATEWAYS, left_out
 from holdfast.local_cluster.stop_signals import StopSignals
 from holdfast.local_cluster.supervisor import Supervisor
-from holdfast_cli.background import Detached, hold_lock
+from holdfast_cli.background import Detached, UpProcess, hold_lock
 from holdfast_cli.checks.local_layout import changes_of, check_arenas
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import home_expanded
@@ -128,7 +129,21 @@ def up(
     for reason in left_out(serve or ()):
         say(f"left out: {reason}")
     file = ContextFile(context or connection_of(shared).context_path or Context.default_path())
+    _report_running(Context.load(file.path), data)
     _run(layout, data, file, Detached() if detach else None)
+
+
+def _report_running(current: Context, data: Path | None) -> None:
+    """Says so if the context names a running local cluster, other than the one in `data`."""
+    directory = Path(current.secret.removeprefix("file:")).parent
+    if not current.secret.startswith("file:") or (data and data.resolve() == directory):
+        return
+    with contextlib.suppress(OSError), contextlib.closing(UpProcess(directory)) as process:
+        if process.pid() is not None:
+            say(
+                f"a cluster is already running at {current.address}, and this starts a second "
+                f"one; `holdfast down --data {shlex.quote(str(directory))}` stops the first"
+            )
 
 
 def _run(
@@ -165,18 +180,20 @@ def _run(
 
 
 def _announce(cluster: LocalCluster, file: ContextFile, how_to_stop: str) -> None:
+    key_path = cluster.directory / "tenant.key"
     replaced = file.write(
         Context(
             address=cluster.address,
             tenant=cluster.tenant,
-            key=f"file:{cluster.directory / 'tenant.key'}",
+            key=f"file:{key_path}",
             secret=f"file:{cluster.secret_path}",
         )
     )
     say(styled("ready", "bold green", f" at {cluster.address}, tenant {cluster.tenant}"))
     if "console" in cluster.gateways:
         url = f"http://{cluster.gateway_address('console')}"
-        say(f"console at {url}: log in with the token that `holdfast admin-token` prints")
+        say(f"console at {url}: to see your volumes, log in with the key in {key_path}")
+        say("to see nodes and tenants there, log in with the token of `holdfast admin-token`")
     if replaced is not None:
         say(
             f"this replaces the context of the cluster at {replaced.address or 'no address'} "

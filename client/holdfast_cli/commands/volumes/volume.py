@@ -11,6 +11,8 @@ import typer
 
 from holdfast import VolumeInfo
 from holdfast.errors import InvalidArgument
+from holdfast_cli.commands.volumes import volume_sites
+from holdfast_cli.commands.volumes.names import Name, NameOrSnapshot, plain_name
 from holdfast_cli.connection import connection_of
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_cli.files.store import SCHEME
@@ -41,18 +43,6 @@ _COLUMNS = ("volume", "size", "files", "snapshots", "redundancy", "quota", "crea
 _CHANGE_WIDTHS = (8, -19, -10)
 
 
-def _plain_name(text: str | None) -> str | None:
-    """Accepts the URL of a volume's root as well."""
-    if text is not None:
-        text = text.removeprefix(SCHEME).removesuffix("/")
-        split_volume_name(text)
-    return text
-
-
-Name = Annotated[str, typer.Argument(help="The volume's name.", callback=_plain_name)]
-NameOrSnapshot = Annotated[
-    str, typer.Argument(help="VOLUME or VOLUME@SNAPSHOT.", callback=_plain_name)
-]
 Snapshot = Annotated[
     str, typer.Argument(help="The snapshot's name, unless the first argument is VOLUME@SNAPSHOT.")
 ]
@@ -110,7 +100,7 @@ def create(
 def list_volumes(
     context: typer.Context,
     name: Annotated[
-        str | None, typer.Argument(help="List this volume's snapshots.", callback=_plain_name)
+        str | None, typer.Argument(help="List this volume's snapshots.", callback=plain_name)
     ] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -221,7 +211,7 @@ def take_snapshot(context: typer.Context, name: Name, snapshot: Snapshot = "") -
 def clone(
     context: typer.Context,
     source: NameOrSnapshot,
-    name: Annotated[str, typer.Argument(help="The new volume's name.", callback=_plain_name)],
+    name: Annotated[str, typer.Argument(help="The new volume's name.", callback=plain_name)],
     quota_bytes: QuotaBytes = None,
     quota_files: QuotaFiles = None,
 ) -> None:
@@ -348,3 +338,6 @@ def _print_properties(info: VolumeInfo) -> None:
     if info.reencoding is not None and info.reencoding.problem:
         rows.insert(2, ("re-encoding waits", info.reencoding.problem))
     table(("property", "value"), rows + [("home site", info.home)] * bool(info.home))
+
+
+app.add_typer(volume_sites.app)

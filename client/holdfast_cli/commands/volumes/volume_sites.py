@@ -9,7 +9,7 @@ import typer
 
 from holdfast import SharingStatus, SiteCopy
 from holdfast.errors import FailedPrecondition
-from holdfast_cli.commands.volumes.volume import Name, NameOrSnapshot
+from holdfast_cli.commands.volumes.names import Name, NameOrSnapshot
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson, Yes, byte_rate
 from holdfast_cli.output.console import (

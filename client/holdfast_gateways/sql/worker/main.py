@@ -18,7 +18,7 @@ from pyiceberg.io.pyarrow import UnsupportedPyArrowTypeException
 from holdfast import Cluster, errors, on_behalf_of
 from holdfast_gateways.runtime.client_cache import ClientCache
 from holdfast_gateways.runtime.config import Upstream
-from holdfast_gateways.runtime.process import become_worker, keep_freed_memory
+from holdfast_gateways.runtime.process import keep_freed_memory
 from holdfast_gateways.sql.pool import out_of_memory
 from holdfast_gateways.sql.protocol import (
     DONE,
@@ -60,7 +60,6 @@ _LOG = structlog.get_logger("gateway")
 
 def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> None:
     """Serves calls until the gateway ends."""
-    become_worker()
     keep_freed_memory()
     engine = Engine(limits)
 

@@ -2,10 +2,9 @@
 
 import json
 import os
-import subprocess
-import sys
 
 from holdfast.local_cluster.waiting import wait_for
+from tests.support.processes import start_command
 
 WAIT_S = 120
 
@@ -46,15 +45,12 @@ class Workers:
 
     def start(self, *options):
         log = self.folder / f"worker-{len(self._started)}.log"
-        command = [sys.executable, "-m", "holdfast", "function", "run", str(self.path), *options]
-        with log.open("w") as output:
-            process = subprocess.Popen(
-                [*command, "--deadline", "60"],
-                env=os.environ | {"HOLDFAST_CONTEXT": str(self.folder / "context.toml")},
-                cwd=self.folder,
-                stdout=output,
-                stderr=output,
-            )
+        process = start_command(
+            ["function", "run", self.path, *options, "--deadline", "60"],
+            log,
+            environment=os.environ | {"HOLDFAST_CONTEXT": str(self.folder / "context.toml")},
+            directory=self.folder,
+        )
         process.output = log.read_text
         self._started.append(process)
         until("the worker", lambda: "ready" in process.output() or process.poll() is not None)
@@ -69,5 +65,5 @@ class Workers:
     def close(self):
         for process in self._started:
             process.kill()
-            process.wait()
+            process.wait(WAIT_S)
             print(process.output())

@@ -10,6 +10,7 @@ from holdfast import NotFound
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.fuse import mount_points
 from tests.support.privileges import require_fuse
+from tests.support.processes import start_command
 
 WAIT_S = 120
 GIT = {
@@ -19,15 +20,6 @@ GIT = {
 }
 _HANG_S = 280
 """Shorter than pytest's timeout, whose signal cannot end a call that waits for a FUSE server."""
-_UNTIL_PARENT_EXITS = """
-import os, signal, threading
-from holdfast_cli import main
-def watch():
-    os.read(0, 1)
-    os.kill(os.getpid(), signal.SIGTERM)
-threading.Thread(target=watch, daemon=True).start()
-main()
-"""
 _running = set()
 
 
@@ -57,13 +49,13 @@ class Mount:
         path.mkdir(exist_ok=True)
         self._log = path.with_suffix(".log")
         arguments = ["mount", f"holdfast://{source}", path, "--foreground", "--deadline", "60"]
-        with self._log.open("wb") as log:
-            self.process = subprocess.Popen(
-                [sys.executable, "-c", _UNTIL_PARENT_EXITS, *arguments, *options],
-                env=environment(cluster, key),
-                stdin=subprocess.PIPE,
-                stderr=log,
-            )
+        self._log.unlink(missing_ok=True)
+        self.process = start_command(
+            [*arguments, *options],
+            self._log,
+            environment=environment(cluster, key),
+            modules=["holdfast_gateways.fuse.daemon"],
+        )
         _running.add(self)
 
     def log(self):
@@ -72,7 +64,7 @@ class Mount:
     def stop(self):
         force_unmount(self.path)
         self.process.kill()
-        self.process.communicate(timeout=WAIT_S)
+        self.process.wait(WAIT_S)
         force_unmount(self.path)  # in case it was still starting
         _running.discard(self)
 

@@ -15,8 +15,8 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.checks import Level, check_fuse
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_gateways.fuse import mount_points
-from tests.client.command_process import run_command
 from tests.client.volumes.mount.mounts import WAIT_S, Mount, environment, errno_of, force_unmount
+from tests.support.processes import run_command
 
 pytestmark = pytest.mark.process
 

@@ -1,0 +1,23 @@
+"""The arguments that name a volume or a snapshot."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from holdfast_cli.files.store import SCHEME
+
+
+def plain_name(text: str | None) -> str | None:
+    """Accepts the URL of a volume's root as well."""
+    if text is not None:
+        text = text.removeprefix(SCHEME).removesuffix("/")
+        split_volume_name(text)
+    return text
+
+
+Name = Annotated[str, typer.Argument(help="The volume's name.", callback=plain_name)]
+NameOrSnapshot = Annotated[
+    str, typer.Argument(help="VOLUME or VOLUME@SNAPSHOT.", callback=plain_name)
+]
