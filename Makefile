@@ -117,11 +117,13 @@ test-full: build/release-4c698ed.stamp build/release-9e920c5d.stamp  ## everythi
 test-aarch64: build/venv.stamp  ## the data node's Rust tests for 64-bit Arm, under qemu-user
 	@$(PYTHON) -m ops.aarch64
 
-# A release, for the rolling upgrade tests. It runs on this environment's dependencies.
+# A release, for the rolling upgrade tests. It runs on this environment's dependencies, and is not
+# optimized, because that would take much longer than its tests.
 build/release-%.stamp: | install
 	@echo "== building the release $*"
 	@mkdir -p build/release-$* && git archive $* | tar --extract --directory build/release-$*
-	@cd build/release-$*/native && maturin build --locked --quiet --profile release --out ../wheel
+	@cd build/release-$*/native && CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
+		maturin build --locked --quiet --profile release --out ../wheel
 	@$(PIP) install --no-deps --upgrade --target build/release-$*/site build/release-$*/wheel/*.whl
 	@cd build/release-$*/proto && python -m grpc_tools.protoc --proto_path=. --python_out=. \
 		--grpc_python_out=. holdfast_proto/*.proto

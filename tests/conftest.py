@@ -5,27 +5,17 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.rounds import FULL, SECURE
-
-WORKERS_MAX = 8
-SESSION_CLUSTERS = {
-    "client": (
-        "local",
-        "flash_cluster",
-        "collecting_cluster",
-        "served",
-        "audited_cluster",
-        "sites",
-    ),
-    "engines": ("engine_cluster",),
-    "security": ("trusting_cluster",),
-}
-"""By top folder, the fixtures whose cluster several files share."""
+pytest.register_assert_rewrite("tests.support")
+pytest_plugins = [
+    "tests.support.selection",
+    "tests.support.fixtures.gateways",
+    "tests.support.fixtures.spaces",
+    "tests.support.fixtures.volumes",
+]
 
 # No test multiplies large matrices, and numpy would start spinning threads in every process.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
@@ -65,43 +55,11 @@ def _private_context_file(tmp_path_factory: pytest.TempPathFactory) -> Iterator[
 
 @pytest.fixture(scope="session", autouse=True)
 def _secure_clusters() -> Iterator[None]:
+    # Not at the top: numpy must be imported after OPENBLAS_NUM_THREADS is set.
+    from tests.support.rounds import SECURE
+    from tests.support.secure_clusters import secure_every_local_cluster
+
     with pytest.MonkeyPatch.context() as patch:
         if SECURE:
-            # Not at the top: numpy must be imported after OPENBLAS_NUM_THREADS is set.
-            from tests.support.secure_clusters import secure_every_local_cluster
-
             secure_every_local_cluster(patch)
         yield
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers() -> int:
-    """Two workers for each core, because tests often wait for daemons."""
-    return min(2 * len(os.sched_getaffinity(0)), WORKERS_MAX)
-
-
-@pytest.hookimpl(tryfirst=True)  # xdist reads the groups in its own hook
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselects the long passes unless HOLDFAST_FULL=1, and groups tests for parallel runs."""
-    if not FULL:
-        config.hook.pytest_deselected(items=[it for it in items if it.get_closest_marker("full")])
-        items[:] = [it for it in items if not it.get_closest_marker("full")]
-    if hasattr(config, "workerinput"):
-        for item in items:
-            item.add_marker(pytest.mark.xdist_group(_group_of(item)))
-        # Groups with daemons go first, so that short tests fill the end of the run.
-        slow = {_group_of(item) for item in items if item.get_closest_marker("process")}
-        items.sort(key=lambda item: _group_of(item) not in slow)
-
-
-def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
-    """Ends a worker's session fixtures with each group, because idle daemons still use the CPU."""
-    if hasattr(item.config, "workerinput") and nextitem and _group_of(nextitem) != _group_of(item):
-        item.session._setupstate.teardown_exact(None)  # pytest has no public way to do this
-
-
-def _group_of(item: pytest.Item) -> str:
-    """Tests of one group run in order on one worker, so each shared cluster starts only once."""
-    parts = item.path.relative_to(Path(__file__).parent).with_suffix("").parts
-    shared = (name for name in SESSION_CLUSTERS.get(parts[0], ()) if name in item.fixturenames)
-    return next(shared, ".".join(parts))

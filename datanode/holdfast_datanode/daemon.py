@@ -48,7 +48,7 @@ from holdfast_datanode.workers.flash_mark import FlashMarkWorker
 from holdfast_datanode.workers.lag import LagFile
 from holdfast_datanode.workers.rebuild import rebuild_budget
 from holdfast_kvstore.errors import ConfigInvalid, HoldfastError, Internal, Unavailable
-from holdfast_kvstore.runtime.jobs import Job, Jobs
+from holdfast_kvstore.runtime.jobs import Job, Jobs, JobStatus
 from holdfast_kvstore.runtime.metrics_server import MetricsServer, is_private
 from holdfast_kvstore.security.master_keys import load_master_keys
 from holdfast_kvstore.security.secret import load_secret
@@ -89,6 +89,10 @@ class DataNode:
         """Goes on with background work."""
         for thread in self._jobs.threads:
             thread.resume()
+
+    def worker_statuses(self) -> list[JobStatus]:
+        """Returns the record of each background job."""
+        return self._jobs.statuses()
 
     def run(self) -> None:
         """Serves until `stop`. Raises ConfigInvalid, Unavailable (no metadata member within the

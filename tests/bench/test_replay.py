@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from bench.replay.trace import Trace
-from tests.rounds import full_only, rounds
+from tests.support.rounds import full_only, rounds
 
 EXCERPT = Path(__file__).parents[2] / "bench" / "trace_excerpt.jsonl"
 DEADLINE_S = 240

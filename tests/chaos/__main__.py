@@ -20,7 +20,7 @@ from tests.chaos.gateways.mount import why_no_mounts
 from tests.chaos.network import Network, enter_own_namespace
 from tests.chaos.run import Outcome, run
 from tests.chaos.world import World
-from tests.rounds import SECURE
+from tests.support.rounds import SECURE
 
 
 def parse_arguments() -> argparse.Namespace:

@@ -21,9 +21,9 @@ from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto import meta_pb2 as pb
 from tests.chaos.network import Network
-from tests.patience import PATIENT
-from tests.rounds import SECURE
+from tests.support.patience import PATIENT
 from tests.support.processes import ExecutedDaemon
+from tests.support.rounds import SECURE
 
 METADATA_HOSTS = ("meta-1", "meta-2", "meta-3")
 DATA_HOSTS = tuple(f"data-{number}" for number in range(1, 10))

@@ -19,7 +19,7 @@ from holdfast._meta.space_binding import SpaceBinding
 from holdfast.engines._core.settings import EngineSettings
 from holdfast_kvstore.security.secret import Secret
 from holdfast_proto import meta_pb2 as pb
-from tests.client.conftest import BLOCK_BYTES
+from tests.support.fixtures.spaces import BLOCK_BYTES
 
 Wrong = Callable[[], object]
 

@@ -20,8 +20,8 @@ from holdfast_datanode import load_config as load_data_node
 from holdfast_metanode.config import load_config as load_metadata_node
 from holdfast_metanode.raft.channels import TlsFiles
 from tests.chaos.certificate import write_self_signed
-from tests.metanode.member_processes import Members
-from tests.patience import PATIENT
+from tests.support.metanode.member_processes import Members
+from tests.support.patience import PATIENT
 from tests.support.processes import run_command
 from tests.support.secure_clusters import exactly
 

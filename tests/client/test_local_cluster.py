@@ -13,6 +13,8 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
+from holdfast_kvstore.runtime import progress
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 
@@ -90,6 +92,37 @@ def test_daemons_die_with_the_process_that_started_them(tmp_path: Path) -> None:
     pids = [int(pid) for pid in done.stdout.split()]
     assert len(pids) == 2, done.stderr
     wait_for("the end of its daemons", lambda: not any(map(is_running, pids)), 120)
+
+
+@pytest.mark.parametrize("is_kept", [True, False])
+def test_only_a_cluster_that_keeps_its_data_warns_of_missing_backups(tmp_path, is_kept):
+    with holdfast.local(arena_mib=16, directory=tmp_path if is_kept else None) as running:
+        with running.connect(timeouts=PATIENT) as cluster:
+            cluster.volume("data", create=True).put("file", bytes(100_000))
+        looks = set()
+
+        def has_looked_again():
+            daemons = running.admin.status(with_jobs=True).daemon_jobs
+            looks.update(
+                it.last_run_at_ms for each in daemons for it in each.jobs if it.name == "back_up"
+            )
+            return len(looks) > 2
+
+        wait_for("a check of the backups", has_looked_again, 120)
+        assert any(it.check == "backup" for it in running.admin.status().problems) == is_kept
+
+
+def test_a_start_that_is_stuck_fails_with_one_line_and_a_remedy(monkeypatch):
+    running = holdfast.local(arena_mib=16)
+
+    def report(step):
+        if step == "starting 1 data node(s)":
+            running.data_nodes[0].pause()
+            monkeypatch.setattr(progress, "STALL_S", 0.5)
+
+    with pytest.raises(holdfast.DeadlineExceeded, match=r"^.*no progress.*data-1.*try again$"):
+        running.start(report)
+    assert not running.data_nodes[0].running
 
 
 def is_running(pid: int) -> bool:

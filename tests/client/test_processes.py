@@ -13,8 +13,8 @@ from collections.abc import Iterator
 import pytest
 
 import holdfast
-from tests.patience import PATIENT
-from tests.rounds import rounds
+from tests.support.patience import PATIENT
+from tests.support.rounds import rounds
 
 pytestmark = pytest.mark.process
 

@@ -11,7 +11,7 @@ from holdfast_datanode.config import FlashConfig
 from holdfast_datanode.host.core_share import core_share
 from holdfast_datanode.host.topology import Topology, device_number
 from holdfast_kvstore.runtime.cores import default_reactors, usable_cores
-from tests.datanode.sysfs import ALL_CORES, CORES, Sysfs
+from tests.support.datanode.sysfs import ALL_CORES, CORES, Sysfs
 
 
 @pytest.fixture
@@ -82,7 +82,7 @@ import os, sys, threading
 from pathlib import Path
 from holdfast_datanode.config import FlashConfig
 from holdfast_datanode.host.core_share import take_core_share
-from tests.datanode.sysfs import Sysfs
+from tests.support.datanode.sysfs import Sysfs
 sysfs, drive = Sysfs(Path(sys.argv[1])), Path("/mnt/0/flash")
 sysfs.drive(0, 0)
 sysfs.write("devices/system/node/node0/cpulist", sys.argv[2])

@@ -11,10 +11,10 @@ import pytest
 import holdfast
 from holdfast.local_cluster.layout import LocalLayout
 from holdfast.local_cluster.local_cluster import LocalCluster
-from tests.datanode.process_rig import ProcessRig
-from tests.datanode.waiting import wait_for
-from tests.patience import PATIENT
-from tests.rounds import draw_seed
+from tests.support.datanode.process_rig import ProcessRig
+from tests.support.datanode.waiting import wait_for
+from tests.support.patience import PATIENT
+from tests.support.rounds import draw_seed
 
 pytestmark = pytest.mark.process
 BLOCK_BYTES = 16 << 10

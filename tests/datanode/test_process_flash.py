@@ -10,10 +10,10 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.local_cluster import LocalCluster
-from tests.client.blocks import keys, put_blocks
-from tests.datanode.process_rig import Blocks, ProcessRig
-from tests.datanode.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.client.blocks import keys, put_blocks
+from tests.support.datanode.process_rig import Blocks, ProcessRig
+from tests.support.datanode.waiting import wait_for
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 

@@ -16,9 +16,9 @@ import pytest
 import holdfast
 from holdfast.local_cluster.local_cluster import LocalCluster
 from holdfast_proto import meta_pb2
-from tests.datanode.process_rig import Blocks, ProcessRig, layout
-from tests.datanode.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.datanode.process_rig import Blocks, ProcessRig, layout
+from tests.support.datanode.waiting import wait_for
+from tests.support.patience import PATIENT
 from tests.support.shared_cluster import reset
 
 pytestmark = pytest.mark.process

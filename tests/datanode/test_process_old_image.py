@@ -11,10 +11,10 @@ import subprocess
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
-from tests.metanode.test_process_backups import FILES, check_files, cluster, restore
-from tests.metanode.test_process_scan import lose_disks
-from tests.patience import PATIENT
+from tests.support.metanode.backups import FILES, check_files, cluster, restore
+from tests.support.metanode.lost_disks import lose_disks
 from tests.support.monitored_cluster import scrape
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

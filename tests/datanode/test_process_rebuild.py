@@ -9,9 +9,9 @@ import pytest
 from holdfast.local_cluster.daemon_process import DaemonProcess
 from holdfast.local_cluster.local_cluster import LocalCluster
 from holdfast_proto import meta_pb2 as pb
-from tests.datanode.process_rig import Blocks, ProcessRig, layout
-from tests.datanode.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.datanode.process_rig import Blocks, ProcessRig, layout
+from tests.support.datanode.waiting import wait_for
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 OWNERS, COUNT = 6, 200

@@ -22,9 +22,9 @@ from holdfast._session import Session, Target
 from holdfast.local_cluster.local_cluster import LocalCluster
 from holdfast_kvstore.cluster.map_codec import decode_map
 from holdfast_proto import meta_pb2 as pb
-from tests.datanode.process_rig import Blocks, ProcessRig, layout
-from tests.datanode.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.datanode.process_rig import Blocks, ProcessRig, layout
+from tests.support.datanode.waiting import wait_for
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 SPACE, BLOCK_BYTES, SHARDS = "cut", 64 << 10, 3

@@ -9,8 +9,8 @@ from holdfast.errors import ConfigInvalid
 from holdfast_cli.checks.data_nodes import check_data_nodes
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_datanode.config import load_config
-from tests.client.command_runner import run_with
-from tests.datanode.sysfs import Sysfs
+from tests.support.client.command_runner import run_with
+from tests.support.datanode.sysfs import Sysfs
 
 CLUSTER = """
 [metanode]

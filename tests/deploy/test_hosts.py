@@ -13,8 +13,8 @@ import stat
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.command_runner import run_with
-from tests.deploy.machines import COMMAND_S, Machines
+from tests.support.client.command_runner import run_with
+from tests.support.deploy.machines import COMMAND_S, Machines
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]  # The first one starts 11 daemons.
 

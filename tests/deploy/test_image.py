@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from ops.programs import find
-from tests.repository.source_files import ROOT
 from tests.support.privileges import require_namespaces, require_root
+from tests.support.source_files import ROOT
 
 BUILD_S = 3600
 pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(2 * BUILD_S)]

@@ -15,7 +15,7 @@ from holdfast_cli.exit_codes import ExitCode
 from holdfast_kvstore.security.bearer import GATEWAY_TOKEN
 from holdfast_kvstore.security.secret import Secret
 from holdfast_kvstore.security.tls_files import is_signed_by
-from tests.client.command_runner import run_with
+from tests.support.client.command_runner import run_with
 
 METANODES = '[metanode]\nhosts = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]\n'
 DATANODES = '[datanode]\nhosts = ["gpu[09-10]"]\narena_mib = "1GiB"\n'

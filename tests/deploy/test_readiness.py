@@ -13,8 +13,8 @@ from holdfast import LocalCluster, LocalLayout
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import meta_pb2
 from ops.helm.holdfast.files.rollout import Pod, next_pod
-from tests.patience import PATIENT
-from tests.rounds import FULL, full_only
+from tests.support.patience import PATIENT
+from tests.support.rounds import FULL, full_only
 
 WAIT_S = 120
 BLOCK_BYTES, BLOCKS = 64 << 10, 64

@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.deploy.kubelet import CHART, CONTROLLERS, Kubelet
-from tests.repository.source_files import ROOT
-from tests.rounds import full_only
+from tests.support.deploy.kubelet import CHART, CONTROLLERS, Kubelet
 from tests.support.kubernetes import WAIT_S, Kubernetes
+from tests.support.rounds import full_only
+from tests.support.source_files import ROOT
 
 pytestmark = pytest.mark.process
 VALUES = {

@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from tests.client.command_runner import run_with
-from tests.deploy.kubelet import CHART, CONTROLLERS, NODES, Kubelet
-from tests.deploy.machines import Machines
-from tests.deploy.test_containers import USER, Pod
+from tests.support.client.command_runner import run_with
+from tests.support.deploy.kubelet import CHART, CONTROLLERS, NODES, Kubelet
+from tests.support.deploy.machines import Machines
+from tests.support.deploy.pods import USER, Pod
 from tests.support.kubernetes import Kubernetes
 
 pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(1500)]

@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from tests.deploy.machines import COMMAND_S
-from tests.repository.source_files import ROOT
+from tests.support.deploy.machines import COMMAND_S
 from tests.support.privileges import lacking
+from tests.support.source_files import ROOT
 
 UNITS = sorted((ROOT / "ops/systemd").glob("*.service"))
 NEEDED_CALLS = {"io_uring_setup", "io_uring_enter", "io_uring_register", "memfd_create", "ioctl"}

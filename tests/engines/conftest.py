@@ -9,12 +9,8 @@ from typing import Any
 import pytest
 
 import holdfast
-from holdfast._memory.region import Region
-from holdfast.engines._core.space_handle import CLOSE_S, SpaceHandle
+from tests.support.engines.settings import PATIENT, settings_for
 from tests.support.shared_cluster import reset
-
-PATIENT = {"lookup_deadline_ms": 20_000, "load_deadline_ms": 20_000, "save_deadline_ms": 20_000}
-"""Deadlines of a machine that is busy with much else: what is stored there counts as found."""
 
 
 @pytest.fixture(scope="session")
@@ -50,18 +46,3 @@ def nowhere(tmp_path: Path) -> dict[str, Any]:
     key = tmp_path / "nobody.key"
     key.write_text("hf1.0123456789abcdef.0123456789abcdef")
     return {**PATIENT, "address": "127.0.0.1:9", "tenant": "nobody", "key": f"file:{key}"}
-
-
-def settings_for(cluster: holdfast.LocalCluster) -> dict[str, Any]:
-    """Settings by which an integration finds `cluster` as its first tenant."""
-    return {
-        **PATIENT,
-        "address": cluster.address,
-        "tenant": cluster.tenant,
-        "key": f"file:{cluster.directory / 'tenant.key'}",
-    }
-
-
-def region_for(handle: SpaceHandle, buffer: Any) -> Region:
-    """Memory whose blocks have the size of the handle's."""
-    return Region.of_buffer(buffer, handle.block_bytes, CLOSE_S)

@@ -10,7 +10,6 @@ import pytest
 import holdfast
 from tests.support.shared_cluster import reset, restore
 
-BLOCK_BYTES = 16 << 10
 _names = itertools.count()
 
 

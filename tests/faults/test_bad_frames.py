@@ -17,10 +17,10 @@ from holdfast._meta.credentials import TenantCredential
 from holdfast._meta.metadata_methods import AUTHENTICATE
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_proto import meta_pb2 as pb
-from tests.client.blocks import check_blocks, put_blocks
-from tests.faults import frames
-from tests.patience import PATIENT
-from tests.rounds import draw_seed
+from tests.support.client.blocks import check_blocks, put_blocks
+from tests.support.faults import frames
+from tests.support.patience import PATIENT
+from tests.support.rounds import draw_seed
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

@@ -12,9 +12,9 @@ from collections.abc import Callable
 import pytest
 
 import holdfast
-from tests.client.blocks import check_blocks, put_blocks
-from tests.patience import PATIENT
-from tests.rounds import draw_seed, full_only, rounds
+from tests.support.client.blocks import check_blocks, put_blocks
+from tests.support.patience import PATIENT
+from tests.support.rounds import draw_seed, full_only, rounds
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -17,9 +17,9 @@ import pytest
 import holdfast
 from holdfast import Status
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.blocks import check_blocks, contents, keys
-from tests.patience import PATIENT
-from tests.rounds import draw_seed, rounds
+from tests.support.client.blocks import check_blocks, contents, keys
+from tests.support.patience import PATIENT
+from tests.support.rounds import draw_seed, rounds
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(600)]
 

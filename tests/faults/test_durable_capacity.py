@@ -14,11 +14,11 @@ import pytest
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import meta_pb2 as pb
-from tests.client.blocks import check_blocks, contents, keys
-from tests.client.command_runner import run_with
-from tests.datanode.process_rig import ProcessRig
-from tests.patience import PATIENT
-from tests.rounds import SECURE, full_only
+from tests.support.client.blocks import check_blocks, contents, keys
+from tests.support.client.command_runner import run_with
+from tests.support.datanode.process_rig import ProcessRig
+from tests.support.patience import PATIENT
+from tests.support.rounds import SECURE, full_only
 from tests.support.shared_cluster import leads
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]

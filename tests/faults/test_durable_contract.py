@@ -16,9 +16,9 @@ from holdfast import Status
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_native import crc32c
 from holdfast_proto import meta_pb2 as pb
-from tests.client.blocks import Bytes, contents, keys
-from tests.patience import PATIENT
-from tests.rounds import SECURE, full_only, rounds
+from tests.support.client.blocks import Bytes, contents, keys
+from tests.support.patience import PATIENT
+from tests.support.rounds import SECURE, full_only, rounds
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 

@@ -8,9 +8,9 @@ import pytest
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import meta_pb2 as pb
-from tests.client.blocks import check_blocks, contents, keys
-from tests.datanode.process_rig import ProcessRig
-from tests.patience import PATIENT
+from tests.support.client.blocks import check_blocks, contents, keys
+from tests.support.datanode.process_rig import ProcessRig
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 

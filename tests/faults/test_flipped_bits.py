@@ -7,9 +7,9 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.faults.load import fill, keys_of
-from tests.faults.process_memory import find_bytes, flip_bit
-from tests.patience import PATIENT
+from tests.support.faults.load import fill, keys_of
+from tests.support.faults.process_memory import find_bytes, flip_bit
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
 

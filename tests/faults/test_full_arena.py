@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 import holdfast
-from tests.faults.load import fill, keys_of
-from tests.patience import PATIENT
+from tests.support.faults.load import fill, keys_of
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
 

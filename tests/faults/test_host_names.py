@@ -12,9 +12,9 @@ import pytest
 
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.local_cluster import LocalCluster
-from tests.datanode.process_rig import Blocks, ProcessRig, layout
-from tests.datanode.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.datanode.process_rig import Blocks, ProcessRig, layout
+from tests.support.datanode.waiting import wait_for
+from tests.support.patience import PATIENT
 from tests.support.privileges import require_namespaces
 
 pytestmark = pytest.mark.process

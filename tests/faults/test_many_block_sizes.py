@@ -14,8 +14,8 @@ import pytest
 import holdfast
 from holdfast import Status
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.blocks import contents, keys
-from tests.patience import PATIENT
+from tests.support.client.blocks import contents, keys
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 

@@ -7,7 +7,7 @@ import logging
 import pytest
 
 from ops.soft_roce.cluster import serving_cluster
-from tests.datanode.waiting import wait_for
+from tests.support.datanode.waiting import wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 LIMIT_S = 30.0

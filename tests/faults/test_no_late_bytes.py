@@ -8,9 +8,9 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.faults.load import fill, keys_of
-from tests.patience import PATIENT
-from tests.rounds import rounds
+from tests.support.faults.load import fill, keys_of
+from tests.support.patience import PATIENT
+from tests.support.rounds import rounds
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 import holdfast
-from tests.datanode.process_rig import Blocks
-from tests.patience import PATIENT
+from tests.support.datanode.process_rig import Blocks
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 MADVISE = {"x86_64": 28, "aarch64": 233}

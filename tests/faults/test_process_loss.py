@@ -8,11 +8,11 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.faults.conftest import BLOCK_BYTES
-from tests.faults.load import Load
-from tests.patience import PATIENT
-from tests.rounds import full_only
+from tests.support.faults.load import Load
+from tests.support.patience import PATIENT
+from tests.support.rounds import full_only
 
+BLOCK_BYTES = 16 << 10
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(600)]
 
 

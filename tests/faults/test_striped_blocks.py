@@ -10,10 +10,10 @@ import pytest
 import holdfast
 from holdfast import Status
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.blocks import check_blocks, contents, keys, put_blocks
-from tests.faults.load import Load
-from tests.patience import PATIENT
-from tests.rounds import full_only
+from tests.support.client.blocks import check_blocks, contents, keys, put_blocks
+from tests.support.faults.load import Load
+from tests.support.patience import PATIENT
+from tests.support.rounds import full_only
 from tests.support.shared_cluster import restore
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(600)]

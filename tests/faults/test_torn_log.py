@@ -9,8 +9,8 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
-from tests.rounds import full_only
+from tests.support.patience import PATIENT
+from tests.support.rounds import full_only
 from tests.support.shared_cluster import leads
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from holdfast_kvstore import InvalidArgument, keys
-from tests.kvstore.golden_file import golden
+from tests.support.kvstore.golden_file import golden
 
 CLUSTER = bytes(range(16))
 

@@ -20,7 +20,7 @@ from holdfast_kvstore import (
     decode_map,
     encode_map,
 )
-from tests.kvstore.golden_file import golden
+from tests.support.kvstore.golden_file import golden
 
 MAP = ClusterMap(
     cluster_id=bytes(range(16)),

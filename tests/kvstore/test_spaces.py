@@ -15,7 +15,7 @@ from holdfast_kvstore import (
     SpaceSpec,
     VersionSkew,
 )
-from tests.kvstore.golden_file import golden
+from tests.support.kvstore.golden_file import golden
 
 SPACE = SpaceSpec(
     name="llama-3/fp8",

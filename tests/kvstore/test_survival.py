@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from holdfast_kvstore import ClusterMap, Node, NodeState, Redundancy, placement
 from holdfast_kvstore.cluster.survival import survival_of
-from tests.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
+from tests.support.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
 
 
 def map_of(nodes: list[Node], width: int, groups: int = 60) -> ClusterMap:

@@ -17,7 +17,7 @@ from holdfast_kvstore.security.tickets import (
     public_key_bytes,
     verify,
 )
-from tests.kvstore.golden_file import golden
+from tests.support.kvstore.golden_file import golden
 
 CLUSTER = bytes(range(16))
 PRIVATE = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))

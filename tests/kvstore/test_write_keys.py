@@ -7,7 +7,7 @@ from holdfast_kvstore.objects.slices import (
     slice_id_of,
     write_key,
 )
-from tests.kvstore.golden_file import golden
+from tests.support.kvstore.golden_file import golden
 
 
 def test_write_keys_are_those_of_the_golden_file():

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.metanode.member_processes import Members
+from tests.support.metanode.member_processes import Members
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.metanode.test_process_backups import cluster, restore, run
-from tests.patience import PATIENT
+from tests.support.metanode.backups import cluster, restore, run
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from holdfast_kvstore.errors import HoldfastError
-from tests.metanode.member_processes import Members, wait_until
-from tests.metanode.metadata_client import MetadataClient
-from tests.rounds import rounds
+from tests.support.metanode.member_processes import Members, wait_until
+from tests.support.metanode.metadata_client import MetadataClient
+from tests.support.rounds import rounds
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 WRITERS = 16

@@ -19,9 +19,9 @@ from holdfast_kvstore.security.secret import NONCE_BYTES, Secret, load_secret, s
 from holdfast_kvstore.settings.addresses import split_address
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
-from tests.metanode.member_processes import wait_until
-from tests.patience import PATIENT
-from tests.rounds import draw_seed, rounds
+from tests.support.metanode.member_processes import wait_until
+from tests.support.patience import PATIENT
+from tests.support.rounds import draw_seed, rounds
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("frames")]
 

@@ -9,7 +9,7 @@ import pytest
 
 from holdfast_kvstore.errors import HoldfastError, NotLeader, OutcomeUnknown, Unavailable
 from holdfast_proto import meta_pb2 as meta
-from tests.metanode.member_processes import Members, wait_until
+from tests.support.metanode.member_processes import Members, wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

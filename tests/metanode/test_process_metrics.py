@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from holdfast_metanode.metrics import METRICS
-from tests.metanode.member_processes import Member, Members, wait_until
-from tests.metanode.test_process_tls import make_certificate
+from tests.support.metanode.certificates import make_certificate
+from tests.support.metanode.member_processes import Member, Members, wait_until
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 SAMPLE = re.compile(r"^holdfast_metanode_(\S+) (\S+)$", re.MULTILINE)

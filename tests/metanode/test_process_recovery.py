@@ -14,9 +14,9 @@ from holdfast.local_cluster.daemon_process import DaemonProcess
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.errors import HoldfastError, NotFound
-from tests.client.blocks import check_blocks, contents, keys
-from tests.metanode.member_processes import PAUSE, Members, wait_until
-from tests.patience import PATIENT
+from tests.support.client.blocks import check_blocks, contents, keys
+from tests.support.metanode.member_processes import PAUSE, Members, wait_until
+from tests.support.patience import PATIENT
 from tests.support.processes import run_command
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

@@ -10,9 +10,9 @@ import holdfast
 from holdfast_metanode.state import tables
 from holdfast_metanode.store import LmdbStore
 from holdfast_native import RaftLog
-from tests.metanode.member_processes import wait_until
-from tests.metanode.store.test_damage import flip
-from tests.patience import PATIENT
+from tests.support.metanode.member_processes import wait_until
+from tests.support.metanode.store_damage import flip
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 RIGHT = b'{"account": "1111111"}'

@@ -9,25 +9,13 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.metanode.test_process_backups import FILES, check_files, cluster, restore, run, used
-from tests.patience import PATIENT
+from tests.support.metanode.backups import FILES, check_files, cluster, restore, run, used
+from tests.support.metanode.lost_disks import lose_disks
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 RECORD = random.Random(1).randbytes(300_000)
-
-
-def lose_disks(local, nodes):
-    for node in nodes:
-        node.kill()
-    for node in nodes:
-        flash = node.config_path.parent / "flash"
-        size = flash.stat().st_size
-        flash.unlink()
-        with flash.open("wb") as empty:
-            empty.truncate(size)
-        node.start()
-    local.wait_for_nodes(len(local.data_nodes))
 
 
 def problems(local):

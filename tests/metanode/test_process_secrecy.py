@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.metanode.member_processes import Member, Members, wait_until
+from tests.support.metanode.member_processes import Member, Members, wait_until
 
 pytestmark = pytest.mark.process
 OFTEN = "compact_entries = 10\nkeep_entries = 5"

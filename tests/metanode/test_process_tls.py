@@ -19,41 +19,12 @@ from holdfast_kvstore.metadata.calls import Method, TlsPems
 from holdfast_kvstore.metadata.client import MetadataClient
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import AdminStub
-from tests.metanode.member_processes import Members, wait_until
-from tests.metanode.metadata_client import signed
-from tests.rounds import full_only
+from tests.support.metanode.certificates import make_certificate
+from tests.support.metanode.member_processes import Members, wait_until
+from tests.support.metanode.metadata_client import signed
+from tests.support.rounds import full_only
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
-
-
-def make_certificate(folder: Path) -> None:
-    """A self-signed certificate for 127.0.0.1 that is its own authority."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "holdfast test")])
-    now = dt.datetime.now(dt.UTC)
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - dt.timedelta(minutes=5))
-        .not_valid_after(now + dt.timedelta(hours=1))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(
-            x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]),
-            critical=False,
-        )
-        .sign(key, hashes.SHA256())
-    )
-    (folder / "tls.pem").write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
-    (folder / "tls.key").write_bytes(
-        key.private_bytes(
-            serialization.Encoding.PEM,
-            serialization.PrivateFormat.PKCS8,
-            serialization.NoEncryption(),
-        )
-    )
 
 
 def test_three_members_over_tls(tmp_path: Path) -> None:

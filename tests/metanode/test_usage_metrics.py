@@ -1,7 +1,7 @@
 """The limit on series of usage."""
 
 from holdfast_metanode import usage_metrics
-from tests.client.volumes.in_process import InProcess
+from tests.support.volumes.in_process import InProcess
 
 
 def test_volumes_near_their_quota_and_the_largest_are_reported(monkeypatch):

@@ -16,7 +16,7 @@ import pytest
 
 import holdfast_native as native
 from holdfast_kvstore.security.tickets import Rights
-from tests.native.client_bed import (
+from tests.support.native.client_bed import (
     BLOCK_BYTES,
     CLUSTER,
     DEADLINE_MS,
@@ -238,7 +238,7 @@ def test_a_forked_child_is_refused_and_the_parent_goes_on(client: native.Client)
 
 EXIT_SCRIPT = """
 import socket
-from tests.native.client_bed import *
+from tests.support.native.client_bed import *
 server = socket.create_server(("127.0.0.1", 0))
 client = client_of(f"127.0.0.1:{server.getsockname()[1]}", None)
 memory = np.zeros((1, BLOCK_BYTES), np.uint8)

@@ -10,7 +10,7 @@ import pytest
 
 import holdfast_native as native
 from holdfast_kvstore.security.tickets import Ticket, TicketKind, mint
-from tests.native.client_bed import (
+from tests.support.native.client_bed import (
     BLOCK_BYTES,
     CLUSTER,
     DEADLINE_MS,

@@ -27,9 +27,8 @@ from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
 from holdfast_gateways.runtime.metrics import MetricsEndpoint
 from holdfast_kvstore.functions import FUNCTION_PROPERTY, SOURCE_PROPERTY
 from ops import programs
-from tests.client.command_runner import runner
-from tests.client.gateways.storage_client import NO_PROXY, Storage
-from tests.patience import PATIENT
+from tests.support.client.command_runner import runner
+from tests.support.gateways.storage_client import NO_PROXY, Storage
 from tests.support.monitored_cluster import (
     OPENER,
     TOKEN,
@@ -38,6 +37,7 @@ from tests.support.monitored_cluster import (
     scrape_text,
     serve_metrics,
 )
+from tests.support.patience import PATIENT
 from tests.support.privileges import require_program
 
 pytestmark = pytest.mark.process

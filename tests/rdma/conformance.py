@@ -10,7 +10,7 @@ import pytest
 
 import holdfast
 from ops.soft_roce.cluster import RigCluster
-from tests.client import conftest
+from tests.support.fixtures import spaces
 
 TESTS = Path(__file__).parents[1]
 SUITE = (
@@ -46,7 +46,7 @@ def scenario_rdma_conformance(cluster: RigCluster) -> None:
     files = [str(TESTS / "client" / f"{name}.py") for name in SUITE]
     with cluster.connect("rdma") as connected, contextlib.redirect_stdout(io.StringIO()) as said:
         status = pytest.main(
-            [*OPTIONS, f"--rootdir={TESTS.parent}", *files], [conftest, OverRdma(connected)]
+            [*OPTIONS, f"--rootdir={TESTS.parent}", *files], [spaces, OverRdma(connected)]
         )
         assert status == pytest.ExitCode.OK, f"{said.getvalue()}{connected.node_errors()}"
         assert connected.stats()["remote_requests"] > 0

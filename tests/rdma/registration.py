@@ -22,8 +22,8 @@ from holdfast.engines.lmcache import HoldfastPlugin
 from holdfast.errors import DeadlineExceeded
 from ops.soft_roce.cluster import RigCluster
 from ops.soft_roce.waiting import wait_for
-from tests.engines.lmcache import lmcache_caller as lmcache
 from tests.rdma.blocks_over_rdma import BLOCK_BYTES, COUNT, LIMIT_S, contents, keys, over_rdma
+from tests.support.engines import lmcache_caller as lmcache
 
 LARGE_BYTES = 256 << 20
 NOBODY = 65_534

@@ -1,39 +1,38 @@
-"""Lists what users' programs and scripts can depend on, as one line of text for each item."""
+"""Lists what users' programs and scripts can depend on, as one line of text for each item.
+
+As a script, it prints the lists as JSON. It also runs on every release, so it imports modules by
+their first names.
+"""
 
 from __future__ import annotations
 
 import dataclasses
 import importlib
 import inspect
-import urllib.request
+import json
+import pkgutil
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_args
 
-from prometheus_client.parser import text_string_to_metric_families
 from pydantic import BaseModel
 from typer.main import get_command
 
 import holdfast
+import holdfast_proto
 from holdfast._context import Context
-from holdfast_cli.app import app
-from holdfast_cli.exit_codes import ExitCode
+from holdfast.cli.app import app
+from holdfast.cli.exit_codes import ExitCode
 from holdfast_datanode import DataNodeConfig
 from holdfast_metanode.config import MetanodeConfig
-from holdfast_proto import command_pb2, meta_pb2
-from tests.datanode.process_rig import ProcessRig
-from tests.metanode.member_processes import Members, wait_until
-from tests.metanode.test_process_tls import make_certificate
-from tests.patience import PATIENT
 
 _PACKAGES = ("holdfast", "holdfast_kvstore", "holdfast_datanode")
+_ROOT = Path(holdfast.__file__).parents[2]
 
 
 def names() -> Iterator[str]:
-    """Exported names, their classes' members, and the arguments of the `holdfast` package."""
-    for package in _PACKAGES:
-        module = importlib.import_module(package)
-        yield from (f"{package}.{name}" for name in module.__all__)
+    """Exported names, their classes' members, and their arguments."""
     for name, value in public_objects():
         yield name
         for position, parameter in enumerate(parameters_of(value)):
@@ -46,14 +45,15 @@ def names() -> Iterator[str]:
 
 
 def public_objects() -> Iterator[tuple[str, object]]:
-    for name in holdfast.__all__:
-        value = getattr(holdfast, name)
-        yield f"holdfast.{name}", value
-        if inspect.isclass(value) and not issubclass(value, Exception):
-            bases = [base for base in value.__mro__ if base.__module__.startswith("holdfast")]
-            for member in {member for base in bases for member in vars(base)}:
-                if not member.startswith("_"):
-                    yield f"holdfast.{name}.{member}", getattr(value, member)
+    for package in map(importlib.import_module, _PACKAGES):
+        for name in package.__all__:
+            value = getattr(package, name)
+            yield f"{package.__name__}.{name}", value
+            if inspect.isclass(value) and not issubclass(value, Exception):
+                bases = [base for base in value.__mro__ if base.__module__.startswith("holdfast")]
+                for member in {member for base in bases for member in vars(base)}:
+                    if not member.startswith("_"):
+                        yield f"{package.__name__}.{name}.{member}", getattr(value, member)
 
 
 def parameters_of(value: object) -> list[inspect.Parameter]:
@@ -106,7 +106,10 @@ def _fields(model: type[BaseModel], prefix: str) -> Iterator[str]:
 
 def rpcs() -> Iterator[str]:
     """RPCs, and the numbers and types of the fields on the wire and in the Raft log."""
-    for file in (meta_pb2.DESCRIPTOR, command_pb2.DESCRIPTOR):
+    for module in pkgutil.iter_modules(holdfast_proto.__path__, "holdfast_proto."):
+        if not module.name.endswith("_pb2"):
+            continue
+        file = importlib.import_module(module.name).DESCRIPTOR
         for service in file.services_by_name.values():
             for method in service.methods:
                 yield f"{method.full_name}({method.input_type.name}):{method.output_type.name}"
@@ -118,31 +121,26 @@ def rpcs() -> Iterator[str]:
             yield from (f"{enum.name}.{value.name}={value.number}" for value in enum.values)
 
 
-def metrics(folder: Path) -> Iterator[str]:
-    """The metrics and labels that running daemons serve, and the keys of `Cluster.stats()`."""
-    make_certificate(folder)
-    pem, key = folder / "tls.pem", folder / "tls.key"
-    files = f'certificate = "{pem}"\nkey = "{key}"\nauthority = "{pem}"'
-    with Members(folder, 1, tls=files, metrics=True) as members:
-        (member,) = members.members
-        wait_until("the member to serve", member.ready.exists)
-        wait_until("it to lead", lambda: "holdfast_metanode_is_leader 1.0" in member.figures())
-        yield from _samples(member.figures())
-    more = '[flash]\npath = "flash"\nsize_mib = 64\n[metrics]\nlisten = "127.0.0.1:0"\n'
-    with holdfast.local(data_nodes=0) as local, local.connect(timeouts=PATIENT) as cluster:
-        rig = ProcessRig(local)
-        address = rig.ready(rig.add_node("watched", more))["metrics_address"]
-        local.wait_for_nodes(1)
-        space = cluster.space("counted", block_bytes=4096, create=True)
-        with space.allocate(4096) as region:
-            assert space.put([b"key"], region.blocks()).stored == 1
-        yield from (f"Cluster.stats() {name}" for name in cluster.stats())
-        with urllib.request.urlopen(f"http://{address}/", timeout=60) as response:
-            yield from _samples(response.read().decode())
+def modules() -> Iterator[str]:
+    """The modules without an underscore at the start of any part of their name."""
+    for path in _ROOT.glob("*/holdfast*/**/*.py"):
+        name = ".".join(path.relative_to(_ROOT).with_suffix("").parts[1:]).removesuffix(".__init__")
+        if "._" not in name:
+            yield name
 
 
-def _samples(text: str) -> Iterator[str]:
-    for family in text_string_to_metric_families(text):
-        for sample in family.samples:
-            yield sample.name
-            yield from (f"{sample.name}{{{label}}}" for label in sample.labels)
+def declared_metrics() -> Iterator[str]:
+    """The names in the reference, which also has those of gateways and of rare events."""
+    for page in _ROOT.glob("docs/reference/metrics.md"):
+        for section in page.read_text().split("\n## "):
+            daemon = section.split()[0].lower().removesuffix("s")
+            rows = re.findall(
+                r"^\| `(\w+).*?` \| (counter|gauge|histogram) ", section, re.MULTILINE
+            )
+            yield from (f"{daemon} {name} {kind}" for name, kind in rows)
+
+
+LISTS = (names, commands, settings, rpcs, declared_metrics)
+
+if __name__ == "__main__":
+    print(json.dumps({each.__name__: list(each()) for each in (*LISTS, modules)}))

@@ -2,7 +2,7 @@
 
 import re
 
-from tests.repository.source_files import ROOT, files_with_suffix
+from tests.support.source_files import ROOT, files_with_suffix
 
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#{1,6}\s+(.*)$", re.MULTILINE)

@@ -7,7 +7,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-from tests.repository.source_files import ROOT
+from tests.support.source_files import ROOT
 
 
 def test_imports_point_one_way() -> None:

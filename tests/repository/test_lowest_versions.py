@@ -5,7 +5,7 @@ import tomllib
 
 import pytest
 
-from tests.repository.source_files import ROOT
+from tests.support.source_files import ROOT
 
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 

@@ -7,7 +7,7 @@ from holdfast.local_cluster.gateway_kinds import GATEWAYS
 from holdfast_datanode.config import DataNodeConfig
 from holdfast_metanode.config import MemberSection
 from ops.docs.hooks import documented_names
-from tests.repository.source_files import ROOT, files_with_suffix
+from tests.support.source_files import ROOT, files_with_suffix
 
 BY_NAME = re.compile(r"""holdfast\[[\w{…]|pip3? install (?:-\S+ )*['"]?holdfast(?![\w./*-])""")
 

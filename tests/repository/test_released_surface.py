@@ -1,7 +1,7 @@
 """Everything that a release offered is still offered. Additions need no change here.
 
-`released_surface.json` lists what release 4c698ed offered, in the notation of `surface.py`. At a
-release, add the new items to it; never remove one.
+`released_surface.json` lists what all releases offered, in the notation of `surface.py`. At a
+release, `make released-surface` adds the new items to it. Never remove one.
 """
 
 from __future__ import annotations
@@ -12,23 +12,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.repository import surface
+from tests.repository import served_metrics, surface
 
 RELEASED: dict[str, list[str]] = json.loads(
     Path(__file__).with_name("released_surface.json").read_text()
 )
 
 
-@pytest.mark.parametrize(
-    "offered", [surface.names, surface.commands, surface.settings, surface.rpcs]
-)
+@pytest.mark.parametrize("offered", surface.LISTS)
 def test_it_is_still_offered(offered: Callable[[], Iterator[str]]) -> None:
     assert sorted(set(RELEASED[offered.__name__]) - set(offered())) == []
 
 
 @pytest.mark.process
 def test_metrics_are_still_served(tmp_path: Path) -> None:
-    assert sorted(set(RELEASED["metrics"]) - set(surface.metrics(tmp_path))) == []
+    assert sorted(set(RELEASED["metrics"]) - set(served_metrics.metrics(tmp_path))) == []
 
 
 def test_no_released_call_requires_a_new_argument() -> None:

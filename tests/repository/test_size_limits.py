@@ -6,7 +6,7 @@ The stub of the compiled module is exempt: it describes one module and has no co
 import ast
 import re
 
-from tests.repository.source_files import ROOT, files_with_suffix, repository_files
+from tests.support.source_files import ROOT, files_with_suffix, repository_files
 
 FILE_LINES_MAX = 499
 FUNCTION_LINES_MAX = 69

@@ -2,7 +2,7 @@
 
 import re
 
-from tests.repository.source_files import ROOT
+from tests.support.source_files import ROOT
 
 
 def test_every_threat_names_its_tests():

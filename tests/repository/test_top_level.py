@@ -1,6 +1,6 @@
 """The top level holds what the design names, and nothing else."""
 
-from tests.repository.source_files import ROOT, repository_files
+from tests.support.source_files import ROOT, repository_files
 
 FOLDERS = {
     *("proto", "kvstore", "datanode", "metanode", "client", "native"),

@@ -2,7 +2,7 @@
 
 import re
 
-from tests.repository.source_files import ROOT, files_with_suffix, repository_files
+from tests.support.source_files import ROOT, files_with_suffix, repository_files
 
 # Spelled in pieces, so that this file does not find itself.
 UNFINISHED = re.compile(

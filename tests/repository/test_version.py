@@ -6,8 +6,8 @@ import tomllib
 import pytest
 
 from holdfast_kvstore.version import VERSION
-from tests.client.command_runner import run_with
-from tests.repository.source_files import ROOT
+from tests.support.client.command_runner import run_with
+from tests.support.source_files import ROOT
 
 
 @pytest.mark.parametrize(

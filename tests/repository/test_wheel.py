@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from holdfast_kvstore.version import VERSION
-from tests.repository.source_files import ROOT, repository_files
+from tests.support.source_files import ROOT, repository_files
 
 PACKAGE_FOLDERS = ("proto", "kvstore", "datanode", "metanode", "client")
 

@@ -11,8 +11,8 @@ import pytest
 
 import holdfast_native as native
 from holdfast.local_cluster.security import Authority
-from tests.faults.tcp_proxy import TcpProxy
-from tests.native import client_bed as bed
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.native import client_bed as bed
 
 HIT, STORED = bytes([native.KeyStatus.HIT]), bytes([native.KeyStatus.STORED])
 

@@ -21,9 +21,9 @@ from holdfast_gateways.s3.daemon import S3Gateway
 from holdfast_kvstore.security.secret import load_secret
 from holdfast_proto.meta_pb2 import NODE_STATE_UP, AuthenticateRequest
 from holdfast_proto.meta_pb2_grpc import TenancyStub
-from tests.patience import PATIENT
-from tests.security.clusters import configure, layout_of
+from tests.support.patience import PATIENT
 from tests.support.secure_clusters import exactly
+from tests.support.security.clusters import configure, layout_of
 
 pytestmark = pytest.mark.process
 

@@ -21,14 +21,14 @@ from holdfast_kvstore.errors import Corrupt
 from holdfast_metanode.state import tables
 from holdfast_metanode.store import LmdbStore
 from holdfast_proto import command_pb2 as records
-from tests.metanode.member_processes import Members
-from tests.metanode.rig import MachineRig
-from tests.metanode.test_process_membership import SHORT_LOG, fill, spaces_at, wait_voter
-from tests.native import client_bed as bed
-from tests.patience import PATIENT
-from tests.rounds import full_only
-from tests.security.clusters import configure, failure_of, layout_of
+from tests.support.metanode.member_processes import Members
+from tests.support.metanode.membership import SHORT_LOG, fill, spaces_at, wait_voter
+from tests.support.metanode.rig import MachineRig
+from tests.support.native import client_bed as bed
+from tests.support.patience import PATIENT
+from tests.support.rounds import full_only
 from tests.support.secure_clusters import exactly
+from tests.support.security.clusters import configure, failure_of, layout_of
 
 INLINE, CHUNKED, CACHED = (random.Random(seed).randbytes(24) for seed in range(3))
 PAGE = 4096

@@ -5,10 +5,16 @@ from contextlib import ExitStack
 import pytest
 
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
-from tests.rounds import full_only
-from tests.security.clusters import configure, durable_bytes, failure_of, layout_of, record_traffic
+from tests.support.patience import PATIENT
+from tests.support.rounds import full_only
 from tests.support.secure_clusters import exactly
+from tests.support.security.clusters import (
+    configure,
+    durable_bytes,
+    failure_of,
+    layout_of,
+    record_traffic,
+)
 
 pytestmark = pytest.mark.process
 MARKER = b"attack at dawn! "

@@ -13,7 +13,7 @@ from tests.simulation import namespace_model
 from tests.simulation.invariants.acknowledged_kept import check_acknowledged_kept
 from tests.simulation.invariants.linearizable import explains
 from tests.simulation.namespace_cluster import NamespaceCluster
-from tests.simulation.test_simulation import seeds
+from tests.support.metanode.simulation_seeds import seeds
 
 STRIDE = 1 if "HOLDFAST_SIMULATION_RUNS" in os.environ else 3
 """By default, only a third of the seeds are used."""

@@ -6,30 +6,17 @@ More runs: `HOLDFAST_SIMULATION_RUNS=500`. One seed: `HOLDFAST_SIMULATION_SEED=1
 from __future__ import annotations
 
 import os
-import random
 
 import pytest
 
 from holdfast_kvstore.errors import HoldfastError, InvalidArgument
 from holdfast_metanode.raft.requests import Proposal
 from holdfast_metanode.state import levels
-from tests.rounds import rounds
 from tests.simulation.client import NAMES
 from tests.simulation.cluster import SimulatedCluster
 from tests.simulation.invariants.acknowledged_kept import check_acknowledged_kept
 from tests.simulation.invariants.linearizable import check_linearizable
-
-RUNS = int(os.environ.get("HOLDFAST_SIMULATION_RUNS", rounds(6, 24)))
-FIXED_SEEDS = list(range(1, 7))
-
-
-def seeds() -> list[int]:
-    """The fixed seeds come first. Longer runs add new ones."""
-    chosen = os.environ.get("HOLDFAST_SIMULATION_SEED")
-    if chosen is not None:
-        return [int(chosen)]
-    fresh = random.SystemRandom()
-    return FIXED_SEEDS[:RUNS] + [fresh.getrandbits(32) for _ in range(RUNS - len(FIXED_SEEDS))]
+from tests.support.metanode.simulation_seeds import RUNS, seeds
 
 
 def simulate(seed: int, members: int, changing: bool = False) -> SimulatedCluster:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 WAIT_S = 120.0
 

@@ -13,7 +13,7 @@ import sys
 from random import Random
 
 import holdfast
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 from tests.upgrade import folder_contents as contents
 from tests.upgrade.folder_contents import StoredSpace
 

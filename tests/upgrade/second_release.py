@@ -14,7 +14,7 @@ from pathlib import Path
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 ARCHIVE = Path(__file__).resolve().parent.parent / "golden" / "data_folders_9e920c5d.tar.xz"
 FORMS = ("plain", "encrypted")

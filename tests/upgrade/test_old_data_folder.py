@@ -14,7 +14,7 @@ from holdfast.local_cluster.directory import ClusterDirectory
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_metanode.store.lmdb_store import machine_boot_id
 from holdfast_proto import meta_pb2 as pb
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 from tests.upgrade import folder_contents as contents
 from tests.upgrade.folder_contents import DELETED, SPACES, StoredSpace
 from tests.upgrade.volume_use import use_volumes

@@ -14,7 +14,7 @@ import pytest
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.version import VERSION
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 from tests.upgrade import folder_contents as contents
 from tests.upgrade import kv_load
 from tests.upgrade.release_cluster import (
@@ -93,12 +93,18 @@ def test_rolling_upgrade_under_load(tmp_path):
                 assert found == {key: stored.block(key, 0) for key in found}, stored
 
 
-def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path):
+@pytest.mark.parametrize(
+    ("commit", "version", "level"), [("9e920c5d", "", 8), ("b771c80f", "0.3.0", 9)]
+)
+def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path, commit, version, level):
     with ExitStack() as stack:
-        cluster = ReleaseCluster(tmp_path, "9e920c5d")
+        cluster = ReleaseCluster(tmp_path, commit)
         stack.callback(cluster.stop)
         cluster.start()
-        assert cluster.admin.status().level == 8
+        assert cluster.admin.status().level == level
+        with connect(cluster) as client:
+            client.volume("stars", create=True).batch.put({"public/*a": b"1", "public/a": b"2"})
+            with_star = client.keys.create(prefixes=["public/*"])
         loads = {}
         for name in ("old", "new"):
             loads[name] = Load(name, cluster, is_release=name == "old", program="volume_load")
@@ -116,7 +122,7 @@ def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path):
                 cluster.admin.transfer_leader(leader)
                 wait_for_progress()
         for upgraded, daemon in enumerate(cluster.data_nodes):
-            wait_for_versions(cluster, [VERSION] * upgraded + [""] * (3 - upgraded))
+            wait_for_versions(cluster, [VERSION] * upgraded + [version] * (3 - upgraded))
             cluster.upgrade(daemon)
             wait_for_progress()
         wait_for("the report of level 9", lambda: cluster.admin.status().level_max >= 9, DEADLINE_S)
@@ -133,3 +139,7 @@ def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path):
                 command = (*prefix, sys.executable, "-m", *check, *cluster.members)
                 subprocess.run(command, cwd=ROOT, check=True, timeout=DEADLINE_S)
         assert {it.check for it in cluster.admin.status().problems} <= {"backup"}  # None is set up.
+        with connect(cluster, with_star.token) as client:  # Its star is an ordinary character.
+            assert client.volume("stars").get("public/*a") == b"1"
+            with pytest.raises(holdfast.PermissionDenied):
+                client.volume("stars").get("public/a")

@@ -8,8 +8,8 @@ import pytest
 import holdfast
 from holdfast.local_cluster.directory import ClusterDirectory
 from holdfast.local_cluster.waiting import wait_for
-from tests.metanode.test_process_backups import run
-from tests.patience import PATIENT
+from tests.support.metanode.backups import run
+from tests.support.patience import PATIENT
 from tests.upgrade import second_release as stored
 from tests.upgrade.second_release import FILES, LATER, RECORDS
 

@@ -27,7 +27,7 @@ from tests.chaos.history import Violation
 from tests.chaos.recovery import harmless, losses
 from tests.chaos.recovery.clock import ShiftedClock
 from tests.chaos.recovery.scene import AWAY, HOME, BrokenRuleError, Scene
-from tests.rounds import SECURE
+from tests.support.rounds import SECURE
 
 Fault = Callable[[Scene, Random], None]
 

@@ -19,7 +19,7 @@ from holdfast_metanode.state.namespace.rows import INODE
 from tests.chaos.recovery.scene import BLOCKS, KEYS, Scene, require
 from tests.chaos.recovery.user import CODED, LIFETIME_S, REPLICATED
 from tests.chaos.world import HEAL_DEADLINE_S
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 _DAY_S = 86_400
 _JUMPS_S = (3_600, 8 * _DAY_S, 30 * _DAY_S)

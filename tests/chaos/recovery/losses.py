@@ -14,7 +14,7 @@ from tests.chaos.recovery.model import Model, compare, named_items, reused
 from tests.chaos.recovery.scene import AWAY, BLOCKS, Scene, report, require
 from tests.chaos.recovery.user import CODED, LIFETIME_S, REPLICATED, VOLUMES, read_volumes
 from tests.chaos.world import HEAL_DEADLINE_S
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 _YOUNG = "young"
 """A replicated volume that the backup lacks."""

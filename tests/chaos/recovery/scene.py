@@ -20,7 +20,7 @@ from tests.chaos.recovery.clock import ShiftedClock
 from tests.chaos.recovery.model import Item, compare
 from tests.chaos.recovery.user import REPLICATED, User
 from tests.chaos.world import HEAL_DEADLINE_S
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 HOME, AWAY = "eu", "us"
 BLOCKS = SpaceSpec("mirror:3", 3)

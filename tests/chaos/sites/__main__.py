@@ -24,7 +24,7 @@ from bench.sites.group import SiteGroup
 from tests.chaos.history import Violation
 from tests.chaos.sites import history
 from tests.chaos.sites.workload import VOLUME, SiteWorkload
-from tests.rounds import SECURE
+from tests.support.rounds import SECURE
 
 SITES = ("eu", "us", "asia")
 DELAY_S = 0.025

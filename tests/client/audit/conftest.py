@@ -1,38 +1,15 @@
 """One cluster with three metadata nodes and its gateways, and a new tenant for each test."""
 
 import itertools
-from dataclasses import dataclass
 
 import pytest
 
 import holdfast
-from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
-from tests.support.shared_cluster import WAIT_S, restore
+from tests.support.client.audit_tenants import Tenant
+from tests.support.patience import PATIENT
+from tests.support.shared_cluster import restore
 
 _numbers = itertools.count()
-
-
-@dataclass
-class Tenant:
-    name: str
-    key: str
-    cluster: holdfast.Cluster
-
-    def records(self, **filters):
-        return list(self.cluster.audit.records(**filters))
-
-    def wait_for_refusals(self, count, **filters):
-        """Refusals are stored a moment after the call. Returns the records of `count` of them."""
-        return wait_for_refusals(self.cluster.audit, count, **filters)
-
-
-def wait_for_refusals(log, count, **filters):
-    def counted():
-        return sum(record.count for record in log.records(**filters))
-
-    wait_for(f"{count} refusals with {filters}", lambda: counted() >= count, WAIT_S)
-    return [record for record in log.records(**filters) if record.count]
 
 
 @pytest.fixture(scope="session")

@@ -7,7 +7,7 @@ import pytest
 
 import holdfast
 from holdfast_kvstore.security.secret import load_secret
-from tests.client.audit.conftest import wait_for_refusals
+from tests.support.client.audit_tenants import wait_for_refusals
 
 
 def test_an_act_is_recorded_by_the_time_its_call_returns(tenant, admin):

@@ -8,10 +8,10 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.audit.conftest import Tenant
-from tests.client.command_runner import runner
-from tests.metanode import test_process_backups as backups
-from tests.patience import PATIENT
+from tests.support.client.audit_tenants import Tenant
+from tests.support.client.command_runner import runner
+from tests.support.metanode import backups
+from tests.support.patience import PATIENT
 from tests.support.shared_cluster import WAIT_S
 
 pytestmark = pytest.mark.process

@@ -9,7 +9,7 @@ import typer.main
 
 import holdfast
 from holdfast_cli.exit_codes import ExitCode
-from tests.client.command_runner import runner
+from tests.support.client.command_runner import runner
 
 _get_command = cache(typer.main.get_command)
 """Building the parser costs more than most commands do."""

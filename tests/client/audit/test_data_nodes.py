@@ -5,8 +5,8 @@ import socket
 import ssl
 
 import holdfast
-from tests.client.audit.conftest import wait_for_refusals
-from tests.faults import frames
+from tests.support.client.audit_tenants import wait_for_refusals
+from tests.support.faults import frames
 
 
 def test_a_put_without_the_right_is_recorded(tenant, connect):

@@ -12,9 +12,9 @@ from botocore.exceptions import ClientError
 import holdfast
 from holdfast_gateways.grpc.daemon import GrpcGateway
 from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream, default_workers
-from tests.client.audit.conftest import wait_for_refusals
-from tests.client.gateways.s3.clients import Bucket, boto
-from tests.client.gateways.storage_client import NO_PROXY, Storage, fails
+from tests.support.client.audit_tenants import wait_for_refusals
+from tests.support.gateways.storage_client import NO_PROXY, Storage, fails
+from tests.support.s3.clients import Bucket, boto
 
 CALLER = "127.0.0.9"
 """Another address of the loopback interface than the one that gateways call from."""

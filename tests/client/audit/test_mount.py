@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.client.volumes.mount.mounts import Mount, watchdog
+from tests.support.fuse.mounts import Mount, watchdog
 
 
 def test_a_mount_is_audited_under_its_key(tenant, audited_cluster, tmp_path):

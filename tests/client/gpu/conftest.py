@@ -3,8 +3,8 @@
 import pytest
 
 import holdfast
-from tests.patience import PATIENT
 from tests.support.host_cupy import HostCupy
+from tests.support.patience import PATIENT
 
 
 @pytest.fixture(scope="session")

@@ -7,7 +7,7 @@ import pytest
 
 from holdfast_cli.checks import Level, check_gpu
 from holdfast_cli.exit_codes import ExitCode
-from tests.client.command_runner import runner
+from tests.support.client.command_runner import runner
 from tests.support.host_cupy import Event
 
 

@@ -12,8 +12,8 @@ import holdfast
 from holdfast import Plane, Segments, Status
 from holdfast._gpu.transfer import Request
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
 from tests.support.host_cupy import WAIT_S, OnlyCudaArrayInterface
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 BLOCK_BYTES = 20_000

@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 
 import holdfast
-from tests.client.blocks import contents, keys, put_blocks
-from tests.client.conftest import BLOCK_BYTES
-from tests.patience import PATIENT
+from tests.support.client.blocks import contents, keys, put_blocks
+from tests.support.fixtures.spaces import BLOCK_BYTES
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 

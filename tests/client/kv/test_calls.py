@@ -9,9 +9,9 @@ import pytest
 
 import holdfast
 from holdfast import Status
-from tests.client.blocks import check_blocks, contents, keys, memory_of, put_blocks
-from tests.client.conftest import BLOCK_BYTES
-from tests.patience import PATIENT
+from tests.support.client.blocks import check_blocks, contents, keys, memory_of, put_blocks
+from tests.support.fixtures.spaces import BLOCK_BYTES
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 

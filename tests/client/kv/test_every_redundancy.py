@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 import holdfast
-from tests.client.blocks import check_blocks, contents, keys, put_blocks
-from tests.client.conftest import BLOCK_BYTES
+from tests.support.client.blocks import check_blocks, contents, keys, put_blocks
+from tests.support.fixtures.spaces import BLOCK_BYTES
 
 pytestmark = pytest.mark.process
 

@@ -5,7 +5,7 @@ import random
 import pytest
 
 import holdfast
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 SMALL_BYTES, LARGE_BYTES = 64 << 10, 2 << 20

@@ -10,8 +10,8 @@ import pytest
 
 import holdfast
 from holdfast import Status
-from tests.client.blocks import keys
-from tests.patience import PATIENT
+from tests.support.client.blocks import keys
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

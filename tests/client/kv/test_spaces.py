@@ -12,9 +12,9 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.blocks import check_blocks, keys, put_blocks
-from tests.client.conftest import BLOCK_BYTES
-from tests.patience import PATIENT
+from tests.support.client.blocks import check_blocks, keys, put_blocks
+from tests.support.fixtures.spaces import BLOCK_BYTES
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 

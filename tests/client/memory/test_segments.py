@@ -10,7 +10,7 @@ import pytest
 import holdfast
 from holdfast import Plane, Segments
 from holdfast._memory.region import Region
-from tests.client.blocks import contents, keys
+from tests.support.client.blocks import contents, keys
 
 LAYERS, PAGES, PAGE_TOKENS, HEADS, HEAD_DIM = 3, 8, 4, 2, 8
 

@@ -29,9 +29,9 @@ from holdfast_kvstore.security.secret import (
 )
 from holdfast_proto import meta_pb2 as pb
 from holdfast_proto import namespace_pb2 as ns
-from tests.client.meta.fake_members import FakeMember
 from tests.client.meta.framed_members import FramedMember
-from tests.metanode.test_process_tls import make_certificate
+from tests.support.client.fake_members import FakeMember
+from tests.support.metanode.certificates import make_certificate
 
 PATIENCE_S = 60
 REPLY = ns.BatchResults(grace_ms=7).SerializeToString()

@@ -20,8 +20,8 @@ from holdfast.local_cluster.layout import free_ports
 from holdfast_kvstore.metadata.client import ATTEMPT_S, MetadataClient
 from holdfast_kvstore.security.secret import ReplayCache, Secret, body_digest, verify
 from holdfast_proto import meta_pb2 as pb
-from tests.client.meta.fake_members import Answer, FakeMember
-from tests.metanode.test_process_tls import make_certificate
+from tests.support.client.fake_members import Answer, FakeMember
+from tests.support.metanode.certificates import make_certificate
 
 Make = Callable[[Answer], FakeMember]
 

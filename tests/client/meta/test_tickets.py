@@ -10,9 +10,9 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.blocks import keys, put_blocks
-from tests.patience import PATIENT
-from tests.rounds import rounds
+from tests.support.client.blocks import keys, put_blocks
+from tests.support.patience import PATIENT
+from tests.support.rounds import rounds
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -1,7 +1,7 @@
 """Three sites, in which each test gets a volume whose home is `eu`."""
 
 import itertools
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import cache
 from types import SimpleNamespace
 
@@ -11,14 +11,13 @@ import typer.main
 import holdfast
 from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.command_runner import runner
-from tests.patience import PATIENT
+from tests.support.client.command_runner import runner
+from tests.support.client.sites import (
+    LAYOUT,
+    is_linked,
+)
+from tests.support.patience import PATIENT
 
-LAYOUT = {"arena_mib": 128, "flash_mib": 512, "down_after_ms": 60_000}
-HASTY = holdfast.Timeouts(get_s=30, put_s=30, metadata_s=3, connect_s=10)
-"""For calls that are expected to fail."""
-FENCE_S = 20
-"""Long enough for a home to take a write after it was cut off, although a process pauses."""
 _numbers = itertools.count()
 _get_command = cache(typer.main.get_command)
 
@@ -61,70 +60,3 @@ def run_at(sites, tmp_path, monkeypatch):
         name: runner(cluster, tmp_path / f"{name}.toml") for name, cluster in sites.clusters.items()
     }
     return lambda site, *words, **options: runners[site]("--deadline", "60", *words, **options)
-
-
-def is_linked(cluster):
-    return all(peer.link.is_up for peer in cluster.admin.sites.list().peers)
-
-
-def wait_for_link_to_eu(sites, *, is_up):
-    """Waits for what the gateway of `us` reports. A single slow poll takes a link down."""
-
-    def is_reported():
-        peers = sites.clusters["us"].admin.sites.list().peers
-        link = next(peer.link for peer in peers if peer.info.name == "eu")
-        return link.is_up if is_up else "is unreachable" in link.problem
-
-    wait_for("the link" if is_up else "the cut", is_reported, 60)
-
-
-def answered(call):
-    """Returns the result of a call with a short deadline, which is repeated if it times out."""
-
-    def attempt():
-        with suppress(holdfast.Unavailable, holdfast.DeadlineExceeded):
-            return [call()]
-
-    return wait_for("an answer", attempt, 60)[0]
-
-
-def expect_unavailable(call, reason):
-    """`call` must never succeed. It is repeated if its short deadline passes before the refusal."""
-
-    def is_refused():
-        with pytest.raises(holdfast.HoldfastError) as raised:
-            call()
-        print(error := raised.value)
-        assert error.retryable
-        return isinstance(error, holdfast.Unavailable) and reason in error.message
-
-    wait_for(f"the refusal {reason!r}", is_refused, 60)
-
-
-def wait_for_lease(sites, read, site="us"):
-    """Repeats `read` until the site's gateway answers it without asking the home."""
-
-    def is_local():
-        before = sites.link_bytes(site, "eu")
-        read()
-        return sites.link_bytes(site, "eu") == before
-
-    wait_for("a read lease", is_local, 60)
-
-
-def wait_for_replica(sharing, site):
-    def is_caught_up():
-        copy = sharing.status().copy_at(site)
-        return copy.has_replica and not copy.lag_changes
-
-    wait_for("the replica", is_caught_up, 60)
-
-
-def content(volume):
-    """Everything that a listing and reads show, with the inode numbers and ETags."""
-    entries = list(volume.list(recursive=True))
-    return entries, volume.batch.get([entry.path for entry in entries if entry.kind == "file"])
-
-
-def connect_as(cluster, key, tenant="local"):
-    return holdfast.connect(cluster.address, tenant=tenant, key=key, timeouts=PATIENT)

@@ -13,7 +13,7 @@ from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import sites_pb2 as pb
-from tests.client.volumes.in_process import InProcess
+from tests.support.volumes.in_process import InProcess
 
 SLICE = pb.SliceInfo(id=b"s" * 16, size_class=0, chunks=2)
 CLOCK_SKEW_MS = 60_000

@@ -5,10 +5,10 @@ from playwright.sync_api import expect
 
 import holdfast
 from bench.sites.group import SiteGroup
-from tests.client.gateways.console_browser import chromium, console_page, log_in
-from tests.client.gateways.test_console import admin_token
-from tests.client.sites.conftest import LAYOUT
-from tests.patience import PATIENT
+from tests.support.client.sites import LAYOUT
+from tests.support.gateways.console_browser import chromium, console_page, log_in
+from tests.support.gateways.console_user import admin_token
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.full]
 

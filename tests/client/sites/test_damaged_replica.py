@@ -5,10 +5,10 @@ import pytest
 import holdfast
 from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.sites.conftest import LAYOUT
-from tests.metanode.test_process_backups import FILES, check_files
-from tests.metanode.test_process_scan import lose_disks
-from tests.patience import PATIENT
+from tests.support.client.sites import LAYOUT
+from tests.support.metanode.backups import FILES, check_files
+from tests.support.metanode.lost_disks import lose_disks
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -14,7 +14,7 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_kvstore.objects.limits import EXTENTS_MAX, RANGES_MAX
 from holdfast_kvstore.objects.slices import CHUNK_BYTES, FITTED_CHUNK_BYTES
-from tests.client.sites.conftest import (
+from tests.support.client.sites import (
     FENCE_S,
     HASTY,
     answered,

@@ -6,8 +6,8 @@ import holdfast
 from bench.sites.group import SiteGroup
 from holdfast._volumes.data import writing
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.sites.conftest import HASTY, LAYOUT, is_linked
-from tests.patience import PATIENT
+from tests.support.client.sites import HASTY, LAYOUT, is_linked
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 MIB = 1 << 20

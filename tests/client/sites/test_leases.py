@@ -5,8 +5,8 @@ import pytest
 import holdfast
 from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.sites.conftest import HASTY, LAYOUT, wait_for_lease
-from tests.patience import PATIENT
+from tests.support.client.sites import HASTY, LAYOUT, wait_for_lease
+from tests.support.patience import PATIENT
 
 
 @pytest.mark.full

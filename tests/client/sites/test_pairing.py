@@ -13,7 +13,7 @@ from holdfast_kvstore.security.secret import load_secret
 from holdfast_kvstore.streams.batches import SUMMARY, summarize
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
-from tests.client.sites.conftest import answered, connect_as, is_linked
+from tests.support.client.sites import answered, connect_as, is_linked
 
 pytestmark = pytest.mark.process
 

@@ -13,9 +13,9 @@ import pytest
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.tables import Warehouse
 from holdfast_proto import storage_pb2, storage_pb2_grpc
-from tests.client.gateways.s3.clients import Bucket, boto
-from tests.client.volumes.mount.mounts import Mount, watchdog
-from tests.repository.source_files import ROOT
+from tests.support.fuse.mounts import Mount, watchdog
+from tests.support.s3.clients import Bucket, boto
+from tests.support.source_files import ROOT
 
 pytestmark = pytest.mark.process
 DATA = bytes(range(256)) * 5000

@@ -7,8 +7,8 @@ import pytest
 import holdfast
 from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.sites.conftest import wait_for_replica
-from tests.patience import PATIENT
+from tests.support.client.sites import wait_for_replica
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 MIB = 1 << 20

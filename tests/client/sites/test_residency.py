@@ -6,9 +6,9 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.command_runner import ExitCode
-from tests.client.sites.conftest import wait_for_lease, wait_for_replica
-from tests.patience import PATIENT
+from tests.support.client.command_runner import ExitCode
+from tests.support.client.sites import wait_for_lease, wait_for_replica
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 DATA = bytes(range(256)) * 1024

@@ -8,9 +8,9 @@ import pytest
 import holdfast
 from bench.sites.group import SiteGroup
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.sites.conftest import LAYOUT
-from tests.metanode.test_process_backups import restore
-from tests.patience import PATIENT
+from tests.support.client.sites import LAYOUT
+from tests.support.metanode.backups import restore
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -5,7 +5,7 @@ import pytest
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
-from tests.client.sites.conftest import (
+from tests.support.client.sites import (
     FENCE_S,
     HASTY,
     answered,

@@ -12,8 +12,8 @@ import pytest
 import holdfast
 from holdfast._volumes.sites.home import Home
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.audit.conftest import wait_for_refusals
-from tests.client.sites.conftest import (
+from tests.support.client.audit_tenants import wait_for_refusals
+from tests.support.client.sites import (
     HASTY,
     answered,
     connect_as,
@@ -21,7 +21,7 @@ from tests.client.sites.conftest import (
     expect_unavailable,
     wait_for_lease,
 )
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 DATA = random.Random(1).randbytes((20 << 20) + 12_345)

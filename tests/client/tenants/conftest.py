@@ -7,9 +7,9 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.client.tenants import STORE_BYTES, tenant_named
+from tests.support.patience import PATIENT
 
-STORE_BYTES = 16 << 20
 _numbers = itertools.count()
 
 
@@ -27,10 +27,6 @@ def small_store():
         running.wait_for_members()
         running.wait_for_nodes(1)
         yield running
-
-
-def tenant_named(running, name):
-    return next((it for it in running.admin.list_tenants() if it.name == name), None)
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from holdfast_metanode.state.accounting import census, owners
 from holdfast_proto import accounts_pb2
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
-from tests.client.volumes.in_process import DictTransfer, InProcess
-from tests.metanode.accounts import check_accounts, stored_accounts
+from tests.support.metanode.accounts import check_accounts, stored_accounts
+from tests.support.volumes.in_process import DictTransfer, InProcess
 
 
 @pytest.fixture(autouse=True)

@@ -18,9 +18,9 @@ from holdfast.errors import (
 )
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
-from tests.client.command_runner import runner
-from tests.client.tenants.conftest import STORE_BYTES, tenant_named
-from tests.patience import PATIENT
+from tests.support.client.command_runner import runner
+from tests.support.client.tenants import STORE_BYTES, tenant_named
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("tenants")]
 LONG = "x" * 900

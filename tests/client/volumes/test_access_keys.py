@@ -1,36 +1,17 @@
 """Access keys: their limits hold on metadata nodes, and on data nodes against a modified client."""
 
-import contextlib
-
 import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.objects.slices import chunk_key, slice_id_of, write_key
 from holdfast_proto import namespace_pb2 as ns
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
+from tests.support.volumes.limited_keys import DATA, denied, limited
+
+__all__ = ["limited"]
 
 pytestmark = pytest.mark.process
-DATA = bytes(range(256)) * 16
-
-
-@pytest.fixture
-def limited(flash_cluster, client):
-    """Returns a client with a new access key."""
-    with contextlib.ExitStack() as stack:
-
-        def connect(**scope):
-            token = client.keys.create(**scope).token
-            opened = holdfast.connect(flash_cluster.address, key=token, timeouts=PATIENT)
-            return stack.enter_context(opened)
-
-        yield connect
-
-
-def denied(*calls):
-    for call in calls:
-        with pytest.raises(holdfast.PermissionDenied):
-            call()
 
 
 def test_a_key_is_confined_to_its_volumes_and_prefixes(client, volume, volume_name, limited):

@@ -13,9 +13,9 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_metanode.state.access import Caller
 from holdfast_proto import namespace_pb2 as ns
-from tests.client.volumes.mount.mounts import Mount, watchdog
-from tests.client.volumes.test_access_keys import DATA, denied, limited
-from tests.patience import PATIENT
+from tests.support.fuse.mounts import Mount, watchdog
+from tests.support.patience import PATIENT
+from tests.support.volumes.limited_keys import DATA, denied, limited
 
 __all__ = ["limited"]
 pytestmark = pytest.mark.process
@@ -34,6 +34,22 @@ def paths(volume, prefix=""):
 
 
 # ---------------------------------------------------------------------------- rules
+
+
+@pytest.mark.parametrize(
+    ("prefix", "advice"),
+    [("public/*", "write 'public/'"), ("logs-**", "write 'logs-'"), ("*", "leave the prefix out")],
+)
+def test_a_prefix_that_ends_with_a_star_is_refused_with_its_spelling(
+    client, volume, prefix, advice
+):
+    for create in (
+        lambda: client.keys.create(prefixes=["other/", prefix]),
+        lambda: client.keys.create(rules=["list", f"read prefix={prefix}"]),
+        lambda: client.keys.derive(volume.name, prefix),
+    ):
+        with pytest.raises(holdfast.InvalidArgument, match=f"no wildcards.*{advice}$"):
+            create()
 
 
 def test_an_action_holds_only_for_what_its_own_rule_names(client, volume, volume_name, limited):

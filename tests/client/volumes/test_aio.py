@@ -13,7 +13,7 @@ import pytest
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.metadata.client import MetadataClient
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 PATIENCE_S = 60

@@ -18,8 +18,8 @@ from holdfast.errors import (
 )
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import namespace_pb2 as ns
-from tests.patience import PATIENT
-from tests.rounds import draw_seed, rounds
+from tests.support.patience import PATIENT
+from tests.support.rounds import draw_seed, rounds
 
 pytestmark = pytest.mark.process
 WAIT_S = 120

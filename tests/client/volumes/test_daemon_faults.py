@@ -8,14 +8,11 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.objects.slices import slice_id_of
 from holdfast_proto import namespace_pb2 as ns
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
+from tests.support.volumes.usage import durable_bytes
 
 pytestmark = pytest.mark.process
 MIB = 1 << 20
-
-
-def durable_bytes(local):
-    return sum(node.load.durable_used_bytes for node in local.admin.list_nodes().nodes)
 
 
 def test_space_comes_back_but_not_from_an_open_reader_and_a_full_cluster_says_so():

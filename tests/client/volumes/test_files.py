@@ -11,7 +11,7 @@ import pytest
 
 import holdfast
 from holdfast._volumes import spares
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 MIB = 1 << 20

@@ -20,8 +20,8 @@ from holdfast_metanode.state.sites import differences
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.recovery_pb2 import ScanSummary
-from tests.client.volumes.in_process import InProcess
-from tests.rounds import draw_seed, rounds
+from tests.support.rounds import draw_seed, rounds
+from tests.support.volumes.in_process import InProcess
 
 MIB = 1 << 20
 

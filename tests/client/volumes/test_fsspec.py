@@ -11,7 +11,7 @@ import fsspec
 import pytest
 from fsspec.tests import abstract
 
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 LARGE = os.urandom(3_000_000)

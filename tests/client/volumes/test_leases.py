@@ -4,7 +4,7 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 

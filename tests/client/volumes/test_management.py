@@ -15,8 +15,8 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.namespace_pb2 import WriteOperation
-from tests.client.volumes.in_process import GRACE_MS, InProcess
-from tests.rounds import rounds
+from tests.support.rounds import rounds
+from tests.support.volumes.in_process import GRACE_MS, InProcess
 
 MIB = 1 << 20
 Kind = ns.WriteOperation

@@ -10,8 +10,8 @@ import pytest
 import holdfast
 from holdfast_metanode.state import levels, tables
 from holdfast_proto import command_pb2 as records
-from tests.client.volumes.in_process import InProcess
-from tests.rounds import draw_seed, rounds
+from tests.support.rounds import draw_seed, rounds
+from tests.support.volumes.in_process import InProcess
 
 FILES = {f"old/{number:03}": b"%d" % number for number in range(300)}
 

@@ -12,10 +12,10 @@ import holdfast
 from holdfast_metanode.commands.files import delete
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import listing
-from tests.client.volumes.in_process import InProcess
 from tests.client.volumes.model import Model
-from tests.patience import PATIENT
-from tests.rounds import rounds
+from tests.support.patience import PATIENT
+from tests.support.rounds import rounds
+from tests.support.volumes.in_process import InProcess
 
 LONG = "L" * 448
 """Just as long as one part of a name in the store."""

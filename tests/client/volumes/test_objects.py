@@ -11,8 +11,8 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.namespace import listing
 from holdfast_metanode.state.namespace.lifecycle import LifecycleScan
-from tests.patience import PATIENT
-from tests.rounds import draw_seed, rounds
+from tests.support.patience import PATIENT
+from tests.support.rounds import draw_seed, rounds
 
 LONG = "L" * 447
 KEYS = [

@@ -5,7 +5,7 @@ import pytest
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
-from tests.client.volumes.in_process import InProcess
+from tests.support.volumes.in_process import InProcess
 
 
 def test_metadata_times_and_links_change_only_with_level_9(dict_transfers):

@@ -8,7 +8,7 @@ import pytest
 
 from holdfast import IsADirectory, NotFound
 from holdfast_metanode.state.namespace import listing
-from tests.rounds import draw_seed, rounds
+from tests.support.rounds import draw_seed, rounds
 
 KEYS = ["a", "a/", "a/b", "b", "L" * 445]
 

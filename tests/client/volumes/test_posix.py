@@ -7,8 +7,8 @@ import pytest
 
 import holdfast
 from holdfast import FileLock, FileRef, FileWrite, NameRef
-from tests.patience import PATIENT
-from tests.rounds import draw_seed, rounds
+from tests.support.patience import PATIENT
+from tests.support.rounds import draw_seed, rounds
 
 ROOT = 1
 

@@ -7,7 +7,7 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 BLOCK_BYTES = 1 << 20
 _numbers = itertools.count()

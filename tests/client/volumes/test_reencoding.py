@@ -11,10 +11,10 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
 from holdfast_kvstore.cluster.redundancy import Redundancy
-from tests.client.command_runner import runner
-from tests.metanode.test_process_backups import restore
-from tests.patience import PATIENT
 from tests.support import shared_cluster
+from tests.support.client.command_runner import runner
+from tests.support.metanode.backups import restore
+from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 MIB = 1 << 20

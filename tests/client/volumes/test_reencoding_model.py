@@ -23,7 +23,7 @@ from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
-from tests.metanode.accounts import check_accounts
+from tests.support.metanode.accounts import check_accounts
 
 REDUNDANCIES = ("single", "mirror:2", "mirror:3")
 

@@ -15,8 +15,8 @@ import pytest
 
 import holdfast
 from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES
-from tests.patience import PATIENT
-from tests.rounds import draw_seed, rounds
+from tests.support.patience import PATIENT
+from tests.support.rounds import draw_seed, rounds
 
 pytestmark = pytest.mark.process
 OPENERS = {

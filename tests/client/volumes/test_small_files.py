@@ -18,8 +18,8 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2
-from tests.metanode.rig import MachineRig
-from tests.patience import PATIENT
+from tests.support.metanode.rig import MachineRig
+from tests.support.patience import PATIENT
 
 DATA = random.Random(1).randbytes(2 << 20)
 SMALL = DATA[: 65 << 10]

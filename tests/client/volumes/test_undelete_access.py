@@ -3,7 +3,7 @@
 import pytest
 
 import holdfast
-from tests.client.volumes.test_access_keys import limited
+from tests.support.volumes.limited_keys import limited
 
 __all__ = ["limited"]
 pytestmark = pytest.mark.process

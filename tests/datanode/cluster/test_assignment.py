@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from holdfast_datanode.cluster.assignment import Source, assignment_of, bitmap
 from holdfast_kvstore.cluster.cluster_map import NodeState
-from tests.datanode.maps import cluster_map
+from tests.support.datanode.maps import cluster_map
 from tests.support.fake_native_node import groups_in, owned_by_place
 
 

@@ -24,10 +24,10 @@ from holdfast_kvstore.errors import (
     WrongCluster,
 )
 from holdfast_proto import meta_pb2
-from tests.datanode.certificates import self_signed
-from tests.datanode.maps import cluster_map
-from tests.datanode.membership_service import CLUSTER_ID, SECRET, MembershipService
-from tests.datanode.waiting import wait_for
+from tests.support.datanode.certificates import self_signed
+from tests.support.datanode.maps import cluster_map
+from tests.support.datanode.membership_service import CLUSTER_ID, SECRET, MembershipService
+from tests.support.datanode.waiting import wait_for
 from tests.support.fake_native_node import FakeNode
 
 DESCRIPTION = Description(

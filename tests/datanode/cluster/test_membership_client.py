@@ -7,7 +7,7 @@ import pytest
 
 from holdfast_datanode.cluster.membership_client import MembershipClient
 from holdfast_proto.meta_pb2 import JoinRequest
-from tests.datanode.membership_service import SECRET, MembershipService
+from tests.support.datanode.membership_service import SECRET, MembershipService
 
 
 class SlowService(MembershipService):

@@ -10,7 +10,7 @@ from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_proto import meta_pb2
-from tests.datanode.maps import cluster_map
+from tests.support.datanode.maps import cluster_map
 from tests.support.fake_native_node import FakeNode, groups_in
 
 MAP = cluster_map([[1], [2], [1]], epoch=5)

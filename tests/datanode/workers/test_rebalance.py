@@ -17,7 +17,7 @@ from holdfast_kvstore.cluster.cluster_map import ClusterMap, NodeState
 from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_kvstore.errors import StaleEpoch, Unavailable
 from holdfast_proto import meta_pb2
-from tests.datanode.maps import cluster_map
+from tests.support.datanode.maps import cluster_map
 from tests.support.fake_native_node import FakeNode
 
 SINGLE, MIRROR, CUT = 7, 8, 9

@@ -14,7 +14,7 @@ from holdfast_datanode.workers import RebuildWorker
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, NodeState
 from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_proto import meta_pb2
-from tests.datanode.maps import cluster_map
+from tests.support.datanode.maps import cluster_map
 from tests.support.fake_native_node import FakeNode, groups_in
 
 CUT, MIRROR = 8, 9

@@ -12,7 +12,7 @@ import pytest
 
 import holdfast_native as native
 from holdfast_datanode.workers import ScrubWorker
-from tests.native.client_bed import (
+from tests.support.native.client_bed import (
     BLOCK_BYTES,
     CLUSTER,
     DEADLINE_MS,

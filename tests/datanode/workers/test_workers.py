@@ -9,8 +9,8 @@ from holdfast_datanode.workers import Budget, ExpireWorker, ReleaseWorker
 from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_kvstore.runtime.jobs import Job, JobState, JobThread
 from holdfast_proto import meta_pb2
-from tests.datanode.maps import cluster_map
-from tests.datanode.waiting import DEADLINE_S, wait_for
+from tests.support.datanode.maps import cluster_map
+from tests.support.datanode.waiting import DEADLINE_S, wait_for
 from tests.support.fake_native_node import FakeNode
 
 

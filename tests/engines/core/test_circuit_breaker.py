@@ -13,7 +13,7 @@ from holdfast.engines._core.circuit_breaker import (
     CircuitBreaker,
 )
 from holdfast.engines._core.counters import Counters
-from tests.engines.standing_clock import Clock
+from tests.support.engines.standing_clock import Clock
 
 LOG = logging.getLogger("tests.engines.health")
 

@@ -18,7 +18,7 @@ from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.errors import ConfigInvalid, InvalidArgument
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.conftest import region_for, settings_for
+from tests.support.engines.settings import region_for, settings_for
 
 BLOCK_BYTES = 512
 FACTS = Fingerprint({"test": "link"})

@@ -14,7 +14,7 @@ import holdfast
 from holdfast._kv.results import Status
 from holdfast.engines._core.pending_call import Outcome, PendingCall, reason_of
 from holdfast.errors import DeadlineExceeded, NotFound
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 WAIT_S = 20.0
 

@@ -20,7 +20,7 @@ from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.errors import Closed
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.conftest import region_for
+from tests.support.engines.settings import region_for
 
 pytestmark = pytest.mark.process
 

@@ -16,7 +16,7 @@ from holdfast.engines._identity.checkpoint import (
     weights_named,
 )
 from holdfast.errors import ConfigInvalid, NotFound
-from tests.engines.checkpoints import checkpoint
+from tests.support.engines.checkpoints import checkpoint
 
 
 def named(model: Checkpoint, *drafts: Checkpoint, load_format: str = "auto", **given: Any) -> str:

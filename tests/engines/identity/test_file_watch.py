@@ -21,8 +21,8 @@ from holdfast.engines.sglang.settings import SglangSettings
 from holdfast.engines.vllm.model.model_info import model_fields, name_of_weights
 from holdfast.errors import ConfigInvalid
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.checkpoints import checkpoint
-from tests.engines.vllm.test_model import engine, model
+from tests.support.engines.checkpoints import checkpoint
+from tests.support.engines.vllm_models import engine, model
 
 SETTINGS = CheckpointSettings.of({})
 RELEASED_WEIGHTS = "c46af46e7379cf67796193900fc4dae7bc4a68143e9b2aa9b7f2c128a977f669"

@@ -11,7 +11,7 @@ import pytest
 
 from holdfast.engines._identity.weights import weights_digest
 from holdfast.errors import NotFound
-from tests.engines.checkpoints import checkpoint
+from tests.support.engines.checkpoints import checkpoint
 
 ENDS_WHILE_DIGESTING = """
 import sys, threading

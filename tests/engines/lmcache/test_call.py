@@ -14,7 +14,7 @@ from holdfast.engines.lmcache.dispatcher import Call
 from holdfast.engines.lmcache.object_name import ObjectName
 from holdfast.engines.lmcache.spaces import Shelf
 from holdfast.engines.lmcache.span import ObjectSize
-from tests.engines.lmcache.lmcache_caller import keys
+from tests.support.engines.lmcache_caller import keys
 
 MIB = 1 << 20
 POOL_BYTES = 3 << 30

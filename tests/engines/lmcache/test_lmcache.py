@@ -10,7 +10,7 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.lmcache.lmcache_caller import (
+from tests.support.engines.lmcache_caller import (
     SIZE,
     WAIT_S,
     Start,

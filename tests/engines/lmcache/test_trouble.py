@@ -17,7 +17,7 @@ import holdfast
 from holdfast.engines.lmcache import HoldfastPlugin
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.lmcache.lmcache_caller import (
+from tests.support.engines.lmcache_caller import (
     SIZE,
     WAIT_S,
     Caller,

@@ -11,7 +11,7 @@ import numpy.typing as npt
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.faults.process_memory import find_bytes, flip_bit
+from tests.support.faults.process_memory import find_bytes, flip_bit
 
 STORED_S = 30.0
 _PATTERN_BYTES = 4096

@@ -18,8 +18,8 @@ from holdfast.engines.sglang.page_layout import layout_of_flat_page, layout_of_p
 from holdfast.engines.sglang.page_store import KEPT_MAX, Speeds, block_names
 from holdfast.engines.sglang.settings import SglangSettings
 from holdfast.errors import ConfigInvalid, Unsupported
-from tests.engines.checkpoints import checkpoint
-from tests.engines.sglang.sglang_pools import LAYOUTS, Config, HostTensor, Pool, mha_pool, mla_pool
+from tests.support.engines.checkpoints import checkpoint
+from tests.support.engines.sglang_pools import LAYOUTS, Config, HostTensor, Pool, mha_pool, mla_pool
 
 # ------------------------------------------------------------------------ where pages lie
 

@@ -19,8 +19,8 @@ from holdfast.engines.sglang.engine import Engine, WeightsInUse
 from holdfast.engines.sglang.settings import SglangSettings
 from holdfast.errors import ConfigInvalid
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.conftest import settings_for
-from tests.engines.sglang.sglang_pools import (
+from tests.support.engines.settings import settings_for
+from tests.support.engines.sglang_pools import (
     LAYOUTS,
     Config,
     HostTensor,

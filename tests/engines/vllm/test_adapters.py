@@ -14,8 +14,8 @@ import pytest
 from holdfast.engines._core.counters import Counters
 from holdfast.engines._identity.checkpoint import checkpoint_digest
 from holdfast.engines.vllm.model.lora import Adapters
-from tests.engines.checkpoints import checkpoint
 from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, StandInEngine
+from tests.support.engines.checkpoints import checkpoint
 
 LOG = logging.getLogger("test")
 

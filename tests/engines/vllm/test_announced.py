@@ -17,8 +17,8 @@ from holdfast.engines.vllm.scheduler.announced import (
     BlockName,
 )
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.standing_clock import Clock
 from tests.engines.vllm.vllm_stand_in import END_S, HASH_TOKENS, StandInEngine
+from tests.support.engines.standing_clock import Clock
 
 pytestmark = pytest.mark.process
 

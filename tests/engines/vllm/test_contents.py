@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ops.engines.vllm_sources import TESTED
-from tests.rounds import full_only, rounds
+from tests.support.rounds import full_only, rounds
 
 ROOT = Path(__file__).parents[3]
 LIMIT_S = rounds(900, 7200)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast.engines._core.counters import Counters
 from holdfast.engines.vllm.scheduler.cost_model import CostModel, LatencyEstimator
 from holdfast.engines.vllm.scheduler.holds import KnownKeys
-from tests.engines.standing_clock import Clock
+from tests.support.engines.standing_clock import Clock
 
 
 def measured(

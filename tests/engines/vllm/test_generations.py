@@ -11,16 +11,12 @@ from typing import Any
 
 import pytest
 
-from tests.engines.checkpoints import checkpoint
 from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, StandInEngine
+from tests.support.engines.checkpoints import checkpoint
+from tests.support.engines.vllm_prompts import BLOCKS, prompt
 
 pytestmark = pytest.mark.process
 _MODELS = (f"renewed-model-{number}" for number in count())
-BLOCKS = 7
-
-
-def prompt(blocks: int = BLOCKS, seed: int = 0, extra: int = 5) -> list[int]:
-    return [(place * 31 + seed) % 977 for place in range(blocks * HASH_TOKENS + extra)]
 
 
 @pytest.fixture

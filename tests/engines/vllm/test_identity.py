@@ -10,8 +10,8 @@ import pytest
 
 from holdfast.engines.vllm.model.loaded_adapters import AdapterPins, LoadedAdapters
 from holdfast.engines.vllm.step import Adapter
-from tests.engines.checkpoints import checkpoint
 from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, StandInEngine
+from tests.support.engines.checkpoints import checkpoint
 
 pytestmark = pytest.mark.process
 PROMPT = list(range(4 * HASH_TOKENS + 1))

@@ -18,7 +18,7 @@ from holdfast.engines._core.space_handle import SpaceHandle
 from holdfast.engines._identity.fingerprint import Fingerprint
 from holdfast.engines.vllm.worker.kv_memory import Pieces
 from holdfast_kvstore.segments import Plane
-from tests.engines.conftest import region_for
+from tests.support.engines.settings import region_for
 
 pytestmark = pytest.mark.process
 BLOCK = 4096

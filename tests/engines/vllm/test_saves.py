@@ -12,8 +12,8 @@ from holdfast.engines._core.pending_call import Outcome
 from holdfast.engines.vllm.step import Blocks, Report, Saved
 from holdfast.engines.vllm.worker.retried import Retried
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.vllm.test_generations import prompt
 from tests.engines.vllm.vllm_stand_in import END_S, HASH_TOKENS, StandInEngine
+from tests.support.engines.vllm_prompts import prompt
 
 pytestmark = pytest.mark.process
 

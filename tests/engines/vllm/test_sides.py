@@ -11,8 +11,8 @@ import pytest
 import holdfast
 from holdfast.engines.vllm.scheduler.groups import KvGroup
 from holdfast.engines.vllm.step import Report
-from tests.engines.conftest import settings_for
 from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, StandInEngine
+from tests.support.engines.settings import settings_for
 
 pytestmark = pytest.mark.process
 _MODELS = (f"model-{number}" for number in count())

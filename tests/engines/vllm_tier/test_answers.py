@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from holdfast.engines.vllm_tier.lookup_cache import LookupCache, LookupState
-from tests.engines.standing_clock import Clock
+from tests.support.engines.standing_clock import Clock
 
 LIFE_S = 5.0
 

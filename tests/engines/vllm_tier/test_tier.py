@@ -23,7 +23,7 @@ from holdfast.engines.vllm_tier.settings import TierSettings
 from holdfast.engines.vllm_tier.tier import Tier
 from holdfast.engines.vllm_tier.transfers import JobEnd
 from holdfast.local_cluster.waiting import wait_for
-from tests.engines.conftest import settings_for
+from tests.support.engines.settings import settings_for
 
 LOG = logging.getLogger("tests.engines.tier")
 SHAPE = RowShape(row_bytes=8192, used_bytes=5000)

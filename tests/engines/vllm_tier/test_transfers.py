@@ -10,7 +10,7 @@ import pytest
 
 from holdfast.engines._core.pending_call import Outcome, PendingCall
 from holdfast.engines.vllm_tier.transfers import NO_HOLE, JobEnd, Piece, Transfers
-from tests.engines.standing_clock import Clock
+from tests.support.engines.standing_clock import Clock
 
 PATIENCE_S = 5.0
 

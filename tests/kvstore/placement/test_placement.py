@@ -2,45 +2,20 @@
 
 import numpy as np
 import pytest
-from hypothesis import Phase, example, given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from holdfast_kvstore import HOLE, InvalidArgument, Node, NodeState, placement
-from holdfast_kvstore.cluster.cluster_map import Int32Array
-from tests.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
-from tests.rounds import rounds
+from tests.support.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
+from tests.support.kvstore.placement_checks import NO_SHRINKING, check_balance, check_domains
+from tests.support.rounds import rounds
 
-NO_SHRINKING = (Phase.explicit, Phase.reuse, Phase.generate)
-"""A smaller cluster fails for other reasons; the arguments shown name the cluster by its seed."""
 SHAPES = st.builds(
     Shape,
     racks=st.sampled_from([0, 1, 2, 3, 4, 5, 8, 12]),
     hosts=st.sampled_from([0, 1, 2, 3, 4, 8, 20]),
     weight_max=st.sampled_from([1, 3, 10, 50]),
 )
-
-
-def check_domains(nodes: list[Node], owners: Int32Array) -> None:
-    """Owners are distinct; in distinct racks, and on distinct hosts, while there are as many."""
-    able = [node for node in nodes if node.owns]
-    racks = np.array([hash(node.rack) for node in nodes])
-    hosts = np.array([hash((node.rack, node.host or node.id)) for node in nodes])
-    for kind in (racks, hosts, np.arange(len(nodes))):
-        number = len({kind[slot] for slot, node in enumerate(nodes) if node.owns})
-        places = min(owners.shape[1], number)
-        for first in range(places):
-            for second in range(first):
-                assert not (kind[owners[:, first]] == kind[owners[:, second]]).any()
-    assert (owners[:, : len(able)] != HOLE).all()
-    assert (owners[:, len(able) :] == HOLE).all()
-    assert all(nodes[slot].owns for slot in np.unique(owners[owners != HOLE]).tolist())
-
-
-def check_balance(nodes: list[Node], owners: Int32Array) -> None:
-    """Every node's load is within max(5 %, one group) of its share, for every prefix."""
-    share = placement.shares(nodes, *owners.shape)
-    off = np.abs(placement.loads(owners, len(nodes)) - share)
-    assert (off <= np.maximum(0.05 * share, 1) + 1e-6).all()
 
 
 @settings(max_examples=rounds(8, 30), deadline=None, print_blob=True, phases=NO_SHRINKING)

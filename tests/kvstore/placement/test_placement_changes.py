@@ -10,10 +10,11 @@ from hypothesis import strategies as st
 
 from holdfast_kvstore import HOLE, Node, NodeState, keys, placement
 from holdfast_kvstore.cluster.cluster_map import Int32Array
-from tests.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
-from tests.kvstore.placement.least_movement import least_total_movement
-from tests.kvstore.placement.test_placement import NO_SHRINKING, check_balance, check_domains
-from tests.rounds import full_only, rounds
+from tests.support.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
+from tests.support.kvstore.least_movement import least_total_movement
+from tests.support.kvstore.placement_changes import is_roomy, least_movement, node_like
+from tests.support.kvstore.placement_checks import NO_SHRINKING, check_balance, check_domains
+from tests.support.rounds import full_only, rounds
 
 QUICK = settings(max_examples=rounds(4, 16), deadline=None, print_blob=True, phases=NO_SHRINKING)
 SEEDS = st.integers(0, 2**32 - 1)
@@ -23,31 +24,6 @@ ROOMY = st.builds(
     hosts=st.sampled_from([0, 20]),
     weight_max=st.sampled_from([1, 3]),
 )
-
-
-def least_movement(before: list[Node], after: list[Node], groups: int, width: int) -> list[float]:
-    """By prefix: how many groups must move to whoever's share has grown."""
-    old, new = (placement.shares(nodes, groups, width) for nodes in (before, after))
-    grown = np.hstack([old, np.zeros((width, len(after) - len(before)))])
-    least: list[float] = np.maximum(new - grown, 0).sum(axis=1).tolist()
-    return least
-
-
-def is_roomy(nodes: list[Node], groups: int, width: int) -> bool:
-    """Whether every rack and host leaves room: what leaves one may go to any other.
-
-    A rack that is in nearly every group anyway cannot take its share of what another rack's node
-    had: somebody else must take that and give something else up, so that more has to move.
-    """
-    share = placement.shares(nodes, groups, width)[-1]
-    for kind in ("rack", "host"):
-        labels = [getattr(node, kind) or str(node.id) for node in nodes]
-        totals = dict.fromkeys(labels, 0.0)
-        for label, groups_of_node in zip(labels, share.tolist(), strict=True):
-            totals[label] += groups_of_node
-        if max(totals.values()) > 0.8 * groups:
-            return False
-    return True
 
 
 def check_change(
@@ -65,10 +41,6 @@ def check_change(
         least,
     )
     return changed
-
-
-def node_like(nodes: list[Node], seed: int, shape: Shape) -> Node:
-    return random_nodes(seed, 1, shape, first_id=len(nodes) + 1_000)[0]
 
 
 @QUICK

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from holdfast_kvstore import HOLE, Node, NodeState, placement
 from holdfast_kvstore.cluster.cluster_map import Int32Array
-from tests.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
-from tests.kvstore.placement.test_placement import NO_SHRINKING, check_domains
-from tests.kvstore.placement.test_placement_changes import is_roomy, least_movement, node_like
-from tests.rounds import rounds
+from tests.support.kvstore.clusters import Shape, even_nodes, random_nodes, with_state
+from tests.support.kvstore.placement_changes import is_roomy, least_movement, node_like
+from tests.support.kvstore.placement_checks import NO_SHRINKING, check_domains
+from tests.support.rounds import rounds
 
 QUICK = settings(max_examples=rounds(3, 12), deadline=None, print_blob=True, phases=NO_SHRINKING)
 SEEDS = st.integers(0, 2**32 - 1)

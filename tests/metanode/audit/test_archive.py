@@ -21,8 +21,8 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.meta_pb2 import NODE_STATE_UP
 from holdfast_proto.recovery_pb2 import BackupTable
-from tests.metanode.audit.test_logs import DAY_MS, LOG, Logs
-from tests.rounds import draw_seed, rounds
+from tests.support.metanode.audit_logs import DAY_MS, LOG, Logs
+from tests.support.rounds import draw_seed, rounds
 
 
 class Flash(dict):

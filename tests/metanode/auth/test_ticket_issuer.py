@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from holdfast_kvstore.security.tickets import key_id, public_key_bytes, verify
 from holdfast_metanode.auth.ticket_issuer import NEWEST_SIGNS_AFTER_S, TicketIssuer
 from holdfast_proto import command_pb2 as records
-from tests.metanode.rig import START_MS
+from tests.support.metanode.rig import START_MS
 
 CLUSTER = b"0123456789abcdef"
 NEW, OLD = b"n" * 32, b"o" * 32

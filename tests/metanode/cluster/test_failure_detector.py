@@ -6,7 +6,7 @@ from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 DOWN_MS, OUT_MS = 3_000, 60_000
 

@@ -16,7 +16,7 @@ from holdfast_metanode.raft.requests import MemberStep
 from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 LEADER, OLD = 1, 2
 

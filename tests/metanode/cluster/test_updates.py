@@ -14,8 +14,8 @@ from holdfast_kvstore.errors import Corrupt, HoldfastError
 from holdfast_metanode.cluster.updates import MapUpdates, NodeUpdates
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
-from tests.rounds import draw_seed
 from tests.support.fake_native_node import FakeNode
+from tests.support.rounds import draw_seed
 
 
 def change_something(cluster: SimulatedCluster, chance: random.Random) -> None:

@@ -12,7 +12,7 @@ from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 Kind = ns.WriteOperation
 KINDS = [kind for kind in Kind.Kind.values() for _ in range(1 + 2 * (kind == Kind.DELETE))]

@@ -17,7 +17,7 @@ from holdfast_metanode.commands.registry import OPERATIONS
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.store import MemoryStore
 from holdfast_proto import command_pb2 as records
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 
 def test_nothing_happens_before_the_cluster_is_founded() -> None:

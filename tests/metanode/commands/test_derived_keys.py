@@ -9,7 +9,7 @@ from holdfast_kvstore.objects.limits import DERIVED_KEY_PERIOD_MS, DERIVED_KEYS_
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 
 def test_a_parent_derives_a_limited_number_of_keys_in_each_period():

@@ -20,7 +20,7 @@ from holdfast_metanode.services.operators.node_info import check_drain
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 
 def set_state(rig: MachineRig, node: int, state: NodeState, incarnation: int = 1) -> None:

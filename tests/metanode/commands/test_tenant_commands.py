@@ -21,7 +21,7 @@ from holdfast_metanode.auth.api_keys import hash_key, matches
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 
 @pytest.fixture

@@ -18,9 +18,9 @@ from holdfast_metanode.store.interface import APPLIED
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.namespace_pb2 import WriteOperation
-from tests.metanode.accounts import check_accounts
 from tests.metanode.commands.random_log import RandomLog
-from tests.rounds import draw_seed, rounds
+from tests.support.metanode.accounts import check_accounts
+from tests.support.rounds import draw_seed, rounds
 
 Kind = ns.WriteOperation
 

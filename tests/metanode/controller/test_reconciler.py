@@ -23,7 +23,7 @@ from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_native import RaftConfiguration
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 ADDRESS = "127.0.0.1:7300"
 WAITED_MS = 60_000

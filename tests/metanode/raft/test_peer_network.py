@@ -29,7 +29,7 @@ from holdfast_native import RaftMessage
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import RaftServicer, add_RaftServicer_to_server
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 MEMBERS = range(2, 34)
 """As many streams to one listener: what happens to one in fifty happens in every run."""

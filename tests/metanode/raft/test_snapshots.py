@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 
 from holdfast_metanode.raft.requests import MemberChange, Proposal, Received
 from holdfast_metanode.store import Checkpoint, LmdbStore, MemoryStore
-from tests.metanode.raft.member import TICK_MS, Member
+from tests.support.metanode.member import TICK_MS, Member
 
 TICKS_MAX = 400
 LATER_MS = 60_000

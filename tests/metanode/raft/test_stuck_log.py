@@ -19,8 +19,8 @@ from holdfast_metanode.daemon import Metanode
 from holdfast_metanode.data_key import open_log
 from holdfast_native import RaftEffects, RaftLog
 from holdfast_proto import meta_pb2 as meta
-from tests.metanode.member_processes import wait_until
-from tests.metanode.metadata_client import MetadataClient
+from tests.support.metanode.member_processes import wait_until
+from tests.support.metanode.metadata_client import MetadataClient
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 DEADLINE_S = 40

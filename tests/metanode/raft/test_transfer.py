@@ -18,7 +18,7 @@ from holdfast_metanode.store import LmdbStore
 from holdfast_metanode.store.interface import PIECE_BYTES
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import RaftServicer, add_RaftServicer_to_server
-from tests.metanode.store.test_store import SIZE, get, put
+from tests.support.metanode.store_rows import SIZE, get, put
 
 VALUE = bytes(range(256)) * 3_000
 

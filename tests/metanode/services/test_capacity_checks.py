@@ -19,7 +19,7 @@ from holdfast_metanode.services.capacity_checks import check_block_fits, check_r
 from holdfast_metanode.state.durable_demand import DurableDemand
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
-from tests.metanode.moving_cluster import MovingCluster
+from tests.support.metanode.moving_cluster import MovingCluster
 
 MIB = 1 << 20
 PAIRS = DurableDemand(frozenset({2}), 4096)

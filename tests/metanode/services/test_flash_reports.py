@@ -3,7 +3,7 @@
 import pytest
 
 from holdfast_proto import meta_pb2 as meta
-from tests.metanode.metadata_client import MetadataClient
+from tests.support.metanode.metadata_client import MetadataClient
 
 pytestmark = pytest.mark.process
 

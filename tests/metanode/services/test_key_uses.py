@@ -7,7 +7,7 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto.namespace_pb2_grpc import NamespaceStub
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 

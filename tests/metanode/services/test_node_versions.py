@@ -4,9 +4,9 @@ import pytest
 
 import holdfast
 from holdfast_proto import meta_pb2 as meta
-from tests.metanode.member_processes import wait_until
-from tests.metanode.metadata_client import MetadataClient
-from tests.patience import PATIENT
+from tests.support.metanode.member_processes import wait_until
+from tests.support.metanode.metadata_client import MetadataClient
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 

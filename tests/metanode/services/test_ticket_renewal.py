@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from holdfast_kvstore.errors import InvalidArgument, NotFound
-from tests.metanode.member_processes import Members
-from tests.metanode.metadata_client import MetadataClient
+from tests.support.metanode.member_processes import Members
+from tests.support.metanode.metadata_client import MetadataClient
 
 pytestmark = pytest.mark.process
 

@@ -16,8 +16,8 @@ from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import FailedPrecondition
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
-from tests.metanode.moving_cluster import MovingCluster, id_rows
-from tests.rounds import rounds
+from tests.support.metanode.moving_cluster import MovingCluster, id_rows
+from tests.support.rounds import rounds
 
 SEEDS = range(int(os.environ.get("HOLDFAST_SEEDS", rounds(5, 24))))
 SHAPES = [(2, 2), (3, 2), (3, 3), (3, 3), (4, 4), (6, 3), (6, 6)]

@@ -18,7 +18,7 @@ from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap, NodeState
 from holdfast_metanode.state import levels
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 GROUPS = 24
 

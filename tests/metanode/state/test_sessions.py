@@ -7,7 +7,7 @@ import pytest
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound
 from holdfast_metanode.state import sessions
 from holdfast_proto import command_pb2 as records
-from tests.metanode.rig import MachineRig
+from tests.support.metanode.rig import MachineRig
 
 
 def create(rig: MachineRig, client: bytes, sequence: int, name: str) -> records.TenantRecord:

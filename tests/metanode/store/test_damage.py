@@ -14,20 +14,13 @@ from holdfast_kvstore.errors import Corrupt, NotFound
 from holdfast_metanode.store import LmdbStore
 from holdfast_metanode.store.interface import APPLIED
 from holdfast_proto import command_pb2 as records
-from tests.metanode.store.test_store import SIZE, get, put
+from tests.support.metanode.store_damage import flip
+from tests.support.metanode.store_rows import SIZE, get, put
 
 ROWS = {f"key{number:04}": f"value{number:04}".encode() * 8 for number in range(400)}
 KEY = holdfast_native.EncryptionKey(bytes(32))
 PAGE_BYTES = 4096
 BRANCH_FLAG = 1
-
-
-def flip(path: Path, text: bytes) -> None:
-    """Flips a bit in the last byte of each occurrence, in place, as a disk would."""
-    content = path.read_bytes()
-    assert text in content
-    with path.open("r+b") as file:
-        file.write(content.replace(text, text[:-1] + bytes([text[-1] ^ 0x40])))
 
 
 def file_of(folder: Path, kind: str) -> Path:

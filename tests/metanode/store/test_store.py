@@ -25,10 +25,9 @@ from holdfast_metanode.store import (
 )
 from holdfast_metanode.store.interface import APPLIED
 from holdfast_metanode.store.rows import MODULUS, fingerprint
-from holdfast_proto import command_pb2 as records
+from tests.support.metanode.store_rows import SIZE, get, put
 
 Opener = Callable[[str], Store]
-SIZE = 64 << 20
 
 
 @pytest.fixture(params=["memory", "lmdb", "encrypted"])
@@ -47,18 +46,6 @@ def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Opener:
         return LmdbStore(tmp_path / name, SIZE, boot_id=f"boot {next(boots)}", data_key=key)
 
     return open_memory if request.param == "memory" else open_lmdb
-
-
-def put(store: Store, index: int, **items: bytes) -> None:
-    with store.write() as writer:
-        for key, value in items.items():
-            writer.put(key.encode(), value)
-        writer.put(APPLIED, records.AppliedRecord(index=index, term=3).SerializeToString())
-
-
-def get(store: Store, key: str) -> bytes | None:
-    with store.read() as reader:
-        return reader.get(key.encode())
 
 
 def test_reads_see_commits_and_writers_their_own_changes(open_store: Opener) -> None:

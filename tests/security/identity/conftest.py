@@ -4,8 +4,8 @@ from contextlib import closing
 import pytest
 
 import holdfast
-from tests.patience import PATIENT
-from tests.security.identity.issuer import SUBJECT, MockIssuer
+from tests.support.patience import PATIENT
+from tests.support.security.issuer import SUBJECT, MockIssuer
 
 
 @pytest.fixture(autouse=True)

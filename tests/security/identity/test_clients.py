@@ -28,9 +28,9 @@ from holdfast.fsspec import HoldfastFileSystem
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import identity_pb2 as pb
 from holdfast_proto.identity_pb2_grpc import TokenExchangeStub
-from tests.patience import PATIENT
-from tests.security.identity.issuer import SUBJECT
+from tests.support.patience import PATIENT
 from tests.support.privileges import require_fuse
+from tests.support.security.issuer import SUBJECT
 
 pytestmark = pytest.mark.process
 HOLDFAST = (sys.executable, "-m", "holdfast", "--deadline=30s")

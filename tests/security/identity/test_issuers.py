@@ -11,7 +11,7 @@ from holdfast.errors import ConfigInvalid, FailedPrecondition, Unauthenticated
 from holdfast_kvstore.security.oidc import IssuerClient
 from holdfast_metanode.auth.issuers import Issuer, signed_claims
 from holdfast_metanode.config import parse_config
-from tests.security.identity.issuer import DISCOVERY, SUBJECT, MockIssuer
+from tests.support.security.issuer import DISCOVERY, SUBJECT, MockIssuer
 
 
 class Verifier:

@@ -7,7 +7,7 @@ import pytest
 import holdfast
 from holdfast.errors import Busy, PermissionDenied, QuotaExceeded
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
+from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
 

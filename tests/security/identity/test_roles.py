@@ -16,8 +16,8 @@ from holdfast.errors import (
     Unauthenticated,
 )
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
-from tests.security.identity.issuer import SUBJECT
+from tests.support.patience import PATIENT
+from tests.support.security.issuer import SUBJECT
 
 pytestmark = pytest.mark.process
 

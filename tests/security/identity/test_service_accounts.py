@@ -10,10 +10,10 @@ from botocore.exceptions import ClientError
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.patience import PATIENT
-from tests.rounds import full_only
-from tests.security.identity.issuer import SUBJECT
 from tests.support.kubernetes import Kubernetes
+from tests.support.patience import PATIENT
+from tests.support.rounds import full_only
+from tests.support.security.issuer import SUBJECT
 
 pytestmark = pytest.mark.process
 DATA = os.urandom(200_000)

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 from playwright.sync_api import expect
 
-from tests.client.gateways.console_browser import chromium
-from tests.client.gateways.processes import gateway_processes
-from tests.client.gateways.test_console import User
-from tests.security.identity.issuer import CLIENT_ID, CLIENT_SECRET
+from tests.support.gateways.console_browser import chromium
+from tests.support.gateways.console_user import User
+from tests.support.gateways.processes import gateway_processes
+from tests.support.security.issuer import CLIENT_ID, CLIENT_SECRET
 
 pytestmark = pytest.mark.process
 

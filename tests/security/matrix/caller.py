@@ -9,8 +9,8 @@ from threading import Lock, Thread
 
 import grpc
 
-from tests.client.gateways.s3.clients import Reply
-from tests.client.gateways.storage_client import NO_PROXY
+from tests.support.gateways.storage_client import NO_PROXY
+from tests.support.s3.clients import Reply
 
 CALL_S = 120
 _numbers = itertools.count()

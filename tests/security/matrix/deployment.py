@@ -12,11 +12,11 @@ from functools import cached_property
 import holdfast
 from holdfast.local_cluster.layout import free_ports
 from holdfast.local_cluster.waiting import wait_for
-from tests.client.gateways.processes import gateway_processes
-from tests.patience import PATIENT
 from tests.security.matrix.keys import EVERYTHING, Key
 from tests.security.matrix.tenant import ISSUER, SETUP, Tenant
+from tests.support.gateways.processes import gateway_processes
 from tests.support.monitored_cluster import scrape_text, serve_metrics
+from tests.support.patience import PATIENT
 
 WAIT_S = 120
 _LAYOUT = {

@@ -7,11 +7,11 @@ from uuid import UUID
 
 from holdfast import Record, encode_batch
 from holdfast_gateways.kafka.topic_ids import uuid_of
-from tests.client.gateways.kafka import group_requests
-from tests.client.gateways.kafka.any_request import BY_NAME, ask
-from tests.client.gateways.kafka.clients import Wire
 from tests.security.matrix.caller import Failed
 from tests.security.matrix.framework import NO_KEY, Protocol, Row
+from tests.support.kafka import group_requests
+from tests.support.kafka.any_request import BY_NAME, ask
+from tests.support.kafka.clients import Wire
 
 _CODES = {
     "topic_authorization_failed": "permission_denied",

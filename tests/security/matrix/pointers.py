@@ -12,12 +12,12 @@ import pytest
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.tables import Warehouse, maintain_table
-from tests.client.gateways.iceberg.clients import data_files
 from tests.security.matrix import s3_rows, vectors_rows
 from tests.security.matrix.caller import CALL_S, Failed
 from tests.security.matrix.framework import Row, outcome
 from tests.security.matrix.sql_rows import statement
 from tests.security.matrix.tenant import ROWS
+from tests.support.iceberg.clients import data_files
 
 POINTERS = {}
 _HIDDEN = "hidden/hidden-name"

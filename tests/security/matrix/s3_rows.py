@@ -5,10 +5,10 @@ from contextlib import closing
 from hashlib import md5
 
 from holdfast_gateways.s3.operations import OPERATIONS
-from tests.client.gateways.s3.clients import Signer, boto, form
 from tests.security.matrix import given
 from tests.security.matrix.caller import Failed
 from tests.security.matrix.framework import Protocol, Row
+from tests.support.s3.clients import Signer, boto, form
 
 _CODES = {
     "AccessDenied": "forbidden",

@@ -8,9 +8,9 @@ import pyarrow as pa
 import holdfast
 from holdfast_gateways.tables import Warehouse
 from holdfast_proto.streams_pb2 import GroupMembership
-from tests.client.gateways.iceberg.clients import put_rows
-from tests.client.gateways.kafka.group_requests import subscription
 from tests.security.matrix.keys import DERIVED, EVERYTHING, RULES, Key
+from tests.support.iceberg.clients import put_rows
+from tests.support.kafka.group_requests import subscription
 
 SETUP = "setup"
 """The protocol under which the audit log records the preparations."""

@@ -5,7 +5,6 @@ from contextlib import ExitStack
 import pytest
 
 from holdfast_kvstore.security.audit import CLIENT_ADDRESS_HEADER, GATEWAY_HEADER
-from tests.rounds import FULL
 from tests.security.matrix.caller import Caller
 from tests.security.matrix.console_rows import CONSOLE
 from tests.security.matrix.deployment import Audit, Deployment
@@ -19,6 +18,7 @@ from tests.security.matrix.pointers import POINTERS
 from tests.security.matrix.s3_rows import S3
 from tests.security.matrix.sql_rows import FILE, SQL, statement
 from tests.security.matrix.vectors_rows import VECTORS
+from tests.support.rounds import FULL
 
 PARTS = {
     "native": (OPERATOR, NATIVE),

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from holdfast_cli.files.store import SCHEME
+from holdfast_kvstore.objects.names import split_volume_name
 
 
 def plain_name(text: str | None) -> str | None:

@@ -9,7 +9,7 @@ from tests.engines.vllm.contents.check_refusals import drafting
 from tests.engines.vllm.contents.configs import RELEASE
 from tests.engines.vllm.contents.scenario import LATENT, Deployment, Group, Model, Prompt
 from tests.engines.vllm.contents.strategies import scenarios
-from tests.rounds import rounds
+from tests.support.rounds import rounds
 
 
 def asking(*lengths, **named):

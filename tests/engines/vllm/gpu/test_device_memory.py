@@ -22,8 +22,8 @@ from holdfast.errors import Unsupported
 from holdfast.local_cluster.waiting import wait_for
 from tests.engines.vllm.gpu.device_rig import BLOCKS, LOG, SLOTS, STAGING_BYTES, Rig
 from tests.engines.vllm.gpu.host_device import HostDevice
-from tests.rounds import draw_seed, rounds
 from tests.support.host_cupy import WAIT_S
+from tests.support.rounds import draw_seed, rounds
 
 SOON_S = WAIT_S / 2
 """Longest time of what must not wait for a copy, which is held until it fails."""

@@ -11,8 +11,8 @@ import pytest
 from holdfast._gpu.tiles import TILE, TILE_BYTES_MAX, Runs, Tiles, tiled_bytes, tiles_of
 from holdfast.engines.vllm.worker.kv_memory import Page, joined
 from holdfast_kvstore.segments import Plane, Segments
-from tests.rounds import draw_seed
 from tests.support.host_kernel import launch
+from tests.support.rounds import draw_seed
 
 BLOCKS_MAX = 256
 MOVES = np.dtype([("block", np.int32, (BLOCKS_MAX,)), ("slot", np.int32, (BLOCKS_MAX,))])

@@ -1,0 +1,102 @@
+"""What a tenant's records and keys can cost a shared process, and topics that are created again."""
+
+import tracemalloc
+
+import pytest
+
+import holdfast
+from holdfast import Record
+from holdfast_kvstore.streams import limits
+from holdfast_metanode.state.streams.producers import EXPIRY_MS
+from tests.support.streams.batches import batch, reasons, values
+from tests.support.streams.in_process import world  # noqa: F401
+
+# ruff: noqa: F811
+
+
+def with_peak_bytes(call):
+    tracemalloc.start()
+    try:
+        return call(), tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+def expanding(*times):
+    """Returns a batch of a few KiB with 24 MiB for each time."""
+    records = [Record(bytes(24 << 20), timestamp_ms=it) for it in times]
+    return holdfast.encode_batch(records, compression="zstd")
+
+
+def test_a_seek_by_time_does_not_expand_large_batches_and_misses_no_record(world):
+    topic = world.topic()
+    world.streams.append([("t", 0, expanding(1)), ("t", 0, expanding(2, 5))])
+    found, peak = with_peak_bytes(lambda: topic.offset_for_time(0, 5))
+    assert found == (1, 5) and peak < 20 << 20
+
+
+def test_readers_expand_only_the_batches_that_they_return(world):
+    topic = world.topic()
+    world.streams.append([("t", 0, expanding(1))] * 8)
+    consumer = topic.consumer()
+    for first in (lambda: next(topic.read(0)), lambda: consumer.poll(max_records=1)[0]):
+        record, peak = with_peak_bytes(first)
+        assert record.offset == 0 and peak < 100 << 20
+    polls = [[it.offset for it in consumer.poll(0)] for _ in range(3)]
+    assert polls == [[1, 2, 3], [4, 5, 6], [7]]
+
+
+def test_a_consumer_neither_skips_nor_commits_in_a_topic_that_was_created_again(world):
+    topic = world.topic()
+    topic.produce("old")
+    consumer = topic.consumer()
+    assert values(consumer.poll()) == [b"old"]
+    consumer._group = "group"  # The cluster in this process does not list offsets.
+    world.streams.delete("t")
+    world.topic().produce_many([Record(b"first"), Record(b"second")])
+    for call in (consumer.poll, consumer.commit):
+        with pytest.raises(holdfast.NotFound, match="deleted and created again"):
+            call()
+
+
+def test_committed_offsets_cannot_fill_the_metadata_store(client, new_topic):
+    name, metadata = new_topic(partitions=1024).name, "m" * limits.METADATA_BYTES_MAX
+    offsets = {(name, partition): (0, metadata) for partition in range(1024)}
+    failed = [client.streams.commit_offsets(f"group-{n}", offsets) for n in range(4)]
+    assert not any(failed[:3]) and set(reasons(failed[3].values())) == {"quota_exceeded"}
+    assert not client.streams.commit_offsets("group-0", {(name, 0): (1, metadata)})
+    client.streams.delete_group("group-0", name)
+    assert not client.streams.commit_offsets("group-3", dict.fromkeys(failed[3], (0, metadata)))
+    client.delete_topic(name)
+
+
+def test_producers_cannot_fill_the_metadata_store(world, monkeypatch):
+    monkeypatch.setattr(limits, "PRODUCERS_MAX", 2, raising=False)
+    world.topic(retention_ms=0)
+    assert [world.send(producer, 0) for producer in (1, 2, 3)] == [[0], [1], ["quota_exceeded"]]
+    assert world.send(1, 1) == [2]
+    world.wait(EXPIRY_MS)
+    assert world.send(3, 0) == [3]
+
+
+def test_the_validity_of_a_group_name_does_not_depend_on_the_unicode_version(world):
+    world.topic()
+    for name in ("\U0001fae9", "\U0001fbff"):  # one from Unicode 16, and one that is unassigned
+        assert not world.streams.commit_offsets(name, {("t", 0): 0})
+    for name in ("", "a\0", "a\n", "\x9b", "\ud800", "é" * 128):
+        failed = world.streams.commit_offsets(name, {("t", 0): 0})
+        assert reasons(failed.values()) == ["invalid_group"]
+
+
+@pytest.mark.parametrize("kind", ["expands", "headers"])
+def test_a_foreign_dead_letter_does_not_burden_the_list_of_functions(client, kind):
+    marked = {"properties": {"holdfast.function": kind}}
+    topics = [client.topic(f"fn.{kind}{it}", create=True, **marked) for it in ("", ".dead")]
+    if kind == "expands":
+        data = expanding(1, 1)
+    else:
+        data = holdfast.encode_batch([Record(b"", headers=[("", None)] * 70_000)])
+    client.streams.append([(topics[1].name, 0, it) for it in (batch(b"x"), data)])
+    (info,), peak = with_peak_bytes(client.functions.list)
+    client.functions.delete(kind)
+    assert info.failures >= 2 and "not valid" in info.last_error and peak < 20 << 20

@@ -1,0 +1,64 @@
+"""Mounts of one volume, in which each test gets a directory."""
+
+import contextlib
+import itertools
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.fuse.mounts import Mount, watchdog
+from tests.support.privileges import require_fuse
+
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="package", autouse=True)
+def _can_mount():
+    require_fuse()
+
+
+@pytest.fixture(autouse=True)
+def _no_hanging():
+    with watchdog():
+        yield
+
+
+@pytest.fixture(scope="package")
+def mounts(flash_cluster, client, tmp_path_factory):
+    volume, folder = client.volume("mounted", create=True), tmp_path_factory.mktemp("mounts")
+    # Other users need a line in /etc/fuse.conf for this option.
+    options = ["--allow-other"] if os.geteuid() == 0 else []
+    modes = {"durable": [], "write-back": ["--write-back"], "other": []}
+    started = {
+        name: Mount(flash_cluster, "mounted", folder / name, *options, *mode)
+        for name, mode in modes.items()
+    }
+    with contextlib.ExitStack() as stack:
+        yield volume, {name: stack.enter_context(mount) for name, mount in started.items()}
+
+
+def _shared(mounts, mode):
+    volume, points = mounts
+    name = f"test-{next(_numbers)}"
+    (points[mode] / name).mkdir()
+    first, second = points[mode] / name, points["other"] / name
+    return SimpleNamespace(volume=volume, prefix=f"{name}/", a=first, b=second)
+
+
+@pytest.fixture(params=["durable", "write-back"])
+def shared(mounts, request):
+    """One directory: as `a` in a mount of either mode, as `b` in another, and as `prefix`."""
+    return _shared(mounts, request.param)
+
+
+@pytest.fixture
+def durable(mounts):
+    """As `shared`, without write-back."""
+    return _shared(mounts, "durable")
+
+
+@pytest.fixture
+def folder(shared):
+    """An empty directory in a mount."""
+    return shared.a

@@ -1,0 +1,230 @@
+"""Two mounts and the object API on one volume."""
+
+# These tests are about the system calls themselves.
+# ruff: noqa: PTH208
+
+import contextlib
+import errno
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from holdfast.local_cluster.waiting import wait_for
+from tests.support.fuse.mounts import WAIT_S, Mount, errno_of, python
+from tests.support.rounds import rounds
+
+pytestmark = pytest.mark.process
+
+
+def test_an_open_sees_what_was_closed_elsewhere_whatever_is_cached(shared):
+    first, second, key = shared.a / "f", shared.b / "f", shared.prefix + "f"
+
+    def overwrite_with_the_same_size_and_time(data):
+        times = first.stat()
+        first.write_bytes(data)
+        os.utime(first, ns=(times.st_atime_ns, times.st_mtime_ns))
+
+    def replace(data):
+        (shared.a / "new").write_bytes(data)
+        (shared.a / "new").rename(first)
+
+    assert not second.exists()
+    for write, data in [
+        (first.write_bytes, b"created"),
+        (first.write_bytes, b"longer" * 1000),
+        (overwrite_with_the_same_size_and_time, b"LONGER" * 1000),
+        (first.write_bytes, b"short"),
+        (replace, b"renamed"),
+        (lambda data: shared.volume.put(key, data), b"an object"),
+    ]:
+        write(data)
+        assert second.read_bytes() == data
+    first.rename(shared.a / "g")
+    assert errno_of(second.read_bytes) == errno.ENOENT
+    assert os.listdir(shared.b) == ["g"]
+
+
+def test_an_open_follows_a_directory_or_link_that_was_swapped_elsewhere(shared):
+    for name in ("current", "next"):
+        (shared.a / name).mkdir()
+        (shared.a / name / "f").write_text(name)
+    (shared.a / "link").symlink_to("current")
+    assert (shared.b / "link/f").read_text() == "current"
+    (shared.a / "current").rename(shared.a / "old")
+    (shared.a / "next").rename(shared.a / "current")
+    assert (shared.b / "current/f").read_text() == "next"
+    (shared.a / "link").unlink()
+    (shared.a / "link").symlink_to("old")
+    assert (shared.b / "link/f").read_text() == "current"
+
+
+def test_cached_attributes_follow_the_change_log(shared):
+    for name in ("changed", "deleted", "renamed", "implicit/f"):
+        shared.volume.put(shared.prefix + name, b"")
+        assert (shared.b / name).exists()
+    (shared.a / "changed").chmod(0o600)
+    (shared.a / "deleted").unlink()
+    shared.volume.delete(shared.prefix + "implicit/f")
+    with (shared.b / "renamed").open():
+        (shared.a / "renamed").rename(shared.a / "other")
+        for name in ("deleted", "renamed", "implicit"):
+            wait_for(f"the end of {name}", lambda n=name: not (shared.b / n).exists(), WAIT_S)
+    assert (shared.b / "changed").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("is_deleted_first", [False, True])
+def test_a_file_that_is_replaced_again_and_again_is_never_stale(shared, is_deleted_first):
+    key = shared.prefix + "implicit/f"
+    shared.volume.put(key, b"0" * 2000)
+
+    def replace():
+        for number in range(rounds(40, 500)):
+            if is_deleted_first:
+                shared.volume.delete(key)
+            shared.volume.put(key, b"%d" % (number % 10) * 2000)
+
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(replace)
+        while not writer.done():
+            with contextlib.suppress(FileNotFoundError if is_deleted_first else ()):
+                data = (shared.b / "implicit/f").read_bytes()
+                assert data == data[:1] * 2000
+        writer.result()
+
+
+def test_one_mount_wins_an_exclusive_create_or_a_rename(shared):
+    def create(path):
+        os.close(os.open(path, os.O_CREAT | os.O_EXCL))
+
+    with ThreadPoolExecutor(2) as pool:
+        for _ in range(rounds(10, 200)):
+            sides = (shared.a, shared.b)
+            outcomes = pool.map(lambda side: errno_of(create, side / "lock"), sides)
+            assert sorted(outcomes) == [0, errno.EEXIST]
+            outcomes = pool.map(lambda side: errno_of(os.rename, side / "lock", side / "x"), sides)
+            assert sorted(outcomes) == [0, errno.ENOENT]
+
+
+def test_appends_from_two_mounts_are_all_kept(shared):
+    def append(side, mark):
+        for number in range(10):
+            with (side / "log").open("a") as log:
+                log.write(f"{mark}{number}\n" * 100)
+
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(append, (shared.a, shared.b), "ab"))
+    expected = sorted(f"{mark}{number}" for mark in "ab" for number in range(10)) * 100
+    for side in (shared.a, shared.b):
+        assert sorted((side / "log").read_text().split()) == sorted(expected)
+
+
+def test_an_append_beside_other_changes_overwrites_no_line_of_another_mount(shared):
+    (shared.a / "log").write_bytes(b"0\n")
+    with (shared.a / "log").open("r+b", 0) as header, (shared.a / "log").open("ab", 0) as log:
+        header.write(b"1")
+        log.write(b"from a\n")
+        with (shared.b / "log").open("ab") as other:
+            other.write(b"from b\n")
+    assert sorted((shared.b / "log").read_text().splitlines()) == ["1", "from a", "from b"]
+
+
+APPENDER = """
+import os, sys
+for number in range(int(sys.argv[3])):
+    file = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND)
+    for _ in range(3):
+        os.write(file, sys.argv[2].encode() * 3000 + bytes([10]))
+    os.close(file)
+"""
+
+
+def test_appended_lines_stay_whole_and_followers_see_them_in_their_final_places(shared):
+    (shared.a / "log").touch()
+    count, sides = rounds(25, 300), (shared.a, shared.b)
+    total = 4 * count * 3 * 3001
+    with contextlib.ExitStack() as stack:
+        followers = {stack.enter_context((it / "log").open("rb", 0)): bytearray() for it in sides}
+        followers[stack.enter_context((shared.a / "log").open("a+b", 0))] = bytearray()
+        for side, letter in zip(sides * 2, "abcd", strict=True):
+            stack.enter_context(python(APPENDER, side / "log", letter, str(count)))
+        end_s = time.monotonic() + 2 * WAIT_S
+        while min(map(len, followers.values())) < total and time.monotonic() < end_s:
+            for file, seen in followers.items():
+                seen.extend(os.pread(file.fileno(), 50_000, len(seen)))
+    stored = shared.volume.get(shared.prefix + "log")
+    assert sorted(stored.splitlines()) == sorted([it.encode() * 3000 for it in "abcd"] * count * 3)
+    assert [seen == stored for seen in followers.values()] == [True] * 3
+
+
+def test_what_the_kernel_has_cached_under_a_lease_ends_with_it(shared):
+    def look():
+        assert not (shared.a / f"absent-{number}").exists()
+        assert sorted(os.listdir(shared.a)) == sorted(os.listdir(descriptor)) == names
+        assert [(shared.a / name).read_text() for name in names] == [str(number)] * len(names)
+
+    descriptor, names = os.open(shared.a, os.O_RDONLY), []
+    try:
+        for number in range(2):
+            end_s = time.monotonic() + 1.5  # A recalled mount waits before it asks for a lease.
+            while time.monotonic() < end_s:
+                look()
+            os.close(descriptor)
+            descriptor = os.open(shared.a, os.O_RDONLY)
+            look()
+            names.append(f"absent-{number}")
+            shared.volume.batch.put({shared.prefix + it: b"%d" % (number + 1) for it in names})
+            assert (shared.a / names[-1]).exists()
+            assert sorted(os.listdir(descriptor)) == names
+    finally:
+        os.close(descriptor)
+
+
+def test_writes_of_two_mounts_to_different_ranges_are_merged(shared):
+    (shared.a / "f").write_bytes(b"....")
+    with (shared.a / "f").open("r+b") as first, (shared.b / "f").open("r+b") as second:
+        assert first.read() == second.read()
+        os.pwrite(first.fileno(), b"a", 0)
+        os.pwrite(second.fileno(), b"b", 3)
+    assert (shared.a / "f").read_bytes() == (shared.b / "f").read_bytes() == b"a..b"
+
+
+def test_a_file_deleted_elsewhere_stays_readable_but_close_reports_lost_writes(shared):
+    (shared.a / "f").write_bytes(b"x" * 5000)
+    descriptor = os.open(shared.b / "f", os.O_RDWR)
+    try:
+        (shared.a / "f").unlink()
+        assert os.read(descriptor, 6000) == b"x" * 5000
+        os.write(descriptor, b"lost")
+    finally:
+        assert errno_of(os.close, descriptor) == errno.ESTALE
+
+
+def test_a_directory_of_objects_stays_when_the_mount_empties_it(shared):
+    shared.volume.put(shared.prefix + "d/f", b"")
+    (shared.a / "d/f").unlink()
+    assert os.listdir(shared.b / "d") == []
+    (shared.a / "d").rmdir()
+
+
+def test_keys_that_cannot_be_names_are_hidden_and_never_deleted(shared):
+    for key in ("a", "a/b", "d//f", "d/" + "x" * 256):
+        shared.volume.put(shared.prefix + key, key.encode())
+    assert sorted(os.listdir(shared.a)) == ["a", "d"]
+    assert (shared.a / "a").read_bytes() == (shared.b / "a").read_bytes() == b"a"
+    assert os.listdir(shared.a / "d") == []
+    assert errno_of((shared.a / "d").rmdir) == errno.ENOTEMPTY
+    (shared.a / "a").unlink()
+    assert (shared.a / "a/b").read_bytes() == b"a/b"
+
+
+def test_the_first_access_succeeds_after_another_client_has_changed_the_top_directory(
+    flash_cluster, volume, tmp_path
+):
+    """Only an ordinary user can fail this, because the kernel checks no mode against root."""
+    with Mount(flash_cluster, volume.name, tmp_path / "m") as point:
+        read_from_s = time.monotonic() + 1.5  # The mount must then read the change log first.
+        volume.put("d/f", b"data")
+        wait_for("an old view of the change log", lambda: time.monotonic() > read_from_s, WAIT_S)
+        assert (point / "d/f").read_bytes() == b"data"

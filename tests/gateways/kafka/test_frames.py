@@ -1,0 +1,80 @@
+"""Frames that are not read like the others: bare SASL tokens, and very large Produce requests."""
+
+import tracemalloc
+from dataclasses import replace
+
+import pytest
+from kio.schema.errors import ErrorCode
+from kio.schema.produce.v7.request import PartitionProduceData
+from kio.schema.sasl_handshake.v0.request import SaslHandshakeRequest
+
+from tests.support.client.audit_tenants import wait_for_refusals
+from tests.support.kafka.clients import Wire, frame
+from tests.support.kafka.record_requests import ALL_TOPICS, batch, produce, produce_request
+
+pytestmark = pytest.mark.process
+
+
+def after_handshake(gateway, data):
+    wire = Wire(gateway.address)
+    assert not wire.call(SaslHandshakeRequest(mechanism="PLAIN")).error_code
+    wire.sendall(data)
+    return wire
+
+
+def token(user, password):
+    text = f"\0{user}\0{password}".encode()
+    return len(text).to_bytes(4) + text
+
+
+def test_a_bare_token_logs_in_after_the_first_version_of_the_handshake(gateway, key, topic):
+    with after_handshake(gateway, token(key.id, key.secret)) as wire:
+        assert wire.recv(4) == bytes(4)
+        assert topic in [it.name for it in wire.call(ALL_TOPICS).topics]
+
+
+def test_a_wrong_bare_token_closes_the_connection_and_is_audited(gateway, served, key):
+    cursor = served.admin.audit.page(newest_first=True, limit=1).cursor
+    wrong = token(key.id, "wrong") + frame(ALL_TOPICS)
+    for data in (wrong, frame(ALL_TOPICS), (4097).to_bytes(4), b"\xff" * 4):
+        with after_handshake(gateway, data) as wire:
+            assert wire.is_closed()
+    records = wait_for_refusals(served.admin.audit, 2, cursor=cursor, outcome="denied")
+    assert {(it.protocol, it.address) for it in records} == {("kafka", "127.0.0.1")}
+
+
+def request_of(topic, batches):
+    request = produce_request(topic, b"")
+    partitions = tuple(PartitionProduceData(index=at, records=it) for at, it in enumerate(batches))
+    return replace(request, topic_data=(replace(request.topic_data[0], partition_data=partitions),))
+
+
+@pytest.mark.parametrize("mebibytes", [2, 10, 20, 99])
+def test_an_oversized_batch_is_refused_without_being_kept(gateway, key, topic, mebibytes):
+    data = frame(request_of(topic, [batch(), batch(bytes(mebibytes << 20)), batch()]))
+    with Wire(gateway.address, key.id, key.secret) as wire:
+        tracemalloc.start()
+        try:
+            wire.sendall(data)
+            results = wire.response(0, 7).responses[0].partition_responses
+            assert tracemalloc.get_traced_memory()[1] < 16 << 20
+        finally:
+            tracemalloc.stop()
+        assert [it.error_code for it in results] == [0, ErrorCode.message_too_large, 0]
+        assert produce(wire, topic, batch()).base_offset == 1
+
+
+def test_valid_batches_beyond_the_limit_of_a_request_can_be_retried(gateway, key, library, topic):
+    library.topic(topic).configure(max_batch_bytes=8 << 20)
+    values = [bytes([number]) * (7 << 20) for number in range(3)]
+    with Wire(gateway.address, key.id, key.secret) as wire:
+        response = wire.call(request_of(topic, map(batch, values)))
+    codes = [it.error_code for it in response.responses[0].partition_responses]
+    assert codes[:2] == [0, 0] and codes[2].retriable
+    stored = [[it.value for it in library.topic(topic).read(number)] for number in range(3)]
+    assert stored == [values[:1], values[1:2], []]
+
+
+def test_an_oversized_record_fails_in_librdkafka(kafka, topic):
+    (error,) = kafka.produce(topic, [bytes(20 << 20)], message_max_bytes=64 << 20)
+    assert error.name() == "MSG_SIZE_TOO_LARGE"

@@ -1,0 +1,96 @@
+"""Creating topics on their first use, their settings, and their sizes."""
+
+import pytest
+from kio.schema.errors import ErrorCode
+
+from holdfast import AccessRule
+from tests.support.kafka.any_request import ask
+from tests.support.kafka.clients import Wire
+
+pytestmark = pytest.mark.process
+_SET, _DELETE, _APPEND, _SUBTRACT = range(4)
+
+
+def use(wire, name, creates=True):
+    response = ask(wire, "Metadata", 12, topics=[{"name": name}], allow_auto_topic_creation=creates)
+    return response.topics[0].error_code
+
+
+def test_only_a_key_that_may_create_a_topic_does_so_by_using_it(gateway, served, library, topic):
+    library.delete_topic(topic)
+    rules = [AccessRule(["write"]), AccessRule(["manage"], volumes=["other"])]
+    others = [library.keys.create(rules=rules), library.keys.create(actions=["read", "write"])]
+    manager = library.keys.create(actions=["manage"], topics=[f"{topic}*"])
+    cursor = served.admin.audit.page(newest_first=True, limit=1).cursor
+    for key in others:
+        with Wire(gateway.address, key.id, key.secret) as wire:
+            assert use(wire, topic) == ErrorCode.unknown_topic_or_partition
+    with Wire(gateway.address, manager.id, manager.secret) as wire:
+        assert use(wire, topic, creates=False) == ErrorCode.unknown_topic_or_partition
+        assert use(wire, topic) == ErrorCode.none
+    assert library.topic(topic).partitions == 1
+    keys = {it.id for it in others}
+    assert not [it for it in served.admin.audit.page(cursor=cursor).records if it.key in keys]
+
+
+def alter(wire, topic, name, value, operation=_SET):
+    configs = [{"name": name, "value": value, "config_operation": operation}]
+    resources = [{"resource_type": 2, "resource_name": topic, "configs": configs}]
+    return ask(wire, "IncrementalAlterConfigs", 1, resources=resources).responses[0].error_code
+
+
+def described(wire, name, kind=2):
+    resources = [{"resource_type": kind, "resource_name": name}]
+    (result,) = ask(wire, "DescribeConfigs", 4, resources=resources).results
+    return {it.name: it.value for it in result.configs}
+
+
+def test_a_policy_is_appended_and_subtracted(wire, library, topic):
+    for operation, value, policy in (
+        (_APPEND, "compact", "compact,delete"),
+        (_SUBTRACT, "delete", "compact"),
+        (_SET, "delete, compact", "compact,delete"),
+        (_DELETE, None, "delete"),
+    ):
+        assert not alter(wire, topic, "cleanup.policy", value, operation)
+        assert library.topic(topic).describe().cleanup_policy == policy
+    assert alter(wire, topic, "retention.ms", "1", _APPEND) == ErrorCode.invalid_config
+
+
+def test_settings_are_accepted_and_refused_as_in_kafka(wire, topic):
+    for name, value, kept in (
+        ("compression.type", "zstd", "zstd"),
+        ("retention.bytes", "-5", "-1"),
+        ("max.message.bytes", "20971520", "8388608"),
+        ("message.format.version", "2.1", "2.1"),
+        ("min.cleanable.dirty.ratio", "0.01", "0.01"),
+    ):
+        assert not alter(wire, topic, name, value)
+        assert described(wire, topic)[name] == kept
+    for name, value in (
+        ("segment.ms", "soon"),
+        ("segment.unknown", "1"),
+        ("retention.ms", str(2**63)),
+        ("min.cleanable.dirty.ratio", "nan"),
+        ("message.timestamp.type", "now"),
+    ):
+        assert alter(wire, topic, name, value) == ErrorCode.invalid_config
+    assert described(wire, "1", 4)["log.cleanup.policy"] == "delete"
+
+
+def test_settings_that_were_stored_without_effect_are_carried_over(wire, library, topic):
+    properties = {"delete.retention.ms": "5", "min.compaction.lag.ms": "wrong", "owner": "us"}
+    library.topic(topic).configure(properties=properties)
+    assert described(wire, topic)["delete.retention.ms"] == "5"
+    assert not alter(wire, topic, "cleanup.policy", "compact")
+    info = library.topic(topic).describe()
+    assert (info.delete_retention_ms, info.min_compaction_lag_ms) == (5, 0)
+    assert info.properties == {"owner": "us"}
+
+
+def test_the_sizes_of_partitions(wire, library, topic):
+    library.topic(topic).produce(bytes(1000), partition=1)
+    topics = [{"topic": topic, "partitions": [0, 1, 9]}]
+    (folder,) = ask(wire, "DescribeLogDirs", 4, topics=topics).results
+    sizes = {it.partition_index: it.partition_size for it in folder.topics[0].partitions}
+    assert sizes == {0: 0, 1: library.topic(topic).describe().used_bytes}

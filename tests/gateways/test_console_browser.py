@@ -1,0 +1,226 @@
+"""The console in headless Chromium, used as operators and tenants use it."""
+
+import re
+
+import pytest
+from playwright.sync_api import expect
+
+import holdfast
+from holdfast_kvstore.functions import BASELINE_PROPERTY, FUNCTION_PROPERTY, SOURCE_PROPERTY
+from tests.support.gateways.console_browser import chromium, console_page, log_in
+from tests.support.gateways.console_keyboard import follow, press
+from tests.support.gateways.console_user import admin_token
+from tests.support.monitored_cluster import repeating
+from tests.support.patience import PATIENT
+
+pytestmark = [pytest.mark.process, pytest.mark.full]
+MARKUP = "<img src=x onerror=alert(1)>"
+NAMES = (MARKUP, "\"'><svg onload=alert(1)>", "javascript:alert(1)", "#?&=%2f+ ü", "x" * 300)
+
+
+@pytest.fixture(scope="module")
+def local():
+    layout = holdfast.LocalLayout(
+        data_nodes=3, arena_mib=128, flash_mib=256, down_after_ms=10_000, serve="console"
+    )
+    with holdfast.LocalCluster(layout) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def cluster(local):
+    with local.connect(timeouts=PATIENT) as opened:
+        yield opened
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as launched:
+        yield launched
+
+
+@pytest.fixture
+def page(browser, local):
+    with console_page(browser, f"http://{local.gateway_address('console')}/") as opened:
+        yield opened
+
+
+def test_a_new_tenant_gets_from_nothing_to_a_volume(page, local):
+    page.get_by_label("Key or token").fill("hf_wrong")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("API key is not known")
+    log_in(page, admin_token(local))
+    follow(page, "Tenants")
+    press(page, "New tenant")
+    page.keyboard.type("team/new\n")
+    key = page.get_by_label("API key", exact=True).input_value()
+    page.keyboard.press("Escape")
+    follow(page, "team/new")
+    press(page, "Edit quality of service")
+    page.get_by_label("Bandwidth").fill("fast")
+    press(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("is not a size")
+    page.get_by_label("Bandwidth").fill("500 MiB/s")
+    press(page, "Save")
+    expect(page.get_by_role("main")).to_contain_text("500 MiB/s")
+    press(page, "Log out")
+    log_in(page, key)
+    expect(page.get_by_role("navigation")).not_to_contain_text("Nodes")
+    follow(page, "Volumes")
+    expect(page.get_by_text("No volumes yet")).to_be_visible()
+    press(page, "New volume")
+    page.keyboard.type("first\n")
+    follow(page, "first")
+    page.reload()
+    expect(page.get_by_text("No files here")).to_be_visible()
+
+
+def test_hostile_names_stay_text_and_fit_a_narrow_window(page, local, cluster):
+    volume, content = cluster.volume("hostile", create=True), b"<script>alert(1)</script>"
+    for name in NAMES:
+        volume.put(f"{name}/{name}", content, metadata={MARKUP: MARKUP})
+    volume.put("photo\u202egpj.exe", content)
+    cluster.keys.create(prefixes=[MARKUP], description=MARKUP)
+    page.set_viewport_size({"width": 360, "height": 740})
+    log_in(page, local.key)
+    follow(page, "Volumes")
+    follow(page, "hostile")
+    expect(page.get_by_text("photo\\u202egpj.exe")).to_be_visible()
+    for name in NAMES:
+        follow(page, f"{name}/")
+        press(page, name)
+        expect(page.locator("pre")).to_have_text(content.decode())
+        with page.expect_download() as download:
+            press(page, "Download")
+        assert download.value.path().read_bytes() == content
+        press(page, "Close")
+        assert page.evaluate("document.documentElement.scrollWidth") == 360
+        follow(page, "hostile")
+    for title in ("Access keys", "Audit log"):
+        follow(page, title)
+        expect(page.get_by_role("table")).to_contain_text(MARKUP)
+        assert page.evaluate("document.documentElement.scrollWidth") == 360
+    assert page.locator("main img").count() == 0
+
+
+def test_a_snapshot_is_taken_browsed_and_rolled_back_to(page, local, cluster):
+    volume = cluster.volume("history", create=True)
+    volume.put("old", b"1")
+    log_in(page, local.key)
+    follow(page, "Volumes")
+    follow(page, "history")
+    press(page, "Take snapshot")
+    page.get_by_label("Name", exact=True).fill("before")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("link", name="before")).to_be_visible()
+    volume.rename("old", "new")
+    press(page, "Refresh")
+    expect(page.get_by_role("table", name="files")).to_contain_text("new")
+    page.get_by_label("Version").select_option("history@before")
+    expect(page.get_by_role("table", name="files")).to_contain_text("old")
+    press(page, "Roll back: before")
+    press(page, "Roll back")
+    expect(page.get_by_text("was rolled back")).to_be_visible()
+    assert volume.exists("old")
+
+
+def test_a_limited_key_is_shown_its_paths_and_is_logged_out_by_revocation(page, local, cluster):
+    cluster.volume("shared", create=True).put("public/a", b"1")
+    log_in(page, local.key)
+    follow(page, "Access keys")
+    press(page, "New key")
+    page.get_by_label("Volumes").fill("shared")
+    page.get_by_label("Path prefixes").fill("public/")
+    press(page, "Create")
+    token = page.get_by_label("Token", exact=True).input_value()
+    key_id = page.get_by_label("S3 access key ID", exact=True).input_value()
+    press(page, "Close")
+    press(page, "Log out")
+    log_in(page, token)
+    follow(page, "shared")
+    follow(page, "public/")
+    expect(page.get_by_role("button", name="a", exact=True)).to_be_visible()
+    follow(page, "Volumes")
+    cluster.keys.revoke(key_id)
+    expect(page.get_by_role("heading", name="Log in")).to_be_visible()
+
+
+def test_live_pages_keep_the_keyboards_place(page, local, cluster):
+    for number in range(10):
+        local.admin.create_tenant(f"many-{number}")
+    space = cluster.space("model", block_bytes=1 << 16, create=True)
+    blocks = space.allocate(1 << 16).blocks(indices=[0])
+    space.put([b"key"], blocks)
+    log_in(page, admin_token(local))
+    with repeating(lambda: space.get([b"key"], blocks)):
+        hit_rate = page.get_by_role("group", name="Hit rate")
+        expect(hit_rate).to_contain_text("Blocks found 100 %")
+    hit_rate.press("ArrowLeft")
+    expect(hit_rate.locator(".chart-head")).to_contain_text(re.compile(r"\d\d:\d\d:\d\d"))
+    follow(page, "Tenants")
+    expect(page.get_by_text("many-9")).to_be_visible()
+    page.keyboard.type("/many-")
+    local.admin.create_tenant("many-later")
+    expect(page.get_by_text("many-later")).to_be_visible()
+    page.keyboard.type("3")
+    expect(page.locator("tbody tr")).to_have_text([re.compile("many-3")])
+
+
+def test_failures_show_and_pass(page, local, cluster):
+    cluster.volume("redundant", create=True)
+    log_in(page, admin_token(local))
+    expect(page.get_by_text("The cluster is healthy")).to_be_visible()
+    local.data_nodes[2].kill()
+    expect(page.get_by_text("(data-3) is down")).to_be_visible()
+    expect(page.get_by_role("table", name="redundancies")).to_contain_text("Reduced")
+    local.data_nodes[2].start()
+    local.members[0].kill()
+    expect(page.get_by_role("alert")).to_contain_text("Not updated since")
+    follow(page, "Tenants")
+    expect(page.get_by_text("The cluster does not respond")).to_be_visible()
+    local.members[0].start()
+    expect(page.get_by_role("table", name="tenants")).to_be_visible()
+    follow(page, "Overview")
+    expect(page.get_by_text("The cluster is healthy")).to_be_visible()
+
+
+def test_a_rebuild_shows_its_progress_since_its_start(page, local):
+    """A real rebuild of a test's few blocks ends between two refreshes, so this one is staged."""
+
+    def rebuilding(route):
+        cluster = route.fetch().json()
+        now = cluster["activity"]["now"] | {"chunks_to_rebuild": 3000}
+        cluster["activity"] |= {
+            "now": now,
+            "history": [
+                now | {"time_ms": now["time_ms"] - 60_000 * minutes, "chunks_to_rebuild": chunks}
+                for minutes, chunks in ((5, 90_000), (4, 0), (3, 1000), (2, 4000), (1, 3500))
+            ],
+        }
+        route.fulfill(json=cluster)
+
+    page.route("**/api/cluster?", rebuilding)
+    log_in(page, admin_token(local))
+    expect(page.get_by_text("3,000 chunks left, about 6 minutes")).to_be_visible()
+    expect(page.get_by_role("progressbar", name="Rebuilding")).to_have_attribute("value", "0.25")
+    page.unroute_all(behavior="wait")
+
+
+def test_topics_show_their_lag_and_triggers_their_state(page, local, cluster):
+    cluster.topic("shown", create=True).produce_many([holdfast.Record(b"")] * 1200)
+    cluster.streams.commit_offsets(MARKUP, {("shown", 0): 89})
+    cluster.topic("gone", create=True)
+    cluster.triggers.create("nightly", topic="gone", schedule="0 3 * * *")
+    cluster.delete_topic("gone")
+    cluster.topic("jobs", create=True).produce_many([holdfast.Record(b"")] * 37)
+    marks = {FUNCTION_PROPERTY: "work", SOURCE_PROPERTY: "jobs", BASELINE_PROPERTY: "jobs"}
+    cluster.topic("fn.work", create=True, properties=marks)
+    cluster.topic("fn.work.dead", create=True)
+    cluster.topic("jobs").delete_records(0)
+    log_in(page, local.key)
+    follow(page, "Topics")
+    follow(page, "shown")
+    expect(page.get_by_role("row").filter(has_text=MARKUP)).to_contain_text("1,111")
+    follow(page, "Functions")
+    expect(page.get_by_role("row").filter(has_text="nightly")).to_contain_text("Stopped")
+    expect(page.get_by_role("row").filter(has_text="Losing events")).to_contain_text("37")
