@@ -83,11 +83,11 @@ simulate-scale: install  ## the control plane of a large cluster (NODES= TENANTS
 cargo_test := cargo test $(NATIVE) --release --workspace --exclude holdfast-native --quiet
 # SECURE=1 turns on TLS and encryption at rest in the clusters of `test` and `chaos`.
 export HOLDFAST_SECURE := $(or $(SECURE),$(HOLDFAST_SECURE))
-# WORKERS= pytest processes (two for each core). tests/conftest.py makes the groups.
+# WORKERS= pytest processes (two for each core). tests/support/selection.py makes the groups.
 parallel := --numprocesses $(or $(WORKERS),auto) --dist loadgroup --no-loadscope-reorder
 
 .PHONY: test test-native test-python build-tests
-test:  ## the Python and Rust tests, without the long passes (SECURE=1)
+test:  ## the Python and Rust tests, without long passes and outside programs (SECURE=1)
 	@$(MAKE) --keep-going test-python test-native
 
 # Needs no .venv, so it can run beside `make install`.
@@ -102,16 +102,38 @@ test-native: install
 		END { printf "test result: ok. %d passed; %d failed\n", passed, failed }' build/cargo-test.log
 
 test-python: install build/compiler.stamp
-	@$(PYTHON) -m ops.programs test $(if $(filter 1,$(HOLDFAST_FULL)),full) \
-		|| echo "the tests that need these programs will fail"
-	@$(PYTHON) ops/engines/vllm_sources.py || echo "the tests that need vLLM's sources will fail"
 	@echo "== Python tests"
-	@$(PYTHON) -m pytest -q $(parallel)
+	@$(PYTHON) -m pytest -q $(parallel) -m 'not programs'
 
-.PHONY: test-full
+.PHONY: test-programs test-long test-fifth test-full programs-test programs-full
+test-programs: install build/compiler.stamp programs-test  ## the tests with Kubernetes, Helm and other downloads (2 GB)
+	@$(PYTHON) -m pytest -q $(parallel) -m programs
+
+# AREA= folders or files below tests/, as "gateways/s3" or "client/sites metanode".
+test-long: install build/compiler.stamp programs-full  ## the long Python passes (AREA=)
+	@HOLDFAST_FULL=1 $(PYTHON) -m pytest -q $(parallel) --long $(addprefix tests/,$(AREA))
+
+# The commit chooses by default. Loops keep their short lengths and seeds, so that a run repeats.
+FIFTH ?= $(shell echo $$((0x$$(git rev-parse HEAD | cut -c 1-8) % 5 + 1)))
+test-fifth: install build/compiler.stamp programs-full  ## a fifth of the tests marked `full`, as in CI (FIFTH=1 to 5)
+	@echo "== to repeat this choice: make test-fifth FIFTH=$(FIFTH)"
+	@$(PYTHON) -m pytest -q $(parallel) --fifth $(FIFTH)
+
 test-full: export HOLDFAST_FULL := 1
-test-full: build/release-4c698ed.stamp build/release-9e920c5d.stamp  ## everything, with the long passes: tests, the demo, chaos, the whole rig, all engine cases
-	@$(MAKE) --keep-going test demo chaos rig rig-pyverbs test-engines test-aarch64
+test-full: programs-full  ## everything, with the long passes: tests, the demo, chaos, the whole rig, all engine cases
+	@$(MAKE) --keep-going test test-programs demo chaos rig rig-pyverbs test-engines test-aarch64
+
+programs-test: build/venv.stamp
+	@$(PYTHON) -m ops.programs test || echo "the tests that need these programs will fail"
+	@$(PYTHON) ops/engines/vllm_sources.py || echo "the tests that need vLLM's sources will fail"
+
+programs-full: programs-test
+	@$(PYTHON) -m ops.programs full || echo "the tests that need these programs will fail"
+
+releases := 4c698ed 9e920c5d b771c80f
+.PHONY: released-surface
+released-surface: install  ## record what the releases offered, for the compatibility tests (writes)
+	@$(PYTHON) -m tests.repository.record_releases $(releases)
 
 .PHONY: test-aarch64
 test-aarch64: build/venv.stamp  ## the data node's Rust tests for 64-bit Arm, under qemu-user
@@ -163,7 +185,7 @@ rig-pyverbs: install
 check: install build/compiler.stamp  ## inner loop: fast tests only
 	@cargo test $(NATIVE) --release --quiet -p holdfast-wire >build/cargo-check.log 2>&1 \
 		|| { cat build/cargo-check.log; exit 1; }
-	@$(PYTHON) -m pytest -q $(parallel) -m 'not process and not slow' --timeout 60
+	@$(PYTHON) -m pytest -q $(parallel) -m 'not process and not slow and not programs' --timeout 60
 
 # Each part says what is wrong by itself: `make -k verify` goes on after one that fails.
 verify_parts := verify-format verify-lint verify-types verify-imports verify-stubs verify-rust \

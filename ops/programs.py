@@ -2,8 +2,9 @@
 
 `python -m ops.programs test` installs a group, and `python -m ops.programs rclone` one program.
 Packages of conda-forge and of the languages' registries go into `build/programs`, which needs
-neither root nor a conda client. Debian's are installed system-wide, so `make test` must not depend
-on them. To add a program, add a line to `PROGRAMS`, and call `find` in the test.
+neither root nor a conda client. Debian's are installed system-wide, so only the long passes may
+depend on them. To add a program, add a line to `PROGRAMS`, call `find` in the test, and mark the
+test `programs`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ FOLDER = Path(__file__).resolve().parents[1] / "build" / "programs"
 CHANNEL = "conda-forge"
 
 Group = Literal["test", "full", "peers"]
-"""What needs a program: `make test`, only `make test-full`, or `make bench-peers`."""
+"""What needs a program: `make test-programs`, only the long passes, or `make bench-peers`."""
 
 
 class MissingProgramError(Exception):

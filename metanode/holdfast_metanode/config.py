@@ -212,6 +212,10 @@ class ScanSection(ConfigSection):
     interval_s: int = Field(default=6 * 3600, ge=1, le=366 * 86_400)
     """Time between scans. A data node that starts, or a change of the placement, also starts
     one."""
+    delay_ms: int = Field(default=3_000, ge=100, le=3_600_000)
+    """Time from such a change to its scan, in which returning nodes can catch up."""
+    retry_ms: int = Field(default=5_000, ge=100, le=3_600_000)
+    """Time from a scan that failed or found damage to the next. It doubles up to `interval_s`."""
     busy_percent: int = Field(default=10, ge=1, le=100)
     """Share of the time in which a background scan works."""
     chunks_in_memory: int = Field(default=1 << 24, ge=1, le=1 << 32)

@@ -56,18 +56,23 @@ def test_with_room_for_everything_every_prefix_is_found(tmp_path: Path) -> None:
 
 @pytest.mark.process
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [(), full_only(("--redundancy", "single"))])
-def test_killed_nodes_cost_only_misses_and_by_default_none(tmp_path: Path, options) -> None:
-    trace = excerpt(tmp_path, 900)
+@pytest.mark.parametrize(
+    ("requests", "options"), [(300, ()), full_only(900, ("--redundancy", "single"))]
+)
+def test_killed_nodes_cost_only_misses_and_by_default_none(
+    tmp_path: Path, requests, options
+) -> None:
+    trace = excerpt(tmp_path, requests)
     status, run, printed = replay(tmp_path, trace, "--block-kib", rounds("4", "64"), *options)
     assert status == 0, printed
-    assert (run["requests"], run["requests_failed"], run["wrong_blocks"]) == (900, 0, 0)
+    assert (run["requests"], run["requests_failed"], run["wrong_blocks"]) == (requests, 0, 0)
     assert run["data_node_killed"] and run["leader_killed"]
     assert run["requests_in_flight_at_kill"] >= 16
     possible = Trace.load(trace).prefix_blocks_possible()
     assert (f"delivered {possible:,} of {possible:,} possible hits" in printed) == (not options)
 
 
+@pytest.mark.full
 @pytest.mark.process
 def test_a_cluster_that_cannot_start_is_one_line_with_a_remedy(tmp_path: Path) -> None:
     status, _, printed = replay(tmp_path, excerpt(tmp_path, 1), "--arena-mib", str(1 << 40))

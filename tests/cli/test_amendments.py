@@ -12,8 +12,6 @@ from holdfast_cli.app import app
 from tests.support.client.blocks import check_blocks, put_blocks
 from tests.support.patience import PATIENT
 
-pytestmark = pytest.mark.process
-
 Run = Callable[..., str]
 
 

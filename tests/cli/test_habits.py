@@ -15,8 +15,6 @@ from holdfast_cli.exit_codes import ExitCode
 from tests.support.client.command_runner import Run, runner
 from tests.support.processes import run_command
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def run(local: holdfast.LocalCluster, tmp_path: Path) -> Run:

@@ -76,6 +76,7 @@ class CommandLine:
                 process.kill()
 
 
+@pytest.mark.full
 @pytest.mark.process
 @pytest.mark.timeout(600)
 def test_a_restart_keeps_the_metadata_and_replaces_a_removed_node(tmp_path: Path) -> None:
@@ -107,6 +108,7 @@ def test_a_restart_keeps_the_metadata_and_replaces_a_removed_node(tmp_path: Path
     assert len(list(line.data.glob("data-*/state/identity-removed-1.json"))) == 1
 
 
+@pytest.mark.full
 @pytest.mark.process
 @pytest.mark.timeout(600)
 def test_a_drain_is_told_refused_and_undone(tmp_path: Path) -> None:

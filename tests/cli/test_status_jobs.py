@@ -15,12 +15,11 @@ from holdfast_proto.gateway_pb2 import GatewayAnnouncement, LiveGateway
 from holdfast_proto.jobs_pb2 import JobReport
 from tests.support.client.command_runner import runner
 
-pytestmark = pytest.mark.process
 WAIT_S = 120
 
 
 @pytest.fixture(scope="module")
-def local():
+def local(daemons):
     with holdfast.local(metadata_nodes=3, data_nodes=1, arena_mib=16) as running:
         yield running
 

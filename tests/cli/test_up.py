@@ -10,6 +10,7 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.layout import free_ports
+from holdfast.local_cluster.waiting import wait_for
 from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.process
@@ -29,6 +30,7 @@ def test_drained_and_weightless_nodes_do_not_keep_a_cluster_from_starting(tmp_pa
             space = cluster.space("kept", block_bytes=4096, create=True)
             with space.allocate(4096) as region:
                 assert space.put([b"key"], region.blocks(indices=[0])).stored == 1
+        wait_for("the drain", lambda: not running.admin.list_nodes().nodes[0].groups, 120)
         with pytest.raises(holdfast.DeadlineExceeded, match=r"node \d+ at .* is draining with 0"):
             running.wait_for_nodes(4, deadline_s=0.2)
 
@@ -69,6 +71,7 @@ def test_a_daemon_that_is_started_again_finds_its_port_free() -> None:
     assert not set(ports) & set(range(int(first), int(last) + 1))
 
 
+@pytest.mark.full
 def test_another_process_is_not_given_a_port_whose_daemon_is_not_listening_yet() -> None:
     ours = free_ports(60)
     # Without claims, 4,000 draws from about 23,000 ports would hit ten of ours.

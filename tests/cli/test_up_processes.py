@@ -113,6 +113,7 @@ def machine() -> Iterator[Machine]:
 # ------------------------------------------------------------------------ the context file
 
 
+@pytest.mark.full
 def test_a_second_cluster_gives_the_context_back(machine: Machine) -> None:
     with machine.up() as first:
         before = machine.context.read_bytes()
@@ -147,6 +148,7 @@ def test_a_context_whose_cluster_ended_first_does_not_come_back(
     assert str(tmp_path) in machine.context.read_text()
 
 
+@pytest.mark.full
 def test_a_context_written_by_hand_comes_back_as_it_was(machine: Machine) -> None:
     machine.context.parent.mkdir(parents=True)
     text = '# ours\naddress = "far.example:9000"\nkey = "env:TEAM_KEY"\n'
@@ -174,6 +176,7 @@ def test_a_file_that_is_no_context_is_not_overwritten(machine: Machine, tmp_path
 # ------------------------------------------------------------------------ refusals
 
 
+@pytest.mark.full
 def test_a_folder_in_use_is_not_said_to_have_changed(machine: Machine, tmp_path: Path) -> None:
     with machine.up("--data", str(tmp_path), "-n", "2") as first:
         form = (tmp_path / "cluster.json").read_bytes()
@@ -199,6 +202,7 @@ def test_a_bad_name_of_a_tenant_is_refused_before_anything_starts(machine: Machi
 # ------------------------------------------------------------------------ signals
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("number", "step"),
     [
@@ -324,6 +328,7 @@ def test_a_detached_cluster_runs_until_down(machine: Machine) -> None:
         machine.run("down")
 
 
+@pytest.mark.full
 def test_down_keeps_a_data_directory_and_detach_reports_a_failed_start(
     machine: Machine, tmp_path: Path
 ) -> None:

@@ -30,7 +30,6 @@ def anything(tcp_space: holdfast.Space) -> Any:
     return tcp_space
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("call", ["put", "get"])
 @pytest.mark.parametrize("kind", ["region", "array", "list", "none"])
 def test_what_is_no_segments_says_what_to_pass(anything: Any, call: str, kind: str) -> None:
@@ -40,21 +39,18 @@ def test_what_is_no_segments_says_what_to_pass(anything: Any, call: str, kind: s
             getattr(anything, call)([b"key"], wrong)
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("keys", [None, 5, 1.5, object()])
 def test_what_is_no_keys_is_refused(anything: Any, keys: object) -> None:
     with pytest.raises(holdfast.InvalidArgument, match="keys"):
         anything.match(keys)
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("deadline", ["1", [1], np.zeros(2)])
 def test_a_deadline_must_be_a_number(anything: Any, deadline: object) -> None:
     with pytest.raises(holdfast.InvalidArgument, match="number of seconds"):
         anything.match([b"key"], deadline=deadline)
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("position", [1.0, None, "0", -1, 2**32])
 def test_a_position_must_be_an_integer_in_range(anything: Any, position: object) -> None:
     with anything.allocate(BLOCK_BYTES) as region:
@@ -62,7 +58,6 @@ def test_a_position_must_be_an_integer_in_range(anything: Any, position: object)
             anything.put([b"key"], region.blocks(), position)
 
 
-@pytest.mark.process
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -96,7 +91,6 @@ def test_what_names_no_rdma_port_is_refused(text: str) -> None:
         EngineSettings.of({"rdma_device": text})
 
 
-@pytest.mark.process
 def test_a_name_to_delete_must_be_text(tcp_cluster: holdfast.Cluster) -> None:
     with pytest.raises(holdfast.InvalidArgument, match="name"):
         tcp_cluster.delete_space("a\ud800b")
@@ -124,7 +118,6 @@ def test_timeouts_out_of_range_are_refused(wrong: dict[str, Any]) -> None:
         Timeouts(**wrong)
 
 
-@pytest.mark.process
 def test_every_limit_in_range_can_be_used(local: holdfast.LocalCluster) -> None:
     least = Limits(1, 1, 1, 1, 1), Timeouts(connect_s=1e-6)
     most = Limits(1 << 20, 1 << 50, 600_000, 600_000, 1 << 50), Timeouts(connect_s=60)
@@ -283,7 +276,6 @@ def test_a_tensor_that_hands_out_no_memory_says_why() -> None:
         Region.of_buffer(NeedsGradient(), 64, close_s=5)
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("timeout", [np.array([1, 2]), [1], {}])
 def test_a_timeout_of_a_pending_call_is_a_number(anything: Any, timeout: object) -> None:
     pending = anything.futures.match([b"key"])
@@ -292,7 +284,6 @@ def test_a_timeout_of_a_pending_call_is_a_number(anything: Any, timeout: object)
     assert pending.result() == 0
 
 
-@pytest.mark.process
 def test_a_callback_must_be_callable(anything: Any) -> None:
     pending = anything.futures.match([b"key"])
     with pytest.raises(holdfast.InvalidArgument, match=r"callback.*NoneType"):

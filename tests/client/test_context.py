@@ -46,7 +46,6 @@ def test_a_context_file_that_was_named_must_exist(
     holdfast.connect("10.0.0.1:7300", tenant="team", key="hf_0123456789abcdef").close()
 
 
-@pytest.mark.process
 def test_connect_without_arguments_reaches_the_cluster_of_the_context(
     local: holdfast.LocalCluster,
 ) -> None:

@@ -202,6 +202,7 @@ def test_upgrading_a_cluster_that_signed_with_a_comment(tmp_path: Path) -> None:
             assert cluster.spaces() == []
 
 
+@pytest.mark.full
 @pytest.mark.process
 def test_a_cluster_in_a_non_ascii_directory_under_an_ascii_locale() -> None:
     script = """import holdfast, sys
@@ -217,7 +218,6 @@ with holdfast.local(arena_mib=16, flash_mib=64, directory=sys.argv[1]) as local:
     assert done.stdout == b"1\n", done.stderr.decode(errors="replace")
 
 
-@pytest.mark.process
 def test_overlong_text_is_an_invalid_argument(local: holdfast.LocalCluster) -> None:
     long = "\u00e9" * 100_000
     with local.connect(timeouts=PATIENT) as cluster:

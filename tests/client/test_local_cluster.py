@@ -19,6 +19,7 @@ from tests.support.patience import PATIENT
 pytestmark = pytest.mark.process
 
 
+@pytest.mark.full
 def test_a_local_cluster_stays_its_parents_in_a_child() -> None:
     program = """
         import holdfast, os, signal, sys
@@ -44,6 +45,7 @@ def test_a_local_cluster_stays_its_parents_in_a_child() -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.full
 def test_a_child_keeps_no_daemons_of_a_parent_that_was_killed(tmp_path: Path) -> None:
     program = """
         import holdfast, os, signal, sys, time

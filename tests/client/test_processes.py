@@ -16,8 +16,6 @@ import holdfast
 from tests.support.patience import PATIENT
 from tests.support.rounds import rounds
 
-pytestmark = pytest.mark.process
-
 PRELUDE = """
 import os, sys, time, threading
 import holdfast
@@ -59,6 +57,7 @@ def test_import_and_connect_start_nothing(local: holdfast.LocalCluster) -> None:
     )
 
 
+@pytest.mark.full
 def test_closed_cluster_objects_leave_no_connection(local: holdfast.LocalCluster) -> None:
     """Opening a space cancels the map's stream, often while nobody reads it."""
     run(
@@ -157,6 +156,7 @@ def test_a_child_connects_anew_although_the_parent_is_connected(
     )
 
 
+@pytest.mark.full
 def test_a_child_starts_many_threads_although_the_parents_were_waiting(
     local: holdfast.LocalCluster,
 ) -> None:
@@ -183,6 +183,7 @@ def test_a_child_starts_many_threads_although_the_parents_were_waiting(
     )
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(
     "left_open",
     [
@@ -206,6 +207,7 @@ def test_an_interpreter_ends_without_a_close(local: holdfast.LocalCluster, left_
     assert time.monotonic() - start < 30
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("memory", ["allocate(size)", "register(Mapped(-1, size))"])
 def test_an_interpreter_ends_while_daemon_threads_let_their_memory_go(
     local: holdfast.LocalCluster, memory: str
@@ -261,6 +263,7 @@ with connect() as warm:
 """
 
 
+@pytest.mark.full
 def test_an_object_that_is_dropped_is_closed(local: holdfast.LocalCluster) -> None:
     run(
         local,
@@ -320,6 +323,7 @@ def test_an_interpreter_ends_right_after_objects_were_dropped(
     assert time.monotonic() - start < 30
 
 
+@pytest.mark.full
 def test_a_child_drops_what_its_parent_uses(local: holdfast.LocalCluster) -> None:
     run(
         local,
@@ -340,13 +344,14 @@ def test_a_child_drops_what_its_parent_uses(local: holdfast.LocalCluster) -> Non
 
 
 @pytest.fixture(scope="module")
-def own() -> Iterator[holdfast.LocalCluster]:
+def own(daemons) -> Iterator[holdfast.LocalCluster]:
     """A cluster whose data node tests may pause."""
     layout = holdfast.LocalLayout(arena_mib=64, down_after_ms=120_000)
     with holdfast.LocalCluster(layout) as running:
         yield running
 
 
+@pytest.mark.full
 def test_an_interpreter_ends_while_a_node_hangs(own: holdfast.LocalCluster) -> None:
     program = """
         cluster = connect(timeouts=holdfast.Timeouts(close_s=2))

@@ -13,6 +13,7 @@ HERE = Path(__file__).parent
 ROOT = HERE.parent.parent
 
 
+@pytest.mark.full
 @pytest.mark.slow
 def test_a_correct_program_passes_and_mistakes_are_found(tmp_path: Path) -> None:
     wrong = tmp_path / "wrong.py"

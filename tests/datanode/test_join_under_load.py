@@ -16,7 +16,6 @@ from tests.support.datanode.waiting import wait_for
 from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed
 
-pytestmark = pytest.mark.process
 BLOCK_BYTES = 16 << 10
 ARENA_MIB = 32
 NODES = 2
@@ -98,12 +97,13 @@ class Load(threading.Thread):
 
 
 @pytest.fixture
-def rig() -> Iterator[ProcessRig]:
+def rig(daemons) -> Iterator[ProcessRig]:
     layout = LocalLayout(data_nodes=NODES, metadata_nodes=1, arena_mib=ARENA_MIB)
     with LocalCluster(layout) as local:
         yield ProcessRig(local)
 
 
+@pytest.mark.full
 def test_a_join_costs_at_most_two_points_of_the_hit_rate(rig: ProcessRig) -> None:
     seed = draw_seed()
     print(f"HOLDFAST_SEED={seed}")

@@ -21,7 +21,7 @@ COUNT = 200
 
 
 @pytest.fixture
-def rig() -> Iterator[ProcessRig]:
+def rig(daemons) -> Iterator[ProcessRig]:
     layout = holdfast.LocalLayout(data_nodes=1, arena_mib=32, flash_mib=64)
     with LocalCluster(layout) as local:
         yield ProcessRig(local)

@@ -26,7 +26,7 @@ BLOCKS = 200
 
 
 @pytest.fixture(scope="module")
-def two_nodes() -> Iterator[LocalCluster]:
+def two_nodes(daemons) -> Iterator[LocalCluster]:
     with LocalCluster(layout(data_nodes=2)) as local:
         yield local
 
@@ -216,6 +216,7 @@ def test_a_configuration_that_does_not_hold_is_named(tmp_path: Path) -> None:
     assert "arena_mib is 0, it must be at least 1" in words
 
 
+@pytest.mark.full
 def test_memory_that_is_not_free_now_is_no_fault_of_the_configuration(tmp_path: Path) -> None:
     config = tmp_path / "node.toml"
     config.write_text(
@@ -227,6 +228,7 @@ def test_memory_that_is_not_free_now_is_no_fault_of_the_configuration(tmp_path: 
     assert "lower it, or free memory" in words
 
 
+@pytest.mark.full
 def test_a_node_whose_address_is_in_use_does_not_join(rig: ProcessRig, tmp_path: Path) -> None:
     text = rig.local.data_nodes[0].config_path.read_text()
     dropped = ("data_dir", "unix_path", "host")
@@ -255,6 +257,7 @@ def test_a_node_with_another_secret_is_refused(rig: ProcessRig, tmp_path: Path) 
     assert f"the secret from file:{tmp_path}/secret is not this cluster's" in words
 
 
+@pytest.mark.full
 def test_a_node_without_a_cluster_gives_up(tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("a secret of sixteen bytes or more")
     config = tmp_path / "node.toml"

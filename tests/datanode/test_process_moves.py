@@ -14,12 +14,11 @@ from tests.support.datanode.waiting import wait_for
 from tests.support.patience import PATIENT
 from tests.support.rounds import full_only
 
-pytestmark = pytest.mark.process
 BLOCKS = 300
 
 
 @pytest.fixture
-def rig() -> Iterator[ProcessRig]:
+def rig(daemons) -> Iterator[ProcessRig]:
     with LocalCluster(layout(data_nodes=2)) as local:
         yield ProcessRig(local)
 
@@ -70,6 +69,7 @@ def test_a_drained_node_ends_empty_and_nothing_is_missed(
     assert blocks.found() == BLOCKS
 
 
+@pytest.mark.full
 def test_a_move_from_a_node_that_died_ends(rig: ProcessRig, cluster: holdfast.Cluster) -> None:
     blocks = Blocks(cluster, BLOCKS)
     assert blocks.put() == BLOCKS

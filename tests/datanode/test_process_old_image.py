@@ -48,6 +48,7 @@ def tombstones(node):
     return scrape(ready["metrics_address"])("holdfast_datanode_flash_tombstones")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("was_replaced", [False, True])
 def test_deleted_blocks_stay_deleted_although_their_tombstones_are_gone(tmp_path, was_replaced):
     with cluster(data_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
@@ -112,6 +113,7 @@ def test_an_old_image_brings_lost_files_back(tmp_path):
         check_files(volume)
 
 
+@pytest.mark.full
 def test_the_last_copy_of_a_block_that_rotted_elsewhere_is_not_purged(tmp_path):
     with cluster(data_nodes=2) as local, local.connect(timeouts=PATIENT) as client:
         options = {"block_bytes": 4096, "storage_class": "durable", "create": True}

@@ -106,6 +106,7 @@ def check_whole(rig: ProcessRig, nodes: list[int], writers: list[int]) -> None:
     assert held == Counter((key, writer) for key in KEYS for writer in writers)
 
 
+@pytest.mark.full
 def test_each_chunk_moves_to_the_one_node_that_took_its_place() -> None:
     with LocalCluster(layout(data_nodes=SHARDS)) as local:
         rig = ProcessRig(local)

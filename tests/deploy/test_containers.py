@@ -32,6 +32,7 @@ from tests.support.deploy.pods import (
 from tests.support.rounds import full_only
 from tests.support.source_files import ROOT
 
+pytestmark = pytest.mark.programs
 GATEWAYS = ("grpc", "s3", "console")
 PATIENT = ["--deadline=30s", "--duration=0", "--json"]
 EVERYTHING = {

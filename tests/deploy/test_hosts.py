@@ -16,7 +16,11 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.command_runner import run_with
 from tests.support.deploy.machines import COMMAND_S, Machines
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]  # The first one starts 11 daemons.
+pytestmark = [
+    pytest.mark.programs,
+    pytest.mark.process,
+    pytest.mark.timeout(600),
+]  # The first one starts 11 daemons.
 
 CLUSTER = """
 [metanode]
@@ -220,6 +224,7 @@ def test_a_node_on_a_slow_link_is_named_as_an_outlier(deployment):
     assert "get throughput" in subjects(report, "problem")[f"data node {node['id']} (data-2:7400)"]
 
 
+@pytest.mark.full
 def test_an_interrupted_validation_leaves_nothing(deployment):
     operator = deployment.machines["operator"]
     command = ["holdfast", "validate", "--deadline", "30s", "--duration", "1h"]
@@ -231,6 +236,7 @@ def test_an_interrupted_validation_leaves_nothing(deployment):
     assert deployment.tenants() == []
 
 
+@pytest.mark.full
 def test_a_broken_cluster_is_rejected_with_each_cause(deployment):
     machines = deployment.machines
     machines["gateway"].kill("holdfast-gateway@grpc.service")

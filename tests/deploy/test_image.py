@@ -19,7 +19,12 @@ from tests.support.privileges import require_namespaces, require_root
 from tests.support.source_files import ROOT
 
 BUILD_S = 3600
-pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(2 * BUILD_S)]
+pytestmark = [
+    pytest.mark.programs,
+    pytest.mark.full,
+    pytest.mark.process,
+    pytest.mark.timeout(2 * BUILD_S),
+]
 # Mounts and processes end with these namespaces.
 UNSHARE = ("unshare", "--mount", "--pid", "--fork", "--kill-child")
 MOUNTS = 'mount -t proc proc "$0/proc"; mount -t tmpfs tmpfs "$0/dev/shm"'

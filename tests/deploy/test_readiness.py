@@ -116,6 +116,7 @@ def test_a_data_node_that_was_down_without_a_restart_rebuilds_before_it_is_ready
         assert np.array_equal(read, written)
 
 
+@pytest.mark.full
 @pytest.mark.process
 @pytest.mark.parametrize("loss", ["new disk", full_only("no durable flash")])
 def test_a_data_node_is_not_ready_while_its_data_lacks_a_copy(tmp_path, loss):

@@ -12,7 +12,7 @@ from tests.support.kubernetes import WAIT_S, Kubernetes
 from tests.support.rounds import full_only
 from tests.support.source_files import ROOT
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.programs]
 VALUES = {
     "image": {"tag": "a"},
     "metanode": {"minReadySeconds": 0},
@@ -152,6 +152,7 @@ def contents(kubelet):
     return [[it.get(k) for k in ("spec", "data", "rules")] for it in json.loads(found)["items"]]
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(
     ("change", "message"),
     [

@@ -11,7 +11,12 @@ from tests.support.deploy.machines import Machines
 from tests.support.deploy.pods import USER, Pod
 from tests.support.kubernetes import Kubernetes
 
-pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(1500)]
+pytestmark = [
+    pytest.mark.programs,
+    pytest.mark.full,
+    pytest.mark.process,
+    pytest.mark.timeout(1500),
+]
 PATIENT = {"nodes": {"down_after_ms": "30s", "out_after_ms": "30m"}, "raft": {"election_ticks": 30}}
 VALUES = {
     "image": {"tag": "a"},

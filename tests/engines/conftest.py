@@ -14,7 +14,7 @@ from tests.support.shared_cluster import reset
 
 
 @pytest.fixture(scope="session")
-def engine_cluster() -> Iterator[holdfast.LocalCluster]:
+def engine_cluster(daemons) -> Iterator[holdfast.LocalCluster]:
     """Two data nodes that evict nothing, and that a busy machine does not get marked down."""
     layout = holdfast.LocalLayout(data_nodes=2, arena_mib=512, down_after_ms=120_000)
     with holdfast.LocalCluster(layout) as running:
@@ -22,7 +22,7 @@ def engine_cluster() -> Iterator[holdfast.LocalCluster]:
 
 
 @pytest.fixture(scope="module")
-def _one_node() -> Iterator[holdfast.LocalCluster]:
+def _one_node(daemons) -> Iterator[holdfast.LocalCluster]:
     with holdfast.local(arena_mib=64) as running:
         yield running
 

@@ -14,7 +14,7 @@ _names = itertools.count()
 
 
 @pytest.fixture(scope="module")
-def module_cluster() -> Iterator[holdfast.LocalCluster]:
+def module_cluster(daemons) -> Iterator[holdfast.LocalCluster]:
     """The cluster that `three_of_each` restores."""
     layout = holdfast.LocalLayout(
         data_nodes=3, metadata_nodes=3, arena_mib=64, heartbeat_interval_ms=200, down_after_ms=5000
@@ -38,7 +38,7 @@ def new_name() -> Callable[[], str]:
 
 
 @pytest.fixture(scope="module")
-def small_cluster() -> Iterator[holdfast.LocalCluster]:
+def small_cluster(daemons) -> Iterator[holdfast.LocalCluster]:
     """The cluster that `one_of_each` resets."""
     layout = holdfast.LocalLayout(arena_mib=64, fault_injection=True, down_after_ms=60_000)
     with holdfast.LocalCluster(layout) as running:

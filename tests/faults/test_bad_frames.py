@@ -22,7 +22,7 @@ from tests.support.faults import frames
 from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.timeout(300)]
 
 SILENCE_S = 30.0
 """A peer that sends nonsense must hear of it, or be cut, within this time."""
@@ -42,7 +42,7 @@ class Target:
 
 
 @pytest.fixture(scope="module")
-def target() -> Iterator[Target]:
+def target(daemons) -> Iterator[Target]:
     """One cluster for all of these tests: none of them may hurt it."""
     with holdfast.local(data_nodes=1, arena_mib=32) as running:
         metadata = MetadataClient([running.address], TenantCredential(running.tenant, running.key))

@@ -16,7 +16,7 @@ from tests.support.client.blocks import check_blocks, put_blocks
 from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed, full_only, rounds
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 VICTIM = """
 import sys

@@ -13,14 +13,14 @@ from tests.support.faults.load import fill, keys_of
 from tests.support.faults.tcp_proxy import TcpProxy
 from tests.support.patience import PATIENT
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 BLOCK_BYTES = 256 << 10
 BLOCKS = 16
 
 
 @pytest.fixture(scope="module")
-def module_proxy(small_cluster: holdfast.LocalCluster) -> Iterator[TcpProxy]:
+def module_proxy(daemons, small_cluster: holdfast.LocalCluster) -> Iterator[TcpProxy]:
     """Stands between every client and the one data node."""
     node = small_cluster.data_nodes[0]
     listen = small_cluster.admin.list_nodes().nodes[0].tcp_address

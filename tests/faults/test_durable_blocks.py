@@ -21,7 +21,7 @@ from tests.support.client.blocks import check_blocks, contents, keys
 from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed, rounds
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 NODES, BLOCK_BYTES, BATCH = 7, 70_000, 8
 ROUNDS = int(os.environ.get("HOLDFAST_ROUNDS", rounds(1, 4)))
@@ -30,7 +30,7 @@ BATCHES_MAX = 12
 
 
 @pytest.fixture(scope="module")
-def seven() -> Iterator[holdfast.LocalCluster]:
+def seven(daemons) -> Iterator[holdfast.LocalCluster]:
     layout = holdfast.LocalLayout(
         data_nodes=NODES,
         arena_mib=32,

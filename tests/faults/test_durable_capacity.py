@@ -93,6 +93,7 @@ def command(local: holdfast.LocalCluster, *words: str, status: int = 0) -> str:
     return run_with(reach, *words, expect=status).output
 
 
+@pytest.mark.full
 def test_status_node_list_and_doctor_show_a_cluster_that_fills_up() -> None:
     with start(2) as local, local.connect(timeouts=PATIENT) as cluster:
         assert "durable" not in command(local, "status")
@@ -119,6 +120,7 @@ def test_status_node_list_and_doctor_show_a_cluster_that_fills_up() -> None:
         assert "add data nodes" in full["advice"]
 
 
+@pytest.mark.full
 def test_a_space_whose_blocks_no_node_can_store_is_refused_by_every_leader() -> None:
     def create(name: str, block_bytes: int, redundancy: str = "mirror:2") -> None:
         with local.connect(timeouts=PATIENT) as cluster:
@@ -161,7 +163,7 @@ def test_a_small_node_that_joins_later_is_reported_and_spaces_still_open() -> No
 
 
 @pytest.fixture
-def four() -> Iterator[Filled]:
+def four(daemons) -> Iterator[Filled]:
     """Four nodes that each store three quarters of the blocks."""
     with start(4) as local, local.connect(timeouts=PATIENT) as cluster:
         yield Filled(local, cluster, copies=3)
@@ -178,6 +180,7 @@ def test_a_drain_that_cannot_fit_is_refused_with_the_numbers(four: Filled) -> No
     assert all(node.state == pb.NODE_STATE_UP and node.weight for node in four.nodes())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("remedy", ["undrain", full_only("add a node")])
 def test_a_drain_that_callers_have_jammed_can_be_ended(four: Filled, remedy: str) -> None:
     local = four.local

@@ -81,7 +81,7 @@ def started(flash_mib: int = 64, down_after_ms: int = 2_000) -> Iterator[Bed]:
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[Bed]:
+def shared(daemons) -> Iterator[Bed]:
     with started() as running:
         yield running
 
@@ -146,6 +146,7 @@ def test_a_node_that_missed_writes_never_serves_its_old_bytes(bed: Bed) -> None:
     assert put(space, FIRST) == {Status.REFUSED}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("quorum", [full_only(1), 2])
 def test_a_mirror_is_read_from_the_one_node_that_never_went_away(quorum: int) -> None:
     # A cluster of its own, because other tests restart that node; and leases that outlast a stall.

@@ -31,6 +31,7 @@ def is_repaired(local: holdfast.LocalCluster, left: int) -> bool:
     )
 
 
+@pytest.mark.full
 def test_what_a_lost_node_had_is_made_anew_by_those_that_take_its_place() -> None:
     layout = holdfast.LocalLayout(
         data_nodes=7, arena_mib=32, flash_mib=256, down_after_ms=5_000, out_after_ms=7_000

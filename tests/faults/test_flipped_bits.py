@@ -11,7 +11,7 @@ from tests.support.faults.load import fill, keys_of
 from tests.support.faults.process_memory import find_bytes, flip_bit
 from tests.support.patience import PATIENT
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 BLOCK_BYTES = 64 << 10
 BLOCKS = 8

@@ -9,7 +9,7 @@ import holdfast
 from tests.support.faults.load import fill, keys_of
 from tests.support.patience import PATIENT
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 BLOCK_BYTES = 64 << 10
 BATCH = 64

@@ -17,7 +17,7 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.support.client.blocks import contents, keys
 from tests.support.patience import PATIENT
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.timeout(600)]
 
 SIZES = 96
 BLOCKS = 2
@@ -36,7 +36,7 @@ def is_stored(space: holdfast.Space, number: int) -> bool:
 
 
 @pytest.fixture(scope="module")
-def filled() -> Iterator[holdfast.LocalCluster]:
+def filled(daemons) -> Iterator[holdfast.LocalCluster]:
     """One node with four extents whose flash holds a durable space of each size."""
     with holdfast.local(data_nodes=1, arena_mib=64, flash_mib=512) as running:
         with running.connect(timeouts=PATIENT) as cluster:
@@ -49,6 +49,7 @@ def filled() -> Iterator[holdfast.LocalCluster]:
         yield running
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("at_once", [1, SIZES])
 @pytest.mark.parametrize("transport", ["tcp", "shm"])
 def test_every_stored_block_is_a_hit(

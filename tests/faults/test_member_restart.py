@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 LIMIT_S = 30.0
 
 
+@pytest.mark.full
 def test_calls_watches_and_heartbeats_resume(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "holdfast")
     with serving_cluster("127.0.0.1") as cluster, cluster.connect("tcp") as connected:

@@ -12,7 +12,7 @@ from tests.support.faults.load import fill, keys_of
 from tests.support.patience import PATIENT
 from tests.support.rounds import rounds
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 BLOCK_BYTES = 1 << 20
 BLOCKS = 32

@@ -13,9 +13,10 @@ from tests.support.patience import PATIENT
 from tests.support.rounds import full_only
 
 BLOCK_BYTES = 16 << 10
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(
     ("transport", "how", "redundancy"),
     [

@@ -16,14 +16,14 @@ from tests.support.patience import PATIENT
 from tests.support.rounds import full_only
 from tests.support.shared_cluster import restore
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 BLOCK_BYTES = 70_000
 BLOCKS = 40
 
 
 @pytest.fixture(scope="module")
-def module_six() -> Iterator[holdfast.LocalCluster]:
+def module_six(daemons) -> Iterator[holdfast.LocalCluster]:
     layout = holdfast.LocalLayout(
         data_nodes=6,
         arena_mib=64,

@@ -13,7 +13,7 @@ from tests.support.patience import PATIENT
 from tests.support.rounds import full_only
 from tests.support.shared_cluster import leads
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def newest_log_file(folder: Path) -> Path:

@@ -38,6 +38,7 @@ def test_valid_options_pass_without_listening_or_connecting(gateway, name):
     assert done.stdout == f"the options of the {name} gateway are valid\n"
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(
     ("line", "message"),
     [

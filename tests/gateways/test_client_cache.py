@@ -10,8 +10,6 @@ from holdfast_gateways.runtime.client import REOPEN_AFTER_S
 from holdfast_gateways.runtime.client_cache import IDLE_S_MAX, ClientCache
 from holdfast_gateways.runtime.config import Upstream
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def clock():

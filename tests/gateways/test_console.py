@@ -174,6 +174,7 @@ def test_an_access_key_keeps_its_limits_and_its_session_ends_with_it(served, ten
     User(served)("POST login", 401, key=key["token"])
 
 
+@pytest.mark.full
 def test_sessions_end_with_a_rotated_api_key_and_an_expired_admin_token(served):
     name = f"console-{next(_numbers)}"
     tenant = User(served, served.admin.create_tenant(name).api_key)

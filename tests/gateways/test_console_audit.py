@@ -10,8 +10,6 @@ from tests.support.gateways.console_user import User
 from tests.support.patience import PATIENT
 from tests.support.sql.serving import running_gateway
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def key(served, request):

@@ -2,12 +2,9 @@
 
 import random
 
-import pytest
-
 from holdfast_proto import storage_pb2 as pb
 from tests.support.gateways.storage_client import fails, until_status
 
-pytestmark = pytest.mark.process
 MIB = 1 << 20
 Status = pb.BlocksReply.Status
 

@@ -72,6 +72,7 @@ def at_once(count, call):
         return list(threads.map(lambda _: call(), range(count)))
 
 
+@pytest.mark.full
 def test_metadata_that_expands_ends_only_its_tenants_process(gateways, served, volume, neighbour):
     gateway, headers = gateways["iceberg"], {"Authorization": f"Bearer {served.key}"}
     with (
@@ -98,6 +99,7 @@ def test_metadata_that_expands_ends_only_its_tenants_process(gateways, served, v
     assert '"tenant": "memory-neighbour"' not in gateway.log.read_text()
 
 
+@pytest.mark.full
 def test_responses_that_nobody_reads_stay_out_of_the_catalog(gateways, served, volume):
     gateway, properties = gateways["iceberg"], {"large": "x" * 3_000_000}
     with connect(gateway.url, volume.name, token=served.key) as catalog:
@@ -152,6 +154,7 @@ def test_a_lance_file_that_expands_ends_only_its_tenants_process(
     assert '"tenant": "memory-neighbour"' not in gateway.log.read_text()
 
 
+@pytest.mark.full
 def test_unverified_bodies_take_one_share_of_memory(gateways, library, neighbour):
     """Anyone who knows a key's id can send them, so they are not even charged to its tenant."""
     gateway, key, size = gateways["vectors"], library.keys.create(), 16 * MIB
@@ -210,6 +213,7 @@ def test_calls_without_a_key_are_limited(grpc_channel, served, volume):
         is_over.set()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("codec", [grpc.Compression.Gzip, grpc.Compression.Deflate])
 def test_a_compressed_request_is_expanded_only_up_to_the_limit(gateways, served, volume, codec):
     with grpc.insecure_channel(gateways["grpc"].address, NO_PROXY, codec) as channel:

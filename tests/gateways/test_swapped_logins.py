@@ -20,7 +20,6 @@ from tests.support.kafka.clients import Wire
 from tests.support.s3 import clients as s3
 from tests.support.vectors import clients as vectors
 
-pytestmark = pytest.mark.process
 PART = 12
 
 

@@ -11,7 +11,6 @@ from holdfast.errors import OutcomeUnknown
 from holdfast_gateways.runtime.config import GatewayConfig, Listener, Upstream
 from holdfast_gateways.runtime.tenant_workers import Caller, TenantWorkers
 
-pytestmark = pytest.mark.process
 _kept = []
 
 
@@ -23,6 +22,7 @@ def keep(client, facts, body):
     return {"pid": os.getpid()}, b""
 
 
+@pytest.mark.full
 def test_idle_workers_go_first_and_then_the_largest(served):
     upstream = Upstream(served.address, metadata_s=60)
     config = GatewayConfig(upstream, Listener("127.0.0.1:0"))

@@ -26,6 +26,7 @@ def test_the_gateways_of_a_local_cluster_are_found_and_no_tenant_stays(served, t
     assert [tenant.name for tenant in served.admin.list_tenants()] == before
 
 
+@pytest.mark.full
 def test_too_few_data_nodes_are_a_problem(served, tmp_path):
     run = runner(served, tmp_path / "context.toml")
     shown = run(*QUICK, "--wait", "0", "--data-nodes", "9", expect=ExitCode.UNHEALTHY).stdout

@@ -29,6 +29,7 @@ def test_every_kind_of_gateway_is_listed_with_its_version(served, tmp_path):
     assert expected <= {(it["protocol"], it["address"], it["version"]) for it in listed}
 
 
+@pytest.mark.full
 def test_nodes_show_their_versions_and_a_stopped_gateway_leaves_the_list(tmp_path):
     with holdfast.local(metadata_nodes=3, data_nodes=2, arena_mib=16, serve=["grpc"]) as local:
         run = runner(local, tmp_path / "context.toml")

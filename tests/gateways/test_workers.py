@@ -62,6 +62,7 @@ def test_the_metrics_add_up_the_requests_of_all_workers(served, tmp_path):
         assert listed.count(gateways["s3"].address) <= 1
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("name", ["s3", "grpc"])
 @pytest.mark.parametrize(
     ("victim", "number"), [(0, signal.SIGTERM), (0, signal.SIGKILL), (2, signal.SIGKILL)]
@@ -105,6 +106,7 @@ def test_status_lists_the_jobs_of_each_gateway(served, tmp_path):
     wait_for("the gateways' jobs", are_listed, WAIT_S)
 
 
+@pytest.mark.full
 def test_gateways_that_start_together_cannot_share_a_port(tmp_path):
     """The metadata node is silent, so the first gateway has its port long before it listens."""
     (tmp_path / "secret").write_text(os.urandom(32).hex())

@@ -19,6 +19,7 @@ def held(local):
     return [backup.held_bytes for backup in local.admin.status().backups]
 
 
+@pytest.mark.full
 def test_a_restore_finds_data_that_has_moved_and_deletes_nothing_until_it_is_finished(tmp_path):
     backup = tmp_path / "first.hfb"
     with cluster(data_nodes=3) as local:
@@ -43,6 +44,7 @@ def test_a_restore_finds_data_that_has_moved_and_deletes_nothing_until_it_is_fin
         assert "not in recovery mode" in run(local, "backup", "finish", "--yes", status=1)
 
 
+@pytest.mark.full
 def test_a_backup_holds_deleted_files_and_merged_records_until_it_is_released(tmp_path):
     values = [bytes([number]) * 500 for number in range(20)]
     with cluster() as local, local.connect(timeouts=PATIENT) as client:
@@ -112,6 +114,7 @@ def test_no_identifier_is_reused_even_by_a_second_restore_of_one_backup(tmp_path
         assert [it.value for it in topic.read(0, end=5)] == [b"kept"]
 
 
+@pytest.mark.full
 def test_a_lost_topic_or_volume_that_is_created_again_leaves_no_silent_gap(tmp_path):
     with cluster() as local, local.connect(timeouts=PATIENT) as client:
 
@@ -144,6 +147,7 @@ def test_a_lost_topic_or_volume_that_is_created_again_leaves_no_silent_gap(tmp_p
         assert [it.path for it in idle.changes()] == ["f2", "f3"]
 
 
+@pytest.mark.full
 def test_bad_files_and_a_running_member_are_refused(tmp_path):
     with cluster() as local:
         backup, bad = tmp_path / "backup", tmp_path / "bad"
@@ -166,6 +170,7 @@ def test_bad_files_and_a_running_member_are_refused(tmp_path):
             assert words in run(local, "backup", "restore", bad, *config, status=1)
 
 
+@pytest.mark.full
 def test_one_command_revokes_the_keys_that_a_restore_brought_back(tmp_path):
     with cluster() as local:
         with local.connect(timeouts=PATIENT) as client:

@@ -105,6 +105,7 @@ def test_one_wrong_clock_is_reported_and_changes_nothing():
             wait_for_problems(local)
 
 
+@pytest.mark.full
 def test_a_running_data_node_keeps_a_member_from_taking_a_wrong_time_after_a_reboot():
     with cluster() as local, local.connect(timeouts=PATIENT) as client:
         volume = client.volume("data", create=True)
@@ -120,6 +121,7 @@ def test_a_running_data_node_keeps_a_member_from_taking_a_wrong_time_after_a_reb
         assert abs(ahead_s(volume)) < HOUR_S
 
 
+@pytest.mark.full
 def test_a_follower_that_boots_with_a_wrong_clock_leads_with_the_right_time():
     with cluster(metadata_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
         volume = client.volume("data", create=True)
@@ -136,6 +138,7 @@ def test_a_follower_that_boots_with_a_wrong_clock_leads_with_the_right_time():
         check_short_lived_key(local, client)
 
 
+@pytest.mark.full
 def test_a_month_passes_if_all_clocks_say_so_and_an_operator_can_take_it_back():
     with cluster() as local, local.connect(timeouts=PATIENT) as client:
         volume = client.volume("data", create=True)
@@ -163,6 +166,7 @@ def test_a_month_passes_if_all_clocks_say_so_and_an_operator_can_take_it_back():
         wait_for_collection(local)
 
 
+@pytest.mark.full
 def test_backups_and_the_revocation_of_keys_work_after_the_time_was_set_back(tmp_path):
     with cluster() as local, local.connect(timeouts=PATIENT) as client:
         path = local.members[0].config_path

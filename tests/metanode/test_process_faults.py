@@ -119,6 +119,7 @@ def test_all_members_killed_at_once(three: Members) -> None:
     check_kept(three, writers, tenant, key)
 
 
+@pytest.mark.full
 def test_stopped_leader_is_replaced_and_comes_back(three: Members) -> None:
     tenant, key = make_tenant(three)
     with Writers(three, tenant, key) as writers:

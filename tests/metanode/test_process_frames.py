@@ -23,7 +23,7 @@ from tests.support.metanode.member_processes import wait_until
 from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed, rounds
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("frames")]
+pytestmark = [pytest.mark.xdist_group("frames")]
 
 
 class Caller:
@@ -66,7 +66,7 @@ class Caller:
 
 
 @pytest.fixture(scope="module")
-def local():
+def local(daemons):
     """Its members start with the usual soft limit of open files."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with ExitStack() as stack:
@@ -224,6 +224,7 @@ def test_a_member_serves_on_after_damaged_conversations(local, volume):
     assert all("Traceback" not in member.log_path.read_text() for member in local.members)
 
 
+@pytest.mark.full
 def test_one_change_wakes_more_followers_than_the_usual_limit_of_open_files(local, volume):
     request, address = next_change(local, 30_000), leader_address(local)
     with ExitStack() as stack:

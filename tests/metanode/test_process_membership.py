@@ -88,6 +88,7 @@ def test_member_that_moved_is_found_by_the_others(three: Members) -> None:
     three.wait_applied(three.status_of(three.leader()).applied_index)
 
 
+@pytest.mark.full
 def test_members_that_all_moved_at_once_find_one_another_by_their_files(three: Members) -> None:
     three.leader()
     ports = free_ports(3)  # while the old ones are taken
@@ -108,6 +109,7 @@ def test_members_that_all_moved_at_once_find_one_another_by_their_files(three: M
     three.client().create_tenant("afterwards")
 
 
+@pytest.mark.full
 def test_member_that_lagged_behind_the_log_gets_a_snapshot(tmp_path: Path) -> None:
     with Members(tmp_path, 3, SHORT_LOG) as members:
         leader = members.leader()
@@ -163,6 +165,7 @@ def test_data_folder_of_another_member_is_refused(tmp_path: Path) -> None:
         assert "belongs to member 1" in only.log.read_text()
 
 
+@pytest.mark.full
 def test_data_folder_in_use_is_said_in_one_sentence(tmp_path: Path) -> None:
     with Members(tmp_path, 1) as members:
         members.leader()

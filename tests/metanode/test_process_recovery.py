@@ -63,6 +63,7 @@ def voters(local: holdfast.LocalCluster) -> set[int]:
     return {member.id for member in local.admin.status().members if not member.learner}
 
 
+@pytest.mark.full
 def test_survivor_that_lagged_carries_the_cluster_on(tmp_path: Path) -> None:
     layout = holdfast.LocalLayout(
         data_nodes=3, metadata_nodes=3, arena_mib=32, flash_mib=256, down_after_ms=5_000

@@ -74,6 +74,7 @@ def read(local, path="pay.json"):
         return client.volume("data").get(path)
 
 
+@pytest.mark.full
 def test_members_repair_themselves():
     layout = holdfast.LocalLayout(arena_mib=32, durable_flash=True, metadata_nodes=3)
     with holdfast.LocalCluster(layout) as local:

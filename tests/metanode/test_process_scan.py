@@ -27,6 +27,7 @@ def unreadable(volume, files):
     return {path for path, got in zip(files, found, strict=True) if got != files[path]}
 
 
+@pytest.mark.full
 def test_exactly_the_unreadable_files_are_named_until_they_are_deleted():
     files = {f"a/{'long' * 120}/{name}": data for name, data in FILES.items()} | {"tiny": b"x"}
     with cluster(data_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
@@ -46,7 +47,7 @@ def test_exactly_the_unreadable_files_are_named_until_they_are_deleted():
 
         # The loss is in the replicated state, so a new leader reports it before its first scan.
         with local.members[0].config_path.open("a") as config:
-            config.write("\n[scan]\nchunks_in_memory = 4\n")
+            config.write("chunks_in_memory = 4\n")  # The file ends with the table `scan`.
         local.members[0].restart()
         local.wait_for_members()
         assert local.admin.status().scan.lost_files == 2 * len(lost)
@@ -117,6 +118,7 @@ def test_a_node_that_is_down_degrades_data_and_loses_none():
         assert list(found.absent_nodes) == [1, 2]
 
 
+@pytest.mark.full
 def test_the_chunks_of_later_writes_are_freed_after_a_restore_has_been_finished(tmp_path):
     with cluster() as local:
         with local.connect(timeouts=PATIENT) as client:
@@ -145,6 +147,7 @@ def test_the_chunks_of_later_writes_are_freed_after_a_restore_has_been_finished(
             check_files(client.volume("data"))
 
 
+@pytest.mark.full
 def test_garbage_does_not_wait_for_absent_nodes():
     with cluster(data_nodes=4) as local, local.connect(timeouts=PATIENT) as client:
         volume = client.volume("data", create=True, redundancy="ec:2+2")
@@ -161,7 +164,7 @@ def test_garbage_does_not_wait_for_absent_nodes():
 
 
 def test_backups_are_taken_on_schedule_pruned_and_missed(tmp_path):
-    with cluster() as local:
+    with cluster(tmp_path / "kept") as local:
         with local.connect(timeouts=PATIENT) as client:
             client.volume("data", create=True).batch.put(FILES)
         wait_for("the missing backup", lambda: "backup" in problems(local), 30)

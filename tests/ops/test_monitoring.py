@@ -48,7 +48,7 @@ WAIT_S = 120
 
 
 @pytest.fixture(scope="module")
-def live(tmp_path_factory):
+def live(daemons, tmp_path_factory):
     """One node of each kind and a gateway, with a busy tenant `local` and an idle one."""
     layout = holdfast.LocalLayout(arena_mib=128, flash_mib=256, gc_grace_s=5, down_after_ms=60_000)
     token = tmp_path_factory.mktemp("metrics") / "token"
@@ -193,6 +193,7 @@ def promtool(*arguments, **options):
     return subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, **options)
 
 
+@pytest.mark.programs
 def test_promtool_accepts_the_configuration_and_the_rules_fire_as_tested(tmp_path):
     shutil.copytree(FOLDER, tmp_path, dirs_exist_ok=True)
     (tmp_path / "metrics.token").write_text(TOKEN)
@@ -204,6 +205,7 @@ def test_promtool_accepts_the_configuration_and_the_rules_fire_as_tested(tmp_pat
         assert ended.returncode == 0, ended.stdout + ended.stderr
 
 
+@pytest.mark.programs
 def test_promtool_accepts_every_scrape(live):
     text = "".join(
         line
@@ -250,6 +252,7 @@ def query(live, tmp_path_factory):
             server.kill()
 
 
+@pytest.mark.programs
 def test_every_series_that_the_alerts_select_exists(query):
     rules = "\n".join(
         re.findall(r"^ *expr: (.*)$", (FOLDER / "alerts.yml").read_text(), re.MULTILINE)

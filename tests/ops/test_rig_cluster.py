@@ -10,6 +10,7 @@ from tests.rdma.blocks_over_tcp import store_and_read
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
+@pytest.mark.full
 def test_a_cluster_on_another_address_than_the_first_loopback_serves_over_tls_and_tcp() -> None:
     with serving_cluster("127.8.0.1") as cluster:
         with cluster.connect("tcp") as connected:

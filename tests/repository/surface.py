@@ -38,7 +38,7 @@ def names() -> Iterator[str]:
         for position, parameter in enumerate(parameters_of(value)):
             if parameter.kind is not parameter.POSITIONAL_ONLY:
                 yield f"{name}({parameter.name}=)"
-            if parameter.kind is not parameter.KEYWORD_ONLY:
+            if parameter.kind not in (parameter.KEYWORD_ONLY, parameter.VAR_KEYWORD):
                 yield f"{name}({position}:{parameter.name})"
             if parameter.default is not parameter.empty:
                 yield f"{name}({parameter.name}?)"
@@ -125,7 +125,7 @@ def modules() -> Iterator[str]:
     """The modules without an underscore at the start of any part of their name."""
     for path in _ROOT.glob("*/holdfast*/**/*.py"):
         name = ".".join(path.relative_to(_ROOT).with_suffix("").parts[1:]).removesuffix(".__init__")
-        if "._" not in name:
+        if "._" not in name and not name.startswith("holdfast_native"):
             yield name
 
 

@@ -1,19 +1,38 @@
 """The import paths of earlier releases lead to the modules that have moved."""
 
 import importlib
+import json
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from holdfast_kvstore.runtime.moved_modules import MOVED, current_name
+from tests.support.source_files import ROOT
+
+HERE = Path(__file__).parent
+RELEASED = set(json.loads((HERE / "released_surface.json").read_text())["modules"])
+DISSOLVED = set((HERE / "dissolved_modules.txt").read_text().split())
+"""Internal modules of the first two releases, whose contents were renamed or split up before the
+third. No manual has named them. Add nothing here: give a module that moves an alias."""
 
 
-@pytest.mark.parametrize("old", [*MOVED, "holdfast.gateways._server.tables.avro"])
-def test_an_old_name_is_the_same_module(old):
-    module = importlib.import_module(old)
-    assert module is importlib.import_module(current_name(old))
-    assert module.__name__ == module.__spec__.name == current_name(old)
+def test_every_released_module_is_found():
+    def exists(name):
+        path = current_name(name).replace(".", "/")
+        return any(ROOT.glob(f"*/{path}.py")) or any(ROOT.glob(f"*/{path}/__init__.py"))
+
+    assert {name for name in RELEASED if not exists(name)} == DISSOLVED
+
+
+def test_an_old_name_is_the_same_module():
+    moved = {name for name in RELEASED - DISSOLVED if current_name(name) != name}
+    assert "holdfast.cli.app" in moved
+    for old in sorted({*moved, *MOVED, "holdfast.gateways._server.tables.avro"}):
+        module = importlib.import_module(old)
+        assert module is importlib.import_module(current_name(old))
+        assert module.__name__ == module.__spec__.name == current_name(old)
 
 
 def test_a_module_that_never_existed_is_not_found():

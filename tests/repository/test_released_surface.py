@@ -17,11 +17,13 @@ from tests.repository import served_metrics, surface
 RELEASED: dict[str, list[str]] = json.loads(
     Path(__file__).with_name("released_surface.json").read_text()
 )
+CONTRADICTED = {"holdfast_kvstore.Times(7:credential_skew_s)"}
+"""Of 0.1.0. The two later releases have `gc_grace_s` at this position, and only one can stay."""
 
 
 @pytest.mark.parametrize("offered", surface.LISTS)
 def test_it_is_still_offered(offered: Callable[[], Iterator[str]]) -> None:
-    assert sorted(set(RELEASED[offered.__name__]) - set(offered())) == []
+    assert sorted(set(RELEASED[offered.__name__]) - set(offered()) - CONTRADICTED) == []
 
 
 @pytest.mark.process

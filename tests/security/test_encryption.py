@@ -95,6 +95,7 @@ def test_no_plaintext_is_on_disk(tmp_path, secure):
             assert any(place in path for path in found[INLINE]), place
 
 
+@pytest.mark.full
 @pytest.mark.process
 def test_wrong_keys_lose_nothing_and_a_rotation_retires_the_old_key(tmp_path):
     with exactly(layout_of(1, secure=True), tmp_path) as local:

@@ -47,6 +47,7 @@ def test_nothing_readable_passes_between_clients_nodes_and_the_collector(secure)
         assert any(cluster_id in stream for stream in streams) != secure
 
 
+@pytest.mark.full
 def test_tls_is_turned_on_node_by_node_and_then_required():
     with exactly(layout_of(2, secure=True)) as local:
         member, (_, second) = local.members[0], local.data_nodes

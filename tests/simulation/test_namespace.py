@@ -60,6 +60,7 @@ def covers_everything(cluster):
     return cluster.at_most_once.repeated and cluster.collected_slices and commands <= succeeded
 
 
+@pytest.mark.full
 def test_the_check_notices_a_stale_and_an_incomplete_listing():
     cluster = next(filter(covers_everything, map(simulate, range(101, 111))))
     calls = cluster.history.operations

@@ -1,11 +1,12 @@
 """A pytest plugin that marks and selects the tests, and divides them among the workers."""
 
+import gc
 import os
 
 import pytest
 
+from holdfast import DaemonProcess
 from tests.support.rounds import FULL
-from tests.support.source_files import ROOT
 
 WORKERS_MAX = 8
 SESSION_CLUSTERS = (
@@ -13,6 +14,8 @@ SESSION_CLUSTERS = (
     *("engine_cluster", "trusting_cluster"),
 )
 """The fixtures whose cluster the files of one folder share."""
+_LENGTHS = {"FULL", "rounds", "draw_seed", "seeds"}
+"""A file that imports one of these has longer or different tests with HOLDFAST_FULL=1."""
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -21,11 +24,37 @@ def pytest_xdist_auto_num_workers():
     return min(2 * len(os.sched_getaffinity(0)), WORKERS_MAX)
 
 
+def pytest_addoption(parser):
+    parser.addoption(
+        "--long", action="store_true", help="only what HOLDFAST_FULL=1 adds or extends"
+    )
+    parser.addoption(
+        "--fifth", type=int, choices=range(1, 6), help="only this fifth of the tests marked `full`"
+    )
+
+
+@pytest.fixture(scope="session")
+def daemons():
+    """A fixture that starts daemons requests this one. Its tests then get the mark `process`."""
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Keeps the garbage collector from scanning all modules and tests again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 @pytest.hookimpl(tryfirst=True)  # `-m` and xdist read the marks in their own hooks.
 def pytest_collection_modifyitems(config, items):
-    if not FULL:
-        config.hook.pytest_deselected(items=[it for it in items if it.get_closest_marker("full")])
-        items[:] = [it for it in items if not it.get_closest_marker("full")]
+    _add_marks(items)
+    selected = set(_selected(config, items))
+    config.hook.pytest_deselected(items=[it for it in items if it not in selected])
+    items[:] = [it for it in items if it in selected]
     if hasattr(config, "workerinput"):
         groups = {item: _group_of(item) for item in items}
         for item, group in groups.items():
@@ -35,16 +64,58 @@ def pytest_collection_modifyitems(config, items):
         items.sort(key=lambda item: groups[item] not in slow)
 
 
+def _add_marks(items):
+    varied = set()
+    for item in items:
+        if "daemons" in item.fixturenames:
+            item.add_marker("process")
+        if item.get_closest_marker("variations") and not item.get_closest_marker("full"):
+            if item.function in varied:
+                item.add_marker("full")
+            varied.add(item.function)
+
+
+def _selected(config, items):
+    marked = {it for it in items if it.get_closest_marker("full")}
+    if fifth := config.getoption("fifth"):
+        # A file stays whole, because its tests share clusters and may build on one another.
+        chosen = sorted({_part_of(it) for it in marked})[fifth - 1 :: 5]
+        return [it for it in marked if _part_of(it) in chosen]
+    if config.getoption("long"):
+        return [it for it in items if it in marked or _LENGTHS & vars(it.module).keys()]
+    return items if FULL else [it for it in items if it not in marked]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item):
+    """Fails a test of `make check` that starts a daemon."""
+
+    def refuse(daemon, *_):
+        pytest.fail(
+            f"to start {daemon.name}, request the fixture `daemons` or add the mark `process`"
+        )
+
+    with pytest.MonkeyPatch.context() as patch:
+        if not {"process", "programs", "full"} & {it.name for it in item.iter_markers()}:
+            patch.setattr(DaemonProcess, "_spawn", refuse)
+        return (yield)
+
+
 def pytest_runtest_teardown(item, nextitem):
     """Ends a worker's session fixtures with each group, because idle daemons still use the CPU."""
     if hasattr(item.config, "workerinput") and nextitem and _group_of(nextitem) != _group_of(item):
         item.session._setupstate.teardown_exact(None)  # pytest has no public way to do this
 
 
+def _part_of(item):
+    """Returns the test's file, and its part of that file if it has one."""
+    part = item.get_closest_marker("part")
+    return ".".join([item.module.__name__, *(part.args if part else ())])
+
+
 def _group_of(item):
     """Tests of one group run in order on one worker, and share their clusters."""
-    *folders, file = item.path.with_suffix("").parts[len(ROOT.parts) + 1 :]
-    if part := item.get_closest_marker("part"):
-        return ".".join([*folders, file, *part.args])
-    shared = (name for name in SESSION_CLUSTERS if name in item.fixturenames)
-    return ".".join([*folders, next(shared, file)])
+    shared = [name for name in SESSION_CLUSTERS if name in item.fixturenames]
+    if shared and not item.get_closest_marker("part"):
+        return f"{item.module.__package__}.{shared[0]}"
+    return _part_of(item)

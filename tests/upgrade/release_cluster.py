@@ -23,14 +23,16 @@ from tests.support.processes import ExecutedDaemon
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 180
+BUILD_S = 1800
 _FOLDERS = ("site", "proto", "kvstore", "datanode", "metanode", "client")
 
 
 def as_release(commit: str) -> tuple[str, ...]:
-    """Returns the prefix of a command that makes Python import a release."""
+    """Returns the prefix of a command that makes Python import a release, which it may build."""
     folder = ROOT / "build" / f"release-{commit}"
     stamp = f"build/{folder.name}.stamp"
-    assert (ROOT / stamp).exists(), f"the release is not built: run `make {stamp}`"
+    if not (ROOT / stamp).exists():
+        subprocess.run(["make", stamp], cwd=ROOT, check=True, timeout=BUILD_S)
     return "env", "PYTHONPATH=" + os.pathsep.join(str(folder / it) for it in _FOLDERS)
 
 

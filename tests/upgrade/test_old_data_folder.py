@@ -100,6 +100,7 @@ def test_old_blocks_are_read_beside_new_volumes_and_their_keys_can_be_reused(fol
                 check_stored(space, stored, renewed[stored])
 
 
+@pytest.mark.full
 def test_old_chunks_are_rebuilt_on_a_replaced_disk(folder: Path) -> None:
     # Without a reboot the metadata node keeps its old database; the other test replays its log.
     for boot in folder.glob("meta-1/state/**/BOOT"):

@@ -18,6 +18,7 @@ from tests.support.patience import PATIENT
 from tests.upgrade import folder_contents as contents
 from tests.upgrade import kv_load
 from tests.upgrade.release_cluster import (
+    BUILD_S,
     DEADLINE_S,
     ROOT,
     Load,
@@ -26,7 +27,7 @@ from tests.upgrade.release_cluster import (
 )
 from tests.upgrade.volume_use import use_volumes
 
-pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(BUILD_S + 1200)]
 
 
 def connect(cluster, key=None):
@@ -94,7 +95,11 @@ def test_rolling_upgrade_under_load(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("commit", "version", "level"), [("9e920c5d", "", 8), ("b771c80f", "0.3.0", 9)]
+    ("commit", "version", "level"),
+    [
+        pytest.param("9e920c5d", "", 8, marks=pytest.mark.part("second")),
+        pytest.param("b771c80f", "0.3.0", 9, marks=pytest.mark.part("third")),
+    ],
 )
 def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path, commit, version, level):
     with ExitStack() as stack:

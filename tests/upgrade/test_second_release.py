@@ -72,6 +72,7 @@ def test_a_data_folder_opens_whole(tmp_path, form):
         check_whole(local)
 
 
+@pytest.mark.full
 def test_a_plain_copy_from_before_the_upgrade_restores(tmp_path):
     folder = unpack(tmp_path, "plain")
     state = folder / "meta-1" / "state"

@@ -36,6 +36,7 @@ def member_config(
         for number, port in enumerate(ports.metadata, start=1)
     ]
     tls = {"require_tls": True, "ca_file": str(directory.path / CA_FILE)} if layout.tls else {}
+    scan = {"delay_ms": layout.scan_delay_ms, "retry_ms": layout.scan_delay_ms}
     identity = {"identity": {"issuers": list(map(dict, layout.issuers))}} if layout.issuers else {}
     text = tomli_w.dumps(
         {
@@ -60,6 +61,7 @@ def member_config(
                 **tls,
             },
             **encryption_settings(directory.path),
+            **({"scan": scan} if layout.scan_delay_ms else {}),
         }
     )
     return _write(folder, text)

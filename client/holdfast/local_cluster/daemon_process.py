@@ -127,7 +127,7 @@ class DaemonProcess:
     def pause(self) -> None:
         """Sends SIGSTOP and waits until the process has stopped. Its connections stay open."""
         self._signal(signal.SIGSTOP)
-        wait_for(f"pause of {self.name}", lambda: self._state() in "Tt", STOP_DEADLINE_S)
+        wait_for(f"pause of {self.name}", self._is_paused, STOP_DEADLINE_S)
 
     def resume(self) -> None:
         """Sends SIGCONT after `pause`."""
@@ -167,9 +167,12 @@ class DaemonProcess:
             with contextlib.suppress(ProcessLookupError):
                 (os.kill if number == signal.SIGTERM else os.killpg)(self._process.pid, number)
 
-    def _state(self) -> str:
-        stat = Path(f"/proc/{self.pid}/stat").read_text()
-        return stat.rpartition(")")[2].split()[0]
+    def _is_paused(self) -> bool:
+        states = set()
+        for thread in Path(f"/proc/{self.pid}/task").iterdir():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # It has just ended.
+                states.add((thread / "stat").read_bytes().rpartition(b")")[2].split()[0])
+        return states <= {b"T", b"t"}
 
     def _close_lifeline(self) -> None:
         if self._lifeline >= 0:

@@ -79,6 +79,8 @@ class LocalLayout:
     """Holds each data node to the speed of such a network link; 0 means no limit."""
     issuers: Sequence[Mapping[str, str]] = ()
     """The OIDC issuers that roles may trust, as in the metadata nodes' `identity.issuers`."""
+    scan_delay_ms: int = 0
+    """The metadata nodes' `scan.delay_ms` and `scan.retry_ms`; 0 keeps their defaults."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "serve", select_gateways(self.serve))
@@ -96,6 +98,8 @@ class LocalLayout:
             raise InvalidArgument(
                 f"arena_mib is {self.arena_mib}, it must be a multiple of 16, at least 16"
             )
+        if self.scan_delay_ms:
+            check_integer("scan_delay_ms", self.scan_delay_ms, 100, 3_600_000)
         check_integer("network_mib_per_s", self.network_mib_per_s, 0, 1 << 20)
         if self.flash_mib and self.flash_mib < FLASH_MIB_MIN:
             raise InvalidArgument(

@@ -13,7 +13,7 @@ _numbers = itertools.count()
 
 
 @pytest.fixture(scope="session")
-def audited_cluster():
+def audited_cluster(daemons):
     layout = holdfast.LocalLayout(
         metadata_nodes=3, arena_mib=128, flash_mib=256, down_after_ms=60_000, serve="grpc,s3"
     )

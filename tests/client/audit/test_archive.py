@@ -19,7 +19,7 @@ _numbers = itertools.count()
 
 
 @pytest.fixture(scope="module")
-def local():
+def local(daemons):
     layout = holdfast.LocalLayout(arena_mib=64, flash_mib=256, down_after_ms=60_000)
     with holdfast.LocalCluster(layout) as running:
         (member,) = running.members
@@ -57,6 +57,7 @@ def flood(volume, count):
     assert {type(it) for it in results} == {holdfast.NotFound}
 
 
+@pytest.mark.full
 def test_floods_lose_no_record_and_take_little_of_the_store(local, owner):
     log = owner.cluster.audit
     checkpoint = log.verify().checkpoint

@@ -5,8 +5,6 @@ import pytest
 import holdfast
 from holdfast_kvstore.objects.access import Action
 
-pytestmark = pytest.mark.process
-
 
 def uses(tenant):
     found = tenant.records(prefix="events", outcome="done")

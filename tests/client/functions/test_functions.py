@@ -35,6 +35,7 @@ def is_gone(pid):
         return True
 
 
+@pytest.mark.programs
 def test_the_steps_of_the_guide(tmp_path):
     blocks = re.findall(r"```(?:python|sh|json)\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     pipeline, start, upload, shown_event, result = blocks[:5]

@@ -13,7 +13,6 @@ from holdfast_kvstore.runtime.backoff import Backoff
 from tests.support.client.function_sources import HEADER, wait_done
 from tests.support.client.workers import WAIT_S, until
 
-pytestmark = pytest.mark.process
 FRAGILE = """
 if os.path.exists("broken"):
     raise MemoryError("no room for the model")
@@ -32,6 +31,7 @@ def other(event, context):
 """
 
 
+@pytest.mark.full
 def test_events_wait_and_other_functions_run_until_the_file_loads_again(
     library, name, gateway, workers
 ):
@@ -59,6 +59,7 @@ def process(served, tmp_path, monkeypatch):
     started.kill()
 
 
+@pytest.mark.full
 def test_each_way_in_which_a_load_fails_is_logged_and_retried(process, tmp_path, monkeypatch):
     def failure(source):
         (tmp_path / "pipeline.py").write_text(HEADER + source)

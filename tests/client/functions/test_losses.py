@@ -35,7 +35,6 @@ def produce(topic, count, partition=0):
     topic.produce_many([Record(b"x", partition=partition)] * count)
 
 
-@pytest.mark.process
 def test_the_count_outlasts_workers(served, library, name, gateway, workers, run):
     def state():
         found = function_state(library, name)

@@ -8,7 +8,7 @@ from tests.support.patience import PATIENT
 
 
 @pytest.fixture(scope="session")
-def wide_cluster():
+def wide_cluster(daemons):
     layout = holdfast.LocalLayout(data_nodes=6, arena_mib=128, flash_mib=128, down_after_ms=120_000)
     with holdfast.LocalCluster(layout) as running:
         yield running

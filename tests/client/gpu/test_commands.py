@@ -21,7 +21,7 @@ def run(wide_cluster, tmp_path):
     return runner(wide_cluster, tmp_path / "context.toml")
 
 
-@pytest.mark.process
+@pytest.mark.full
 @pytest.mark.usefixtures("cupy", "without_rdma")
 def test_the_benchmark_prints_each_cases_path_and_cleans_up(run, client):
     before = client.spaces(), client.volumes()
@@ -34,7 +34,6 @@ def test_the_benchmark_prints_each_cases_path_and_cleans_up(run, client):
     assert (client.spaces(), client.volumes()) == before
 
 
-@pytest.mark.process
 @pytest.mark.usefixtures("cupy")
 def test_the_benchmark_fails_if_calls_do_not_wait_for_the_stream(run, monkeypatch):
     monkeypatch.setattr(Event, "done", True)

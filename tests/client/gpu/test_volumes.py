@@ -8,7 +8,7 @@ import pytest
 import holdfast
 from tests.support.host_cupy import WAIT_S
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("shared_gpu", "stream")]
+pytestmark = [pytest.mark.usefixtures("shared_gpu", "stream")]
 LARGE_BYTES = (3 << 20) + 5_000
 
 

@@ -14,8 +14,6 @@ from tests.support.client.blocks import contents, keys, put_blocks
 from tests.support.fixtures.spaces import BLOCK_BYTES
 from tests.support.patience import PATIENT
 
-pytestmark = pytest.mark.process
-
 
 def test_every_call_can_be_awaited(space: holdfast.Space) -> None:
     async def calls() -> None:

@@ -13,8 +13,6 @@ from tests.support.client.blocks import check_blocks, contents, keys, memory_of,
 from tests.support.fixtures.spaces import BLOCK_BYTES
 from tests.support.patience import PATIENT
 
-pytestmark = pytest.mark.process
-
 
 def test_what_was_put_is_read_back(space: holdfast.Space) -> None:
     result = put_blocks(space, 0, 50)
@@ -145,6 +143,7 @@ def test_large_batches_of_large_blocks(
     space.delete(keys(0, 24))
 
 
+@pytest.mark.variations
 def test_ten_thousand_small_keys_in_one_call(
     cluster: holdfast.Cluster, new_name: Callable[[], str]
 ) -> None:

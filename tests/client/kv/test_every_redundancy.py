@@ -11,8 +11,6 @@ import holdfast
 from tests.support.client.blocks import check_blocks, contents, keys, put_blocks
 from tests.support.fixtures.spaces import BLOCK_BYTES
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture(params=["single", "mirror:2", "ec:2+1"])
 def kept(

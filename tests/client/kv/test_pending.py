@@ -15,8 +15,6 @@ from tests.support.client.blocks import contents, keys, put_blocks
 from tests.support.fixtures.spaces import BLOCK_BYTES
 from tests.support.patience import PATIENT
 
-pytestmark = pytest.mark.process
-
 
 def test_every_call_can_be_started(space: holdfast.Space) -> None:
     futures = space.futures

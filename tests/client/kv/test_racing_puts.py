@@ -13,7 +13,7 @@ from holdfast import Status
 from tests.support.client.blocks import keys
 from tests.support.patience import PATIENT
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.timeout(300)]
 
 BLOCK_BYTES = 32 << 10
 BLOCKS = 24

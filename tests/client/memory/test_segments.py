@@ -69,7 +69,6 @@ def paged_planes(regions: list[holdfast.Region]) -> list[Plane]:
     ]
 
 
-@pytest.mark.process
 def test_one_block_of_a_paged_layout_is_one_key(
     cluster: holdfast.Cluster, new_name: Callable[[], str]
 ) -> None:
@@ -92,7 +91,6 @@ def test_one_block_of_a_paged_layout_is_one_key(
         assert not copy[:, [0, 4, 5, 6, 7]].any()
 
 
-@pytest.mark.process
 def test_runs_of_a_plane_are_strided(
     cluster: holdfast.Cluster, new_name: Callable[[], str]
 ) -> None:

@@ -14,14 +14,14 @@ from tests.support.client.blocks import keys, put_blocks
 from tests.support.patience import PATIENT
 from tests.support.rounds import rounds
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 TICKET_LIFE_S = 5
 BLOCK_BYTES = 4096
 
 
 @pytest.fixture(scope="module")
-def short_lived() -> Iterator[holdfast.LocalCluster]:
+def short_lived(daemons) -> Iterator[holdfast.LocalCluster]:
     layout = holdfast.LocalLayout(arena_mib=64, ticket_life_s=TICKET_LIFE_S)
     with holdfast.LocalCluster(layout) as running:
         yield running

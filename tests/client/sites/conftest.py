@@ -23,7 +23,7 @@ _get_command = cache(typer.main.get_command)
 
 
 @pytest.fixture(scope="session")
-def sites():
+def sites(daemons):
     layouts = dict.fromkeys(("eu", "us", "ap"), holdfast.LocalLayout(**LAYOUT))
     layouts["us"] = holdfast.LocalLayout(**LAYOUT, serve=["grpc", "s3", "sql"])
     with SiteGroup(layouts, delay_s=0.005) as group:

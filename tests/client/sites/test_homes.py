@@ -25,10 +25,10 @@ from tests.support.client.sites import (
     wait_for_replica,
 )
 
-pytestmark = pytest.mark.process
 DATA = random.Random(2).randbytes(18 << 20)
 
 
+@pytest.mark.full
 def test_a_file_of_more_ranges_than_one_row_can_carry_moves_whole(shared):
     ranges = [(n << 20, n.to_bytes(4)) for n in range(1, EXTENTS_MAX + 100)]
     shared.home.put("image", b"")
@@ -111,6 +111,7 @@ def test_a_move_takes_everything_along(shared, clients, run_at):
     assert content(clients["eu"].volume(one.name)) == before[1]
 
 
+@pytest.mark.full
 def test_writers_at_three_sites_lose_nothing_while_the_home_moves(shared, clients):
     shared.sharing.share("ap")
     shared.home.put("log", b"")
@@ -170,6 +171,7 @@ def test_a_promoted_standby_and_a_cut_off_home_never_both_write(sites, shared, c
     assert clients["eu"].volume(f"{shared.name}.diverged").get("lost") == b"only at the old home"
 
 
+@pytest.mark.full
 def test_a_failed_poll_does_not_make_a_home_unreachable(sites, shared, clients):
     shared.sharing.share("us", replica=True)
     wait_for_replica(shared.sharing, "us")
@@ -191,6 +193,7 @@ def test_a_failed_poll_does_not_make_a_home_unreachable(sites, shared, clients):
     shared.sharing.unshare("us", force=True)
 
 
+@pytest.mark.full
 def test_only_a_standby_is_promoted_without_a_confirmation(sites, shared, clients, run_at):
     refused = run_at("us", "volume", "promote", shared.name, expect=ExitCode.FAILED)
     assert "no complete replica" in refused.stderr

@@ -15,8 +15,6 @@ from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import sites_pb2 as pb
 from tests.support.client.sites import answered, connect_as, is_linked
 
-pytestmark = pytest.mark.process
-
 
 def state_of(cluster):
     """Returns what a site's own gateway knows."""

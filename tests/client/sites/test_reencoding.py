@@ -15,6 +15,7 @@ MIB = 1 << 20
 DATA = random.Random(3).randbytes(9 * MIB)
 
 
+@pytest.mark.full
 def test_other_sites_read_write_and_replicate_across_the_change():
     sizes = {"arena_mib": 128, "flash_mib": 256, "gc_grace_s": 4, "down_after_ms": 60_000}
     layouts = {

@@ -10,7 +10,6 @@ from tests.support.client.command_runner import ExitCode
 from tests.support.client.sites import wait_for_lease, wait_for_replica
 from tests.support.patience import PATIENT
 
-pytestmark = pytest.mark.process
 DATA = bytes(range(256)) * 1024
 
 
@@ -212,6 +211,7 @@ def test_a_policy_that_cannot_hold_is_refused(eu, selectors, error, message):
     assert all(policy.volume for policy in eu.admin.policies.list())
 
 
+@pytest.mark.full
 def test_a_site_cannot_give_itself_a_label_when_it_pairs(eu):
     with holdfast.local(arena_mib=64, flash_mib=0, serve=["site"]) as other:
         other.admin.sites.init("other", other.gateway_address("site"), {"region": "eu"})

@@ -41,6 +41,7 @@ def test_a_newer_replica_stops_replication_and_can_be_promoted(tmp_path):
             assert away.volume("data").get("later") == b"x" * 50_000
 
 
+@pytest.mark.full
 def test_replicas_that_the_backup_does_not_know_are_kept(tmp_path):
     names = ("cached", "unshared", "withdrawn")
     with SiteGroup(dict.fromkeys(("eu", "us"), holdfast.LocalLayout(**LAYOUT)), delay_s=0) as group:
@@ -86,6 +87,7 @@ def test_replicas_that_the_backup_does_not_know_are_kept(tmp_path):
                 away.volume("withdrawn")
 
 
+@pytest.mark.full
 def test_a_home_that_has_forgotten_its_move_is_reported(tmp_path):
     with SiteGroup(dict.fromkeys(("eu", "us"), holdfast.LocalLayout(**LAYOUT)), delay_s=0) as group:
         eu, us = group.clusters["eu"], group.clusters["us"]
@@ -105,6 +107,7 @@ def test_a_home_that_has_forgotten_its_move_is_reported(tmp_path):
             )
 
 
+@pytest.mark.full
 def test_a_restored_volume_whose_home_has_moved_away_becomes_read_only(tmp_path):
     with SiteGroup(dict.fromkeys(("eu", "us"), holdfast.LocalLayout(**LAYOUT)), delay_s=0) as group:
         eu = group.clusters["eu"]

@@ -14,8 +14,6 @@ from tests.support.client.sites import (
     wait_for_replica,
 )
 
-pytestmark = pytest.mark.process
-
 
 def promote_us(sites, shared, clients, fence_after):
     shared.home.put("replicated", b"at every site")
@@ -27,6 +25,7 @@ def promote_us(sites, shared, clients, fence_after):
     clients["us"].sharing(shared.name).promote(home_is_lost=True)
 
 
+@pytest.mark.full
 def test_it_follows_a_home_that_has_moved_on_to_a_third_site(sites, shared, clients):
     shared.sharing.share("ap")
     promote_us(sites, shared, clients, fence_after=FENCE_S)
@@ -90,6 +89,7 @@ def test_no_purge_is_complete_while_it_keeps_a_forbidden_copy(sites, shared, cli
     wait_for("the purge", lambda: not ap.admin.policies.list(ap.tenant, shared.name)[0].purging, 60)
 
 
+@pytest.mark.full
 def test_a_home_that_was_down_waits_for_its_replicas(sites, shared, clients, run_at):
     eu = clients["eu"]
     promoted, kept, vouched = names = shared.name, f"{shared.name}-kept", f"{shared.name}-vouched"

@@ -23,7 +23,6 @@ from tests.support.client.sites import (
 )
 from tests.support.patience import PATIENT
 
-pytestmark = pytest.mark.process
 DATA = random.Random(1).randbytes((20 << 20) + 12_345)
 
 
@@ -72,6 +71,7 @@ def test_snapshots_and_copies_at_the_other_site(shared, clients):
         clients["eu"].delete_volume(shared.name, force=True)
 
 
+@pytest.mark.full
 def test_each_chunk_crosses_once_for_eight_clients(sites, shared):
     shared.home.put("big", DATA)
     before = sites.link_bytes("eu", "us")
@@ -128,6 +128,7 @@ def test_every_kind_of_change_recalls_the_lease(sites, shared):
         assert shared.away.get("a") == expected
 
 
+@pytest.mark.full
 def test_a_cut_off_site_serves_what_it_may(sites, shared, clients):
     shared.home.put("a", DATA[:100_000])
     shared.home.snapshot("one")
@@ -191,6 +192,7 @@ def test_the_scope_of_a_key_holds_at_the_other_site(sites, shared, clients):
         limited.volume(shared.name)
 
 
+@pytest.mark.full
 def test_the_rules_of_a_key_hold_at_the_other_site(sites, shared, clients):
     shared.home.batch.put({"a/old": DATA[:5000], "b/old": DATA[:6000]})
     rules = [holdfast.LifecycleRule(id=it, prefix=f"{it}/", expire_after_ms=10**12) for it in "ab"]

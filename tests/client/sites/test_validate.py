@@ -7,7 +7,6 @@ import pytest
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_cli.exit_codes import ExitCode
 
-pytestmark = pytest.mark.process
 QUICK = ("validate", "--json", "--duration", "0")
 
 
@@ -16,6 +15,7 @@ def findings(result):
     return {it["subject"]: (it["level"], it["found"]) for it in found}
 
 
+@pytest.mark.full
 def test_every_paired_site_must_be_reachable(sites, shared, run_at):
     own, other = (sites.clusters[name].gateway_address("site") for name in ("ap", "eu"))
     passed = findings(run_at("ap", *QUICK, "--wait", "120"))

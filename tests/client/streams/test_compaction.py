@@ -16,7 +16,6 @@ from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed
 from tests.support.streams.batches import reasons, values
 
-pytestmark = pytest.mark.process
 HOUR_MS = 3_600_000
 
 

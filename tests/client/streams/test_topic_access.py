@@ -14,7 +14,6 @@ from holdfast_proto import streams_pb2 as pb
 from tests.support.streams.batches import batch, reasons, values
 from tests.support.volumes.limited_keys import denied, limited  # noqa: F401
 
-pytestmark = pytest.mark.process
 LARGE = bytes(20_000)
 
 

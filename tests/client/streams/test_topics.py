@@ -14,7 +14,6 @@ from holdfast_cli.exit_codes import ExitCode
 from tests.support.source_files import ROOT
 from tests.support.streams.batches import batch, reasons, values
 
-pytestmark = pytest.mark.process
 MIB = 1 << 20
 
 

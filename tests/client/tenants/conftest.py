@@ -14,7 +14,7 @@ _numbers = itertools.count()
 
 
 @pytest.fixture(scope="package")
-def small_store():
+def small_store(daemons):
     layout = holdfast.LocalLayout(
         arena_mib=64, flash_mib=256, gc_grace_s=2, ticket_life_s=5, down_after_ms=15_000
     )

@@ -137,6 +137,7 @@ def test_the_results_that_are_kept_for_retries_are_charged_and_bounded():
     assert not accounts(cluster)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("has_versions", [False, True])
 def test_deleting_the_trees_of_clones_adds_rows_only_while_there_is_room(has_versions):
     cluster = InProcess()
@@ -189,6 +190,7 @@ def test_deletes_in_clones_and_rollbacks_stop_at_the_margin():
     assert accounts(cluster)[1].metadata_bytes < 1.25 * limit_bytes
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("remedy", ["files", "changes_kept", "snapshot", "versions"])
 def test_an_overdrawn_tenant_can_make_room(remedy):
     cluster = InProcess()

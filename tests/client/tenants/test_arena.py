@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("tenants")]
+pytestmark = [pytest.mark.xdist_group("tenants")]
 
 
 def test_more_tenants_than_extents_all_write_and_read(new_tenant):

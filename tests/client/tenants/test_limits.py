@@ -22,7 +22,7 @@ from tests.support.client.command_runner import runner
 from tests.support.client.tenants import STORE_BYTES, tenant_named
 from tests.support.patience import PATIENT
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group("tenants")]
+pytestmark = [pytest.mark.xdist_group("tenants")]
 LONG = "x" * 900
 _numbers = itertools.count()
 
@@ -135,6 +135,7 @@ def fill(cluster, features, names):
     raise AssertionError(f"{accepted} never reached the limit")
 
 
+@pytest.mark.full
 def test_tenants_that_use_every_feature_to_the_limit_leave_their_neighbor_working(
     small_store, new_tenant
 ):
@@ -171,6 +172,7 @@ def test_each_feature_is_charged_to_its_tenant(small_store, new_tenant, feature)
     cluster.volume("work").delete("file")
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("keeper", ["snapshots", "versions", "topic", "uploads"])
 def test_the_storage_limit_counts_what_the_quota_does_not(small_store, new_tenant, keeper):
     cluster, admin, data = new_tenant(), small_store.admin, random.Random(1).randbytes(1_000_000)

@@ -11,8 +11,6 @@ from tests.support.volumes.limited_keys import DATA, denied, limited
 
 __all__ = ["limited"]
 
-pytestmark = pytest.mark.process
-
 
 def test_a_key_is_confined_to_its_volumes_and_prefixes(client, volume, volume_name, limited):
     other = client.volume(volume_name(), create=True)

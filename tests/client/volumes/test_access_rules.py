@@ -18,7 +18,6 @@ from tests.support.patience import PATIENT
 from tests.support.volumes.limited_keys import DATA, denied, limited
 
 __all__ = ["limited"]
-pytestmark = pytest.mark.process
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import random
-import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -37,13 +36,11 @@ def requests(monkeypatch):
 def paused(daemons):
     try:
         for daemon in daemons:
-            os.kill(daemon.pid, signal.SIGSTOP)
-        for daemon in daemons:
-            os.waitid(os.P_PID, daemon.pid, os.WSTOPPED | os.WNOWAIT)
+            daemon.pause()
         yield
     finally:
         for daemon in daemons:
-            os.kill(daemon.pid, signal.SIGCONT)
+            daemon.resume()
 
 
 async def until_waiting(requests):
@@ -54,6 +51,7 @@ def any_waits(requests):
     return any(getattr(request, "wait_ms", 0) for request in requests)
 
 
+@pytest.mark.full
 def test_thousands_of_calls_share_batches_and_start_no_threads(volume, requests, monkeypatch):
     files = {f"{n}": random.Random(n).randbytes(5000 if n % 20 == 0 else 50) for n in range(2000)}
     files["large"] = random.Random(0).randbytes(5 << 20)

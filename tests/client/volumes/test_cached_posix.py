@@ -21,7 +21,6 @@ from holdfast_proto import namespace_pb2 as ns
 from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed, rounds
 
-pytestmark = pytest.mark.process
 WAIT_S = 120
 _PATHS = ["a", "b", "c", "d", "d/a", "d/b", "a/a", "a/b", "d/a/b"]
 
@@ -161,6 +160,7 @@ def outcome(files, call, *arguments):
     return simplified(result, lambda it: (it.path, it.mode, it.links, it.size, it.target))
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("write_back", [False, True])
 def test_random_calls_have_the_results_that_the_cluster_gives(client, volume_name, write_back):
     seed = draw_seed()

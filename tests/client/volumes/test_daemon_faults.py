@@ -73,6 +73,7 @@ def test_check_names_a_file_with_a_lost_chunk_and_copies_cross_redundancies(
     assert [path for path, _ in volume.check().problems] == ["lost"]
 
 
+@pytest.mark.full
 def test_deletes_free_the_blocks_of_a_node_that_moved_back_in_its_groups():
     """The wide space keeps every node in every group, so no node releases a whole group."""
     layout = holdfast.LocalLayout(data_nodes=4, arena_mib=64, flash_mib=64, down_after_ms=15_000)

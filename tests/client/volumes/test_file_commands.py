@@ -256,6 +256,7 @@ def test_listing_reading_and_deleting(run, volume, url):
     assert paths(volume) == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("command", ["cat", "ls"])
 def test_a_closed_pipe_is_quiet(run, volume, url, tmp_path, command):
     volume.put("file", LARGE[:200_000])

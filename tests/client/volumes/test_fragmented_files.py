@@ -49,6 +49,7 @@ def data(in_process):
     return in_process.volume("data", create=True)
 
 
+@pytest.mark.full
 def test_a_preallocated_file_is_filled_in_any_order(in_process, data, monkeypatch):
     monkeypatch.setattr(compaction, "_SPAN_BYTES", 0)  # as if the ranges lay far apart
     generator, count = random.Random(1), 2 * (EXTENTS_MAX + 1000)

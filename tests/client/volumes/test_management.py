@@ -198,6 +198,7 @@ def test_a_bug_in_an_operation_undoes_its_batch_and_spares_the_member(
     cluster.rig.store.close()
 
 
+@pytest.mark.full
 def test_arbitrary_operations_are_applied_or_refused_without_a_change(dict_transfers, tmp_path):
     cluster, draw = InProcess(LmdbStore(tmp_path, 256 << 20)), random.Random(7)
     number = cluster.volume("v", create=True)._id

@@ -222,7 +222,6 @@ def test_in_process_with_garbage_collection_in_tiny_steps(dict_transfers, tiny_s
     )
 
 
-@pytest.mark.process
 def test_on_real_daemons(collecting_cluster):
     key = collecting_cluster.admin.create_tenant("model").api_key
     address = collecting_cluster.address

@@ -115,6 +115,7 @@ def compare(draw, objects, model):
                 assert (file.read(), file.info.size) == (data, len(data))
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("round_number", range(rounds(3, 60)))
 def test_random_calls_match_a_model_of_s3(in_process, monkeypatch, round_number):
     print("seed", seed := draw_seed() + round_number)

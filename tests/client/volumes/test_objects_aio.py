@@ -2,12 +2,8 @@
 
 import asyncio
 
-import pytest
-
 import holdfast
 from holdfast import ObjectDelete, ObjectPut
-
-pytestmark = pytest.mark.process
 
 
 def test_each_concurrent_call_gets_its_own_outcome(volume):

@@ -40,6 +40,7 @@ def write_history(draw, volume):
             objects.configure(versioning=draw.choice(["enabled", "enabled", "suspended"]))
 
 
+@pytest.mark.full
 def test_versions(in_process, monkeypatch):
     print("seed", seed := draw_seed())
     draw = random.Random(seed)

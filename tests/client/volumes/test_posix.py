@@ -135,6 +135,7 @@ def test_random_locks_match_a_model_of_each_byte(local):
                 mine[start:end] = [mode] * (end - start)
 
 
+@pytest.mark.full
 def test_a_file_refuses_more_than_1024_locks_until_one_is_released(local):
     file, extra = created(local.posix), FileLock("shared", 1024)
     with local.posix.lock_session(lease_s=600) as session:

@@ -30,7 +30,7 @@ def layout(**settings):
 
 
 @pytest.fixture(scope="module")
-def running():
+def running(daemons):
     with holdfast.LocalCluster(layout(data_nodes=4, encryption=True)) as local:
         yield local
 
@@ -152,6 +152,7 @@ def is_gone(volume, path):
     return False
 
 
+@pytest.mark.full
 def test_a_clone_keeps_its_own_redundancy_and_the_tenant_pays_for_what_is_stored(tenant):
     cluster = tenant.cluster
     volume = cluster.volume("v", create=True, redundancy="mirror:3")
@@ -178,6 +179,7 @@ def test_a_clone_keeps_its_own_redundancy_and_the_tenant_pays_for_what_is_stored
     tenant.wait_for_stored(0)
 
 
+@pytest.mark.full
 def test_what_a_client_of_release_2_writes_to_the_former_pool_is_re_encoded(tenant):
     volume = tenant.cluster.volume("v", create=True, redundancy="single")
     volume.put("first", DATA[:MIB])
@@ -247,6 +249,7 @@ def test_a_topic_is_re_encoded_while_it_is_written_and_merged(tenant):
         assert [record.value for record in stale.read(0)] == values
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("way", ["put", "stage"])
 def test_a_client_from_before_the_change_fits_its_small_files_too(tenant, way):
     volume = tenant.cluster.volume("v", create=True, redundancy="single")
@@ -314,6 +317,7 @@ def test_doctor_names_the_command_that_fixes_weak_data(running, tmp_path):
     run("volume", "update", "weak", "--redundancy", "ec:8+2", expect=ExitCode.FAILED)
 
 
+@pytest.mark.full
 def test_a_change_waits_for_an_absent_node_and_outlasts_its_leader():
     with (
         holdfast.LocalCluster(layout(data_nodes=3, metadata_nodes=3)) as local,
@@ -332,6 +336,7 @@ def test_a_change_waits_for_an_absent_node_and_outlasts_its_leader():
         check_files(volume, files)
 
 
+@pytest.mark.full
 def test_a_change_copies_what_an_absent_node_does_not_hold(tenant):
     volume = tenant.cluster.volume("v", create=True, redundancy="single")
     files = {f"{number}": DATA[number:][: 16 << 10] for number in range(80)}
@@ -348,6 +353,7 @@ def test_a_change_copies_what_an_absent_node_does_not_hold(tenant):
     check_files(volume, files)
 
 
+@pytest.mark.full
 def test_a_change_follows_the_maps_that_a_wider_code_causes():
     with (
         holdfast.LocalCluster(layout(data_nodes=6)) as local,
@@ -367,6 +373,7 @@ def test_a_change_follows_the_maps_that_a_wider_code_causes():
         check_files(volume, files)
 
 
+@pytest.mark.full
 def test_a_backup_from_before_the_change_keeps_the_former_copies(tmp_path):
     with holdfast.LocalCluster(layout(data_nodes=2)) as local:
         with local.connect(timeouts=PATIENT) as cluster:

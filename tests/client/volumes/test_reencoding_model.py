@@ -131,6 +131,7 @@ def visible_slices(reader, volume):
             yield from slice_ids(flattened(reader, extents_in(INODE + key, value)))
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("seed", range(6))
 def test_no_volume_ever_lacks_a_slice_in_its_pool(in_process, tiny_steps, monkeypatch, seed):
     monkeypatch.setattr(slice_users, "_PAGE_WORK", 4)

@@ -18,7 +18,6 @@ from holdfast._volumes.data.writing import STREAM_BUFFER_BYTES
 from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed, rounds
 
-pytestmark = pytest.mark.process
 OPENERS = {
     "volume": lambda volume, fs, path, mode: volume.open("f", mode),
     "closing": lambda volume, fs, path, mode: contextlib.closing(volume.open("f", mode)),

@@ -30,7 +30,6 @@ def classes_of(volume, path):
         return [extent.size_class for extent in file.extents]
 
 
-@pytest.mark.process
 def test_every_writer_of_files_uses_a_fitted_class(volume):
     volume.put("put", SMALL)
     volume.put("streamed", io.BytesIO(SMALL))
@@ -47,7 +46,6 @@ def test_every_writer_of_files_uses_a_fitted_class(volume):
         assert (size_class >= STANDARD_CLASSES, volume.get(entry.path)) == (True, SMALL), entry.path
 
 
-@pytest.mark.process
 def test_another_client_reads_ranges_of_every_class_in_a_clone(flash_cluster, volume, volume_name):
     draw = random.Random(2)
     sizes = [size + step for size in CHUNK_BYTES for step in (-1, 0, 1, size // 2)]
@@ -64,7 +62,6 @@ def test_another_client_reads_ranges_of_every_class_in_a_clone(flash_cluster, vo
         assert clone.check().ok
 
 
-@pytest.mark.process
 def test_appends_to_a_topic_use_a_fitted_class(client, monkeypatch):
     classes, add = set(), transfer.Transfer.add
 
@@ -100,7 +97,6 @@ def test_only_unshared_volumes_at_the_level_get_the_fitted_classes(in_process):
     assert in_process.classes_to_write(record) == STANDARD_CLASSES
 
 
-@pytest.mark.process
 def test_an_older_client_is_told_to_upgrade_for_fitted_chunks_only(client, volume):
     volume.batch.put({"fitted": SMALL, "standard": DATA})
     opens = [
@@ -117,6 +113,7 @@ def test_an_older_client_is_told_to_upgrade_for_fitted_chunks_only(client, volum
     assert ("upgrade it" in refused.error.message, len(refused.segments)) == (True, 0)
 
 
+@pytest.mark.full
 @pytest.mark.process
 def test_the_chunks_of_fitted_classes_are_collected():
     layout = holdfast.LocalLayout(data_nodes=4, arena_mib=32, flash_mib=128, gc_grace_s=5)

@@ -6,7 +6,6 @@ import holdfast
 from tests.support.volumes.limited_keys import limited
 
 __all__ = ["limited"]
-pytestmark = pytest.mark.process
 
 
 @pytest.mark.parametrize("how", ["tree", "parent", "one by one"])

@@ -3,12 +3,8 @@
 import json
 import os
 
-import pytest
-
 import holdfast
 from holdfast_cli.exit_codes import ExitCode
-
-pytestmark = pytest.mark.process
 
 
 def values(run, *arguments, **options):

@@ -70,7 +70,6 @@ def test_opening_and_closing_do_not_wait_for_a_cluster_that_is_not_there(
     assert time.monotonic() - began < SOON_S
 
 
-@pytest.mark.process
 def test_the_log_says_which_space_is_open(
     reach: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -84,7 +83,6 @@ def test_the_log_says_which_space_is_open(
     assert caplog.messages.count(line) == 1
 
 
-@pytest.mark.process
 def test_closing_does_not_wait_when_nothing_is_under_way(reach: dict[str, Any]) -> None:
     for _ in range(20):
         connection = link_of(reach)
@@ -96,7 +94,6 @@ def test_closing_does_not_wait_when_nothing_is_under_way(reach: dict[str, Any]) 
         assert handle.exists([b"any"]).outcome().reasons == {"closed": 1}
 
 
-@pytest.mark.process
 def test_a_link_that_is_closed_at_once_leaves_no_thread_waiting(reach: dict[str, Any]) -> None:
     for _ in range(50):
         connection = link_of(reach)
@@ -132,7 +129,6 @@ def wait_for_pause(handle: SpaceHandle) -> None:
     wait_for("a pause", paused, WAIT_S)
 
 
-@pytest.mark.process
 def test_a_data_node_that_goes_and_comes_costs_misses_and_one_warning(
     one_node: holdfast.LocalCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -155,7 +151,6 @@ def test_a_data_node_that_goes_and_comes_costs_misses_and_one_warning(
     connection.close()
 
 
-@pytest.mark.process
 def test_members_that_go_and_come_leave_an_open_space_alone(
     one_node: holdfast.LocalCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -174,7 +169,6 @@ def test_members_that_go_and_come_leave_an_open_space_alone(
     assert connection.counters.total("outages") == 0
 
 
-@pytest.mark.process
 def test_members_that_answer_are_no_end_of_an_outage_of_data_nodes(
     one_node: holdfast.LocalCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -194,7 +188,6 @@ def test_members_that_answer_are_no_end_of_an_outage_of_data_nodes(
     connection.close()
 
 
-@pytest.mark.process
 def test_a_wrong_key_is_said_once_and_costs_misses(
     engine_cluster: holdfast.LocalCluster,
     reach: dict[str, Any],
@@ -222,7 +215,6 @@ def wrong_key(key: str) -> str:
     return key[:-1] + last
 
 
-@pytest.mark.process
 def test_a_space_of_another_size_is_refused(
     reach: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -66,7 +66,6 @@ def space(engine_cluster: holdfast.LocalCluster) -> Iterator[holdfast.Space]:
         yield cluster.space("started", block_bytes=512, create=True)
 
 
-@pytest.mark.process
 def test_a_call_is_told_once_and_only_when_it_is_looked_at(space: holdfast.Space) -> None:
     told: list[Outcome] = []
     region = space.allocate(2 * 512)
@@ -83,7 +82,6 @@ def test_a_call_is_told_once_and_only_when_it_is_looked_at(space: holdfast.Space
     assert started.keys == 2
 
 
-@pytest.mark.process
 def test_only_what_counts_as_good_is_good(space: holdfast.Space) -> None:
     region = space.allocate(512)
     space.put([b"there"], region.blocks())
@@ -93,7 +91,6 @@ def test_only_what_counts_as_good_is_good(space: holdfast.Space) -> None:
     assert dict(found.reasons) == {"absent": 1}
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("ask", [lambda started: None, lambda started: started.outcome()])
 def test_word_of_the_end_comes_before_and_after_it(
     space: holdfast.Space, ask: Callable[[PendingCall], Any]
@@ -106,7 +103,6 @@ def test_word_of_the_end_comes_before_and_after_it(
     assert started.done()
 
 
-@pytest.mark.process
 def test_a_cancelled_call_has_ended(space: holdfast.Space) -> None:
     started = begun(space.futures.exists([b"any"]), 1)
     started.cancel()
@@ -115,7 +111,6 @@ def test_a_cancelled_call_has_ended(space: holdfast.Space) -> None:
     assert len(started.outcome().good) == 1
 
 
-@pytest.mark.process
 def test_asking_whether_it_has_ended_moves_no_bytes(engine_cluster: holdfast.LocalCluster) -> None:
     block_bytes, blocks = 1 << 20, 64
     with engine_cluster.connect(transport="tcp") as cluster:
@@ -138,7 +133,6 @@ def test_asking_whether_it_has_ended_moves_no_bytes(engine_cluster: holdfast.Loc
     assert spent_s < process_s / 2
 
 
-@pytest.mark.process
 def test_what_was_cancelled_fails_for_no_other_reason(space: holdfast.Space) -> None:
     region = space.allocate(8_192 * 512)
     for turn in range(10):

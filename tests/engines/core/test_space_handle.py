@@ -22,8 +22,6 @@ from holdfast.errors import Closed
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.engines.settings import region_for
 
-pytestmark = pytest.mark.process
-
 BLOCK_BYTES = 1024
 WAIT_S = 20.0
 _numbers = itertools.count()

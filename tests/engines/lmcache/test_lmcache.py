@@ -23,8 +23,6 @@ from tests.support.engines.lmcache_caller import (
     starter,
 )
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture(scope="module")
 def local(engine_cluster: holdfast.LocalCluster) -> holdfast.LocalCluster:

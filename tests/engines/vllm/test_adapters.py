@@ -110,7 +110,6 @@ def threads_take_turns_often() -> Iterator[None]:
     sys.setswitchinterval(usual)
 
 
-@pytest.mark.process
 @pytest.mark.usefixtures("threads_take_turns_often")
 def test_a_request_waits_until_its_adapters_weights_are_known(
     reach: dict[str, Any], tmp_path: Path

@@ -20,8 +20,6 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.engines.vllm.vllm_stand_in import END_S, HASH_TOKENS, StandInEngine
 from tests.support.engines.standing_clock import Clock
 
-pytestmark = pytest.mark.process
-
 
 class Rig:
     """An engine with two shards, and the record of the blocks that it announced."""

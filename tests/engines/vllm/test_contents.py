@@ -10,6 +10,7 @@ import pytest
 from ops.engines.vllm_sources import TESTED
 from tests.support.rounds import full_only, rounds
 
+pytestmark = pytest.mark.programs
 ROOT = Path(__file__).parents[3]
 LIMIT_S = rounds(900, 7200)
 

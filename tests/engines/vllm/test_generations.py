@@ -15,7 +15,6 @@ from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, StandInEngine
 from tests.support.engines.checkpoints import checkpoint
 from tests.support.engines.vllm_prompts import BLOCKS, prompt
 
-pytestmark = pytest.mark.process
 _MODELS = (f"renewed-model-{number}" for number in count())
 
 

@@ -20,7 +20,6 @@ from holdfast.engines.vllm.worker.kv_memory import Pieces
 from holdfast_kvstore.segments import Plane
 from tests.support.engines.settings import region_for
 
-pytestmark = pytest.mark.process
 BLOCK = 4096
 PER_PIECE = 4
 

@@ -157,7 +157,6 @@ def fill(scheduler: Scheduler, seed: int) -> npt.NDArray[np.uint8]:
 # ---------------------------------------------------------------------------- store and load
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("transport", ["tcp", "shm"])
 def test_what_one_engine_stores_a_fresh_one_loads(start: Start, transport: str) -> None:
     first = start({"transport": transport})
@@ -181,7 +180,6 @@ def test_what_one_engine_stores_a_fresh_one_loads(start: Start, transport: str) 
     assert second.counted("load_bytes") == 8 * used
 
 
-@pytest.mark.process
 def test_groups_do_not_mix(start: Start) -> None:
     scheduler = start()
     data = fill(scheduler, 3)
@@ -192,7 +190,6 @@ def test_groups_do_not_mix(start: Start) -> None:
     assert scheduler.look(keys(1, group=1)) == [LookupState.MISS]
 
 
-@pytest.mark.process
 def test_a_row_larger_than_a_block_may_be_travels_in_parts(start: Start) -> None:
     shape = RowShape(row_bytes=17 << 20, used_bytes=(17 << 20) - 4000)
     assert shape.parts == 2
@@ -206,7 +203,6 @@ def test_a_row_larger_than_a_block_may_be_travels_in_parts(start: Start) -> None
     assert np.array_equal(second.memory[:, :used], data[[3, 0], :used])
 
 
-@pytest.mark.process
 def test_other_weights_share_nothing(start: Start) -> None:
     first = start()
     first.save(keys(2), [0, 1])
@@ -217,7 +213,6 @@ def test_other_weights_share_nothing(start: Start) -> None:
 # ---------------------------------------------------------------------------- lookups
 
 
-@pytest.mark.process
 def test_a_lookup_answers_later_until_the_cluster_has(start: Start) -> None:
     scheduler = start()
     scheduler.wait_until_open()
@@ -229,7 +224,6 @@ def test_a_lookup_answers_later_until_the_cluster_has(start: Start) -> None:
     assert scheduler.counted("lookup_bad/absent") == 3
 
 
-@pytest.mark.process
 def test_what_was_stored_since_is_found_by_the_next_request(start: Start) -> None:
     scheduler = start()
     assert scheduler.look(keys(1)) == [LookupState.MISS]
@@ -237,7 +231,6 @@ def test_what_was_stored_since_is_found_by_the_next_request(start: Start) -> Non
     assert scheduler.look(keys(1)) == [LookupState.HIT]
 
 
-@pytest.mark.process
 def test_what_another_engine_stored_is_found_when_answers_are_old(start: Start) -> None:
     scheduler = start({"lookup_life_ms": 1})
     assert scheduler.look(keys(1)) == [LookupState.MISS]
@@ -245,7 +238,6 @@ def test_what_another_engine_stored_is_found_when_answers_are_old(start: Start) 
     wait_for("a hit", lambda: scheduler.look(keys(1)) == [LookupState.HIT], WAIT_S)
 
 
-@pytest.mark.process
 def test_a_block_that_was_lost_is_a_miss_and_not_offered_again(start: Start) -> None:
     scheduler = start()
     scheduler.save(keys(3), [0, 1, 2])
@@ -261,7 +253,6 @@ def test_a_block_that_was_lost_is_a_miss_and_not_offered_again(start: Start) -> 
         assert scheduler.look(keys(3), "a") == [LookupState.HIT, LookupState.MISS, LookupState.HIT]
 
 
-@pytest.mark.process
 def test_more_keys_than_may_be_remembered_are_misses(start: Start) -> None:
     scheduler = start({"lookup_keys_max": 1024})
     scheduler.wait_until_open()
@@ -274,7 +265,6 @@ def test_more_keys_than_may_be_remembered_are_misses(start: Start) -> None:
 # ---------------------------------------------------------------------------- bounds
 
 
-@pytest.mark.process
 def test_what_does_not_fit_is_dropped_from_the_tail_of_the_prefix(start: Start) -> None:
     # Half of 32 rows may be on their way at once.
     scheduler = start()
@@ -289,7 +279,6 @@ def test_what_does_not_fit_is_dropped_from_the_tail_of_the_prefix(start: Start) 
     assert scheduler.look(names) == [LookupState.HIT] * fits + [LookupState.MISS] * (30 - fits)
 
 
-@pytest.mark.process
 def test_nothing_is_stored_behind_a_hole_for_as_long_as_the_request_lives(start: Start) -> None:
     scheduler = start()
     first, rest = keys(30), keys(4, first=30)
@@ -304,7 +293,6 @@ def test_nothing_is_stored_behind_a_hole_for_as_long_as_the_request_lives(start:
     assert not scheduler.save(rest[2:], range(2)).bad
 
 
-@pytest.mark.process
 def test_loads_beyond_the_bound_wait_for_their_turn(start: Start) -> None:
     shape = RowShape(row_bytes=1 << 18, used_bytes=1 << 18)
     settings = {"load_bytes_max": 1 << 20, "save_bytes_max": 1 << 30}
@@ -320,7 +308,6 @@ def test_loads_beyond_the_bound_wait_for_their_turn(start: Start) -> None:
 # ---------------------------------------------------------------------------- resets
 
 
-@pytest.mark.process
 def test_after_a_reset_nothing_old_is_found(start: Start) -> None:
     scheduler = start()
     data = fill(scheduler, 7)
@@ -341,7 +328,6 @@ def test_after_a_reset_nothing_old_is_found(start: Start) -> None:
     assert not np.array_equal(fresh.memory[:2, :used], data[4:6, :used])
 
 
-@pytest.mark.process
 def test_blocks_outlive_a_reset_where_that_is_set_but_no_change_of_weights(start: Start) -> None:
     scheduler = start({"keep_on_reset": True})
     scheduler.save(keys(2), [0, 1])
@@ -351,7 +337,6 @@ def test_blocks_outlive_a_reset_where_that_is_set_but_no_change_of_weights(start
     assert scheduler.look(keys(2)) == [LookupState.MISS] * 2
 
 
-@pytest.mark.process
 @pytest.mark.parametrize(
     ("events", "weights", "settings", "answer"),
     [
@@ -384,7 +369,6 @@ def test_replicas_share_once_all_their_kv_is_of_equal_weights(
     assert reader.look(keys(1)) == [answer]
 
 
-@pytest.mark.process
 def test_a_drain_tells_of_every_job_and_leaves_the_memory_alone(start: Start) -> None:
     scheduler = start()
     fill(scheduler, 9)

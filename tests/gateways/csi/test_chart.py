@@ -13,7 +13,7 @@ from tests.support.csi.driver import CHART, WAIT_S
 from tests.support.kubernetes import Kubernetes
 from tests.support.source_files import ROOT
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.programs]
 ENABLED = {"enabled": True, "tenant": "agents"}
 _SNAPSHOTS = "snapshot.storage.k8s.io"
 

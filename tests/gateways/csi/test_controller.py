@@ -8,7 +8,7 @@ from holdfast_gateways.csi.names import Names
 from tests.support.client.command_runner import run_with
 from tests.support.csi.driver import MIB, capability, refused
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.programs]
 CLAIMS, SNAPSHOTS = Names("csi.holdfast", "claim"), Names("csi.holdfast", "snapshot")
 
 

@@ -18,7 +18,7 @@ from holdfast_gateways.csi.mount_process import FLUSH_XATTR
 from holdfast_gateways.fuse import mount_points
 from tests.support.csi.driver import MIB, WAIT_S, Role, capability, children_of, refused
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.programs]
 
 
 @pytest.fixture

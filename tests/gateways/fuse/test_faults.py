@@ -155,6 +155,7 @@ def test_the_loss_of_the_leader_and_of_a_data_node_causes_no_error(tmp_path):
         assert volume.get("after") == data * 2
 
 
+@pytest.mark.full
 def test_readers_outlast_the_collection_of_what_they_opened(tmp_path):
     """One file is deleted. The other is compacted while its mount cannot renew its lease."""
 
@@ -185,6 +186,7 @@ def test_readers_outlast_the_collection_of_what_they_opened(tmp_path):
             assert deleted.read() == compacted.read() == data
 
 
+@pytest.mark.full
 def test_failed_calls_do_not_keep_data_from_collection(tmp_path):
     """Their errors stay in reference cycles, which an idle mount never collects."""
 

@@ -19,7 +19,6 @@ from ops import programs
 from tests.support.fuse.mounts import WAIT_S, Mount
 from tests.support.rounds import draw_seed, rounds
 
-pytestmark = pytest.mark.process
 PLACES = ("local", "first", "second")
 NAMES = "abc"
 OPTIONS = {
@@ -148,6 +147,7 @@ def spelled(draw, world, top, prefix, command, paths):
     return None
 
 
+@pytest.mark.programs
 def test_generated_commands(world, tmp_path):
     print("seed", seed := draw_seed())
     draw, faults, succeeded = random.Random(seed), [], 0

@@ -18,7 +18,6 @@ import pytest
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.fuse.mounts import WAIT_S, errno_of, python
 
-pytestmark = pytest.mark.process
 TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
 WAITER = """
 import fcntl, sys
@@ -86,6 +85,7 @@ def test_a_waiter_gets_the_lock_with_the_data_and_loses_it_when_killed(files, ca
     lock(first, fcntl.LOCK_EX)
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("call", ["flock", "lockf"])
 def test_no_lock_is_left_behind_when_one_owner_locks_and_unlocks_at_once(shared, call):
     """The kernel also gives a new description the owner of one whose release is still under way."""

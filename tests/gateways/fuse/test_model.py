@@ -8,11 +8,8 @@ import os
 import random
 import stat
 
-import pytest
-
 from tests.support.rounds import draw_seed, rounds
 
-pytestmark = pytest.mark.process
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _PATHS = ["a", "b", "c", "d", "d/a", "d/b", "a/a", "d/a/b"]
 _SLOTS = 3

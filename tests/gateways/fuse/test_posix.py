@@ -18,10 +18,10 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.support.fuse.mounts import WAIT_S, errno_of
 from tests.support.privileges import require_root
 
-pytestmark = pytest.mark.process
 MIB = 1 << 20
 
 
+@pytest.mark.variations
 def test_a_large_file_is_readable_while_it_is_written_and_is_an_object_once_closed(shared):
     data = random.Random(0).randbytes(MIB + 17) * 40
     with (shared.a / "large").open("w+b", buffering=0) as file:

@@ -16,7 +16,6 @@ from bench.peers.gateways.work_tree import make_wheel
 from tests.support.fuse.mounts import GIT, WAIT_S, Mount, python
 from tests.support.rounds import FULL, rounds
 
-pytestmark = pytest.mark.process
 COUNTER = """
 import sqlite3, sys
 database = sqlite3.connect(sys.argv[1], timeout=120, isolation_level=None)
@@ -53,6 +52,7 @@ def source(tmp_path):
     return root
 
 
+@pytest.mark.variations
 def test_git_clones_and_commits_in_one_mount_and_finds_nothing_wrong_in_another(shared, source):
     shell("git init -q --template= && git add . && git commit -qm first", source)
     shell(f"git clone -q --template= file://{source} repository", shared.a)
@@ -67,6 +67,7 @@ def test_tar_finds_no_difference_in_what_it_unpacked(shared, source):
     assert shell(f"tar -df {source}/../archive.tar", shared.b) == ""
 
 
+@pytest.mark.variations
 def test_sqlite_loses_no_transaction_of_two_mounts(shared):
     count = rounds(6, 100)
     with contextlib.closing(sqlite3.connect(shared.a / "db")) as database:

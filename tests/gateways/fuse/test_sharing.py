@@ -15,8 +15,6 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.support.fuse.mounts import WAIT_S, Mount, errno_of, python
 from tests.support.rounds import rounds
 
-pytestmark = pytest.mark.process
-
 
 def test_an_open_sees_what_was_closed_elsewhere_whatever_is_cached(shared):
     first, second, key = shared.a / "f", shared.b / "f", shared.prefix + "f"
@@ -74,6 +72,7 @@ def test_cached_attributes_follow_the_change_log(shared):
     assert (shared.b / "changed").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("is_deleted_first", [False, True])
 def test_a_file_that_is_replaced_again_and_again_is_never_stale(shared, is_deleted_first):
     key = shared.prefix + "implicit/f"
@@ -140,6 +139,7 @@ for number in range(int(sys.argv[3])):
 """
 
 
+@pytest.mark.variations
 def test_appended_lines_stay_whole_and_followers_see_them_in_their_final_places(shared):
     (shared.a / "log").touch()
     count, sides = rounds(25, 300), (shared.a, shared.b)

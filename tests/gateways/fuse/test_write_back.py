@@ -14,7 +14,6 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.fuse import mount_points
 from tests.support.fuse.mounts import WAIT_S, Mount, errno_of, python
 
-pytestmark = pytest.mark.process
 SAVER = """
 import os, sys
 for number in range(100_000):

@@ -18,7 +18,6 @@ from tests.support.iceberg.clients import (
 from tests.support.iceberg.histories import AGE, AT_ONCE
 from tests.support.sql.serving import rows, running_gateway
 
-pytestmark = pytest.mark.process
 EAGER = MaintenanceLimits(delay_s=0.05)
 
 
@@ -33,6 +32,7 @@ def passes(gateway):
     }
 
 
+@pytest.mark.full
 def test_small_inserts_through_sql_leave_few_files(served, library, warehouse, volume, tmp_path):
     with running_gateway(served, maintenance=EAGER):
         table = warehouse.create_table(

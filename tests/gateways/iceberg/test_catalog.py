@@ -14,8 +14,6 @@ from tests.support.client.command_runner import runner
 from tests.support.iceberg.clients import ROWS, connect, ids, own_catalog
 from tests.support.s3.clients import send
 
-pytestmark = pytest.mark.process
-
 
 def test_namespaces(catalog, volume):
     volume.put("plain/file", b"")
@@ -158,6 +156,7 @@ def test_a_missing_key_or_warehouse_is_explained(served, url, volume):
         connect(url, "", token=served.key)
 
 
+@pytest.mark.full
 def test_validate_exercises_the_catalog(served, url, tmp_path):
     gateway = f"--gateway=iceberg={url.removeprefix('http://')}"
     run = runner(served, tmp_path / "context.toml")

@@ -23,8 +23,6 @@ from tests.support.iceberg.small_files import (
     paths,
 )
 
-pytestmark = pytest.mark.process
-
 
 @pytest.mark.parametrize("version", ["1", "2"])
 def test_small_files_become_one_in_a_replace_snapshot(warehouse, version):
@@ -165,6 +163,7 @@ def test_a_table_with_equality_deletes_keeps_its_files(warehouse):
     assert sorted(numbers) == [1, 2, 3]
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(
     ("change", "expected", "is_merged"),
     [
@@ -199,6 +198,7 @@ def test_another_writers_change_survives(warehouse, monkeypatch, change, expecte
     assert stored == set(map(table.io.path_of, named))
 
 
+@pytest.mark.full
 def test_two_compactions_race_with_appends(warehouse):
     filled(warehouse, 2, **{"commit.retry.num-retries": "50", "commit.retry.max-wait-ms": "20"})
 

@@ -17,7 +17,6 @@ from tests.support.iceberg.small_files import (
     paths,
 )
 
-pytestmark = pytest.mark.process
 MOVED = ("private", "t")
 
 
@@ -30,6 +29,7 @@ def in_namespace(volume, name):
     return {it for it in paths(volume) if it.startswith(f"{name}/") and not it.endswith("/")}
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("version", ["1", "2"])
 @pytest.mark.parametrize("location", [None, "db/chosen"])
 def test_a_moved_table_leaves_nothing_to_the_keys_of_its_old_namespace(

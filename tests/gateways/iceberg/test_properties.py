@@ -8,7 +8,6 @@ from pyiceberg import exceptions as iceberg
 
 from tests.support.iceberg.clients import ROWS, ids
 
-pytestmark = pytest.mark.process
 DELETING = {
     "write.metadata.delete-after-commit.enabled": "true",
     "write.metadata.previous-versions-max": "1",

@@ -16,8 +16,6 @@ from tests.support.iceberg.clients import ROWS, connect, data_files, ids, put_ro
 from tests.support.iceberg.histories import AGE, AT_ONCE, GRACE, clean, history
 from tests.support.iceberg.small_files import NAME, before_the_commit, filled, paths
 
-pytestmark = pytest.mark.process
-
 
 def expire(warehouse):
     return maintain_table(warehouse, NAME, in_background=True)
@@ -213,6 +211,7 @@ def test_a_clone_and_a_snapshot_of_the_volume_are_maintained_apart(warehouse):
     assert ids(clone.load_table(NAME)) == ids(table.refresh()) == [0, 1, 2, 3]
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("is_renamed", [False, True])
 def test_engines_read_a_volume_snapshot_after_maintenance(
     served, url, catalog, volume, limited, is_renamed

@@ -12,8 +12,6 @@ from tests.support.iceberg.clients import ROWS, connect, ids, put_rows
 from tests.support.patience import PATIENT
 from tests.support.sql.serving import rows, running_gateway
 
-pytestmark = pytest.mark.process
-
 
 def client(served, key):
     return holdfast.connect(served.address, tenant="*", key=key, timeouts=PATIENT)

@@ -13,8 +13,6 @@ from holdfast.errors import FailedPrecondition, InvalidArgument, OutcomeUnknown
 from holdfast_gateways.tables import Warehouse
 from tests.support.iceberg.clients import ROWS, ids
 
-pytestmark = pytest.mark.process
-
 
 def test_snapshots_and_clones_of_the_volume_cover_its_tables(library, warehouse):
     volume = warehouse.volume

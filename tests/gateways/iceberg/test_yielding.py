@@ -9,7 +9,6 @@ from tests.support.iceberg.clients import connect, data_files, ids
 from tests.support.iceberg.histories import AT_ONCE, clean, history
 from tests.support.iceberg.small_files import NAME, filled
 
-pytestmark = pytest.mark.process
 NINE = pa.table({"id": [9]})
 
 
@@ -26,6 +25,7 @@ def roll_back(table):
     table.manage_snapshots().rollback_to_snapshot(table.history()[0].snapshot_id).commit()
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(
     ("change", "expected", "version"),
     [
@@ -50,6 +50,7 @@ def test_a_change_needs_no_refresh(catalog, warehouse, change, expected, version
     assert ids(table.refresh()) == [*expected, 9]
 
 
+@pytest.mark.full
 def test_real_conflicts_remain(catalog, warehouse):
     first = filled(catalog, 2)
     stale = catalog.load_table(NAME)
@@ -71,6 +72,7 @@ def test_compaction_pauses_after_it_has_yielded(catalog, warehouse):
     assert maintain_table(warehouse, NAME).files_rewritten == 2
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("release", "files"), [("0.11.1", 3), ("0.12.0", 2)])
 def test_only_appends_that_are_not_retried_undo_it(served, url, warehouse, release, files):
     with connect(url, warehouse.volume.name, token=served.key) as catalog:

@@ -1,11 +1,7 @@
 """Kafka clients of an audited topic."""
 
-import pytest
-
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.kafka.clients import WAIT_S
-
-pytestmark = pytest.mark.process
 
 
 def test_produce_and_fetch_are_recorded_with_the_key_and_address(kafka, library, topic, key):

@@ -18,7 +18,6 @@ from confluent_kafka.admin import (
 from ops.programs import find
 from tests.support.kafka.clients import WAIT_S, error_of, result, take
 
-pytestmark = pytest.mark.process
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 
 
@@ -129,6 +128,7 @@ def test_aiokafka(kafka, library, topic):
     assert sum(it.offset for it in library.streams.committed(topic)) == len(values)
 
 
+@pytest.mark.programs
 def test_kcat(kafka, topic):
     def kcat(*arguments, lines=None):
         settings = [word for it in kafka.settings.items() for word in ("-X", "=".join(it))]

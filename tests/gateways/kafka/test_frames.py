@@ -12,8 +12,6 @@ from tests.support.client.audit_tenants import wait_for_refusals
 from tests.support.kafka.clients import Wire, frame
 from tests.support.kafka.record_requests import ALL_TOPICS, batch, produce, produce_request
 
-pytestmark = pytest.mark.process
-
 
 def after_handshake(gateway, data):
     wire = Wire(gateway.address)
@@ -49,6 +47,7 @@ def request_of(topic, batches):
     return replace(request, topic_data=(replace(request.topic_data[0], partition_data=partitions),))
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("mebibytes", [2, 10, 20, 99])
 def test_an_oversized_batch_is_refused_without_being_kept(gateway, key, topic, mebibytes):
     data = frame(request_of(topic, [batch(), batch(bytes(mebibytes << 20)), batch()]))

@@ -66,7 +66,6 @@ def test_a_group_never_has_two_coordinators():
     assert served > 8000
 
 
-@pytest.mark.process
 def test_killing_the_coordinator_loses_and_duplicates_nothing(
     served, library, key, topic, clients_of, tmp_path
 ):
@@ -117,7 +116,6 @@ def test_killing_the_coordinator_loses_and_duplicates_nothing(
         assert [it.offset for it in library.streams.committed(topic)] == [1001] * 4
 
 
-@pytest.mark.process
 def test_a_newcomer_holds_a_commit_until_it_has_its_lease(served, key, topic, monkeypatch):
     monkeypatch.setattr("holdfast_gateways.kafka.coordinator._LEASE_WAIT_S", WAIT_S)
     partition = commit.OffsetCommitRequestPartition(
@@ -140,7 +138,6 @@ def test_a_newcomer_holds_a_commit_until_it_has_its_lease(served, key, topic, mo
         assert response.topics[0].partitions[0].error_code == ErrorCode.none
 
 
-@pytest.mark.process
 def test_tls(served, library, key, topic, clients_of, tmp_path):
     files = tmp_path / "kafka.pem", tmp_path / "kafka.key"
     write_self_signed(["127.0.0.1"], *files)
@@ -162,7 +159,6 @@ def test_the_advertised_address_must_be_reachable(advertise):
         KafkaConfig(config, advertise)
 
 
-@pytest.mark.process
 def test_a_newcomer_responds_only_once_the_others_list_it(served, key):
     with (
         running_gateway(served) as first,

@@ -17,7 +17,6 @@ from holdfast_proto.streams_pb2 import GroupMembership
 from tests.support.kafka.clients import Wire
 from tests.support.kafka.group_requests import commit, heartbeat, join, leave, sync
 
-pytestmark = pytest.mark.process
 _numbers = itertools.count()
 
 

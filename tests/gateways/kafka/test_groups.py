@@ -17,8 +17,6 @@ from tests.support.kafka.clients import (
 )
 from tests.support.kafka.group_requests import commit, heartbeat, join, sync
 
-pytestmark = pytest.mark.process
-
 
 def balance(consumers):
     def is_balanced(_):

@@ -6,12 +6,8 @@ import socket
 from dataclasses import replace
 from datetime import timedelta
 
-import pytest
-
 from tests.support.kafka.clients import WAIT_S, Wire, frame, running_gateway
 from tests.support.kafka.record_requests import ALL_TOPICS, batch, fetch_request
-
-pytestmark = pytest.mark.process
 
 
 def test_batches_beyond_the_requested_size_count_against_the_tenant(served, library, key, topic):

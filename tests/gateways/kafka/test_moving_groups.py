@@ -12,8 +12,6 @@ from tests.support.kafka.clients import Wire, running_gateway
 from tests.support.kafka.group_requests import commit, heartbeat, join, leave, sync
 from tests.support.metanode.member_processes import wait_until
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def new_gateway(served, key):

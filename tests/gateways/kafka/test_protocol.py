@@ -141,6 +141,7 @@ def test_a_busy_cluster_throttles_the_producer(wire, topic, monkeypatch):
     assert response.throttle_time > timedelta(0)
 
 
+@pytest.mark.full
 def test_malformed_frames_close_only_their_connection(gateway, key, wire, topic):
     def head(size, api, version):
         return struct.pack(">ihhi", size, api, version, 1)
@@ -181,6 +182,7 @@ def test_malformed_frames_close_only_their_connection(gateway, key, wire, topic)
     wait_until("the frames are counted", is_counted)
 
 
+@pytest.mark.full
 def test_the_reader_survives_random_frames_of_every_version():
     print(f"HOLDFAST_SEED={(seed := draw_seed())}")
     generator, outcomes = random.Random(seed), set()

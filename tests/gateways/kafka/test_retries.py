@@ -3,15 +3,12 @@
 import asyncio
 import itertools
 
-import pytest
 from kio.schema.errors import ErrorCode
 
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast_gateways.kafka.session import Flusher
 from tests.support.kafka.clients import WAIT_S, Wire
 from tests.support.kafka.record_requests import batch, produce
-
-pytestmark = pytest.mark.process
 
 
 def inject(monkeypatch, errors, in_flight=1):

@@ -1,13 +1,11 @@
 """Creating topics on their first use, their settings, and their sizes."""
 
-import pytest
 from kio.schema.errors import ErrorCode
 
 from holdfast import AccessRule
 from tests.support.kafka.any_request import ask
 from tests.support.kafka.clients import Wire
 
-pytestmark = pytest.mark.process
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 
 

@@ -15,8 +15,6 @@ from tests.support.kafka.group_requests import subscription
 from tests.support.kafka.old_formats import compressed, message, messages_of
 from tests.support.kafka.record_requests import batch
 
-pytestmark = pytest.mark.process
-
 
 def text(value):
     return struct.pack(">h", len(value)) + value.encode()

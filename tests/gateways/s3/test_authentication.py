@@ -27,8 +27,6 @@ from tests.support.gateways.storage_client import NO_PROXY
 from tests.support.patience import PATIENT
 from tests.support.s3.clients import MIB, WAIT_S, Signer, fails, own_gateway, send
 
-pytestmark = pytest.mark.process
-
 
 def test_only_a_valid_signature_gets_in(bucket, base, key, signer, monkeypatch):
     bucket.put("k", b"secret")

@@ -2,12 +2,9 @@
 
 import datetime as dt
 
-import pytest
-
 from tests.support.datanode.waiting import wait_for
 from tests.support.s3.clients import fails, send
 
-pytestmark = pytest.mark.process
 ORIGIN = "https://app.example.com"
 
 

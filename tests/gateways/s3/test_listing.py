@@ -9,7 +9,6 @@ import pytest
 
 from tests.support.rounds import draw_seed, rounds
 
-pytestmark = pytest.mark.process
 ODD_KEYS = [
     *("a", "a/", "a/b", "a//b", "a-b", "a.b", "a0", "a/b/", "/", "//", "/a", ".", "..", "../a"),
     *("a/./b", " ", "a b+c", "%2F", "?#&=", "<&>\"'", "\x01\r\n", "é", "\U0010ffff", "k" * 1024),

@@ -7,13 +7,11 @@ import random
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
 from boto3.s3.transfer import TransferConfig
 from botocore.exceptions import ClientError
 
 from tests.support.s3.clients import MIB, fails
 
-pytestmark = pytest.mark.process
 FIRST = random.Random(0).randbytes(5 * MIB)
 
 

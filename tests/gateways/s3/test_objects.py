@@ -9,7 +9,6 @@ import pytest
 
 from tests.support.s3.clients import MIB, fails, send
 
-pytestmark = pytest.mark.process
 LONG_AGO = dt.datetime(2015, 1, 1, tzinfo=dt.UTC)
 
 

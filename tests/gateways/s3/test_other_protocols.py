@@ -2,12 +2,8 @@
 
 import time
 
-import pytest
-
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.s3.clients import WAIT_S, fails
-
-pytestmark = pytest.mark.process
 
 
 def test_a_change_in_place_drops_what_described_the_old_content(library, bucket):

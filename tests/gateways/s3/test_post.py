@@ -11,8 +11,6 @@ import pytest
 
 from tests.support.s3.clients import MIB, form, own_gateway, send
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture(params=[None, "s3v4"])
 def sign(request, key, bucket_as):

@@ -8,8 +8,6 @@ from holdfast.errors import ConfigInvalid
 from holdfast_gateways.runtime.config import Listener
 from tests.support.s3.clients import own_gateway, send
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def public(served, library, key, bucket, bucket_as):

@@ -10,7 +10,6 @@ from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed, rounds
 from tests.support.s3.clients import fails, own_gateway, send
 
-pytestmark = pytest.mark.process
 WEIGHTS = Random(0).randbytes(300_000)
 
 

@@ -13,7 +13,6 @@ from holdfast_proto import flight_pb2 as pb
 from tests.support.gateways.storage_client import NO_PROXY
 from tests.support.sql.serving import rows, running_gateway
 
-pytestmark = pytest.mark.process
 WAIT_S = 20
 """Less than a call waits for a worker, or may stall."""
 

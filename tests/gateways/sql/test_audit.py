@@ -7,8 +7,6 @@ from adbc_driver_flightsql import DatabaseOptions, dbapi
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def statements(library):

@@ -24,8 +24,6 @@ from tests.support.gateways.console_browser import chromium, console_page, log_i
 from tests.support.gateways.console_user import User
 from tests.support.sql.serving import put_parquet, running_gateway
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def adbc(gateway, library, volume):

@@ -9,7 +9,6 @@ from holdfast.local_cluster.waiting import wait_for
 from holdfast_gateways.tables import Warehouse
 from tests.support.sql.serving import running_gateway
 
-pytestmark = pytest.mark.process
 MILLION = pa.record_batch({"n": pa.repeat(7, 1 << 20)})
 
 

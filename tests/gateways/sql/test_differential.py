@@ -19,9 +19,6 @@ from hypothesis import strategies as st
 
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.tables import Warehouse
-from tests.support.rounds import full_only
-
-pytestmark = pytest.mark.process
 
 LONG = ["The first article. " * 300, "\U0010ffff" * 1100, "A" * 4097]
 TEXTS = st.sampled_from(["", "a", "it's", "é" * 20, *LONG]) | st.text("ab%'é\U0001f600", max_size=4)
@@ -207,10 +204,14 @@ QUICK = settings(
 )
 
 
-@pytest.mark.parametrize(
-    "writer",
-    [full_only(with_pyarrow), with_page_index, full_only(with_pandas), with_duckdb, "pyiceberg"],
-)
+@pytest.mark.parametrize("writer", [with_page_index, "pyiceberg"])
+def test_answers_equal_a_small_table(sql, volume, tmp_path, writer):
+    rows = table_of(words=["", "", *LONG[:2]], ratio=[1.0, math.nan, 1.0, 1.0])
+    check_everything(sql, volume, tmp_path, writer, rows, 2)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("writer", WRITERS)
 @QUICK
 @given(rows=tables(), split=st.integers(0, 10))
 @example(rows=table_of(words=["", "", *LONG[:2]], ratio=[1.0, math.nan, 1.0, 1.0]), split=0)

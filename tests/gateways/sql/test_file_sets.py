@@ -17,7 +17,6 @@ from holdfast.errors import InvalidArgument
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.sql.serving import put_parquet, running_gateway
 
-pytestmark = pytest.mark.process
 DAY, LAST, FIRST = map(dt.datetime.fromisoformat, ("2026-01-02", "9999-12-31", "0001-01-01"))
 UTC_DAY = DAY.replace(tzinfo=dt.UTC)
 

@@ -18,7 +18,6 @@ from tests.support.datanode.waiting import wait_for
 from tests.support.patience import PATIENT
 from tests.support.sql.serving import put_parquet, rows, running_gateway
 
-pytestmark = pytest.mark.process
 ENDLESS = "SELECT sum(value % 7) FROM range(1000000000000000)"
 
 

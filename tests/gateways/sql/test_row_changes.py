@@ -9,8 +9,6 @@ import pytest
 from holdfast.errors import InvalidArgument, NotFound, PermissionDenied, Unsupported
 from holdfast_gateways.tables import Warehouse
 
-pytestmark = pytest.mark.process
-
 
 def files_of(volume):
     table = Warehouse(volume).load_table("default.t")
@@ -74,6 +72,7 @@ def test_a_change_that_fails_leaves_the_table_as_it_was(sql, volume, limited):
     assert sum(it.path.endswith(".parquet") for it in volume.list(recursive=True)) == 2
 
 
+@pytest.mark.full
 def test_concurrent_changes_lose_nothing(sql):
     sql("CREATE TABLE t AS SELECT 0 AS id, 0 AS n")
     statements = ["UPDATE t SET n = n + 1 WHERE id = 0", "INSERT INTO t VALUES (1, 0)"] * 8

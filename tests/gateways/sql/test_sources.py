@@ -7,8 +7,6 @@ from holdfast import Record, SqlStats
 from holdfast.errors import InvalidArgument, NotFound
 from tests.support.sql.serving import put_parquet
 
-pytestmark = pytest.mark.process
-
 
 def test_patterns_snapshots_and_links(sql, volume):
     for number, path in enumerate(["a/1.parquet", "a/2 ü%.parquet", "a/b/3.parquet"]):

@@ -10,8 +10,6 @@ from holdfast.errors import QuotaExceeded
 from tests.support.datanode.waiting import wait_for
 from tests.support.sql.serving import put_parquet, rows, running_gateway
 
-pytestmark = pytest.mark.process
-
 MEMORY_BYTES = 256 << 20
 TEXT_BYTES = 256
 ROW_COUNT = 4 * MEMORY_BYTES // TEXT_BYTES
@@ -50,6 +48,7 @@ def test_a_join_of_four_times_the_memory_on_each_side(small, library):
     assert rows(library.sql(query, gateway=small.url)) == [(ROW_COUNT, total, ROW_COUNT)]
 
 
+@pytest.mark.full
 def test_a_sort_and_an_aggregate(small, library):
     half = f"(SELECT * FROM {WIDE} WHERE n % 2 = 0)"
     ranked = f"SELECT s, lag(s) OVER (ORDER BY s) AS previous FROM {half}"
@@ -60,6 +59,7 @@ def test_a_sort_and_an_aggregate(small, library):
         assert rows(library.sql(query, gateway=small.url)) == [(ROW_COUNT // 2,)]
 
 
+@pytest.mark.full
 def test_long_documents_are_joined_into_a_table_once(small, library, volume):
     count = 2 * MEMORY_BYTES // 8192
     query = f"SELECT value AS n, repeat(lpad(value::text, 32), 256) AS s FROM range({count})"
@@ -73,6 +73,7 @@ def test_long_documents_are_joined_into_a_table_once(small, library, volume):
     assert rows(found) == [(count, count)]
 
 
+@pytest.mark.full
 def test_a_table_larger_than_the_memory_is_sorted_and_changed(small, library, volume):
     count, options = ROW_COUNT // 4, {"volume": volume.name, "gateway": small.url}
     for statement, changed in {
@@ -97,6 +98,7 @@ def test_spilled_rows_are_encrypted_and_go_with_a_killed_worker(served, library,
     assert not any(SECRET.encode() in start for start in starts)
 
 
+@pytest.mark.full
 def test_a_stop_waits_for_the_removal_of_files_that_has_begun(served, tmp_path):
     (folder := tmp_path / "left").mkdir()
     (folder / "file").touch()

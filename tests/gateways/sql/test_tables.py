@@ -16,8 +16,6 @@ from holdfast.errors import AlreadyExists, InvalidArgument, NotFound, Unsupporte
 from holdfast_gateways.tables import Warehouse
 from tests.support.sql.serving import put_parquet
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def warehouse(volume):

@@ -10,7 +10,6 @@ import pytest
 
 from holdfast.errors import InvalidArgument
 
-pytestmark = pytest.mark.process
 CSV = "zip,name,price,day\n01067,Zoë,1.5,2026-01-02\n99,,20,\n"
 JSON = '{"id": 1, "name": "Zoë"}\n{"id": 2.5, "tags": [{"a": 1}]}\n'
 SAVED = {

@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 
 from holdfast.errors import InvalidArgument
 
-pytestmark = pytest.mark.process
 PIECES = [*'xyé ,;|\t\n"\\', "\r\n", "1,2", "1,20", "007", '""', "x\n1,", "=1"]
 VALUES = {
     pa.int64(): st.integers(-(2**63), 2**63 - 1),
@@ -89,6 +88,7 @@ def is_same(found, original):
     return found == str(original)
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(
     "write", [with_python, with_escapes, with_pandas, with_pyarrow, with_duckdb]
 )

@@ -14,8 +14,6 @@ from holdfast.errors import InvalidArgument, Unsupported
 from holdfast_gateways.tables import Warehouse
 from tests.support.sql.serving import put_parquet
 
-pytestmark = pytest.mark.process
-
 LARGE = "99999999999999.99"
 ID = uuid.UUID("5ff07f84-d762-44c5-b46e-ba70f375d3f9")
 
@@ -125,6 +123,7 @@ def test_uuids_compare_with_text(sql, volume):
     assert copy.scan().to_arrow()["other"].to_pylist() == [uuid.UUID(int=1)]
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(
     "value",
     [

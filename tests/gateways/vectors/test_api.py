@@ -11,7 +11,6 @@ from tests.chaos.certificate import write_self_signed
 from tests.support.s3.clients import fails, send
 from tests.support.vectors.clients import Index, boto, own_gateway
 
-pytestmark = pytest.mark.process
 INVALID, DENIED, MISSING = "ValidationException", "AccessDeniedException", "NotFoundException"
 
 

@@ -20,8 +20,6 @@ from tests.support.rounds import draw_seed, full_only, rounds
 from tests.support.s3.clients import WAIT_S
 from tests.support.vectors.datasets import DIRECTORY, distances, download, files, keys_of
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def connect(served, volume):
@@ -68,6 +66,7 @@ def test_random_calls_match_brute_force(connect, metric, monkeypatch):
         assert [it.metadata for it in found] == [model[it.key][1] for it in found]
 
 
+@pytest.mark.full
 def test_background_indexing_keeps_recall_under_filters(served, connect, volume, monkeypatch):
     numbers, count = np.random.default_rng(draw_seed()), 10_000
     centers = numbers.normal(size=(50, 24))
@@ -90,6 +89,7 @@ def test_background_indexing_keeps_recall_under_filters(served, connect, volume,
         assert np.mean(recalls) >= 0.95, document
 
 
+@pytest.mark.full
 def test_concurrent_writers_lose_nothing_and_leave_no_duplicates(connect, monkeypatch):
     monkeypatch.setattr(maintenance, "_UNINDEXED_ROWS_MAX", 8)
     clients, steps = [connect(dimension=2) for _ in range(3)], rounds(4, 60)
@@ -109,6 +109,7 @@ def test_concurrent_writers_lose_nothing_and_leave_no_duplicates(connect, monkey
     assert sorted(keys_of(clients[0].query([1, 1], 1000))) == expected
 
 
+@pytest.mark.full
 def test_a_killed_writer_with_aws_settings_leaves_whole_puts(served, connect, volume):
     index = connect(dimension=2)
     program = """if True:
@@ -274,6 +275,7 @@ def test_a_copied_manifest_gets_nothing_from_the_caches(connect, volume, library
         connect(copy.name).query([1, 0])
 
 
+@pytest.mark.full
 def test_an_index_works_after_the_main_thread_has_ended(served, volume):
     program = f"""
 import threading, holdfast

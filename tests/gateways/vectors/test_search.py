@@ -9,7 +9,6 @@ from tests.support.rounds import draw_seed, full_only
 from tests.support.s3.clients import WAIT_S
 from tests.support.vectors.datasets import distances, download, keys_of
 
-pytestmark = pytest.mark.process
 DIMENSION, QUERIES = 32, 20
 
 
@@ -46,6 +45,7 @@ def index_types(volume, folder):
     return [it.index_type for it in download(volume, folder).describe_indices()]
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(
     ("shape", "metric"),
     [
@@ -69,6 +69,7 @@ def test_recall_does_not_depend_on_the_shape_of_the_data(library, volume, shape,
     check(index, matrix, queries[:3], top_k=300)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("metric", ["euclidean", full_only("cosine")])
 def test_recall_with_filters_after_upserts_and_deletes(library, volume, metric, monkeypatch):
     (matrix, queries), rows = points("overlapping", 6000), np.arange(6000)
@@ -113,6 +114,7 @@ def test_estimates_that_overflow_hide_no_vectors(library, volume, longest, scale
     check(index, matrix, (numbers.normal(size=(4, 64)) * scale).astype(np.float32))
 
 
+@pytest.mark.full
 def test_only_optimize_quantizes_an_earlier_index(library, volume, monkeypatch, tmp_path):
     matrix, queries = points("overlapping", 3000)
     index = library.vector_index(volume.name, "books", create=True, dimension=DIMENSION)
@@ -129,6 +131,7 @@ def test_only_optimize_quantizes_an_earlier_index(library, volume, monkeypatch, 
     check(index, matrix, queries)
 
 
+@pytest.mark.full
 def test_writes_go_on_while_an_index_is_built(library, volume, monkeypatch):
     (matrix, queries), train = points("overlapping", 2010), maintenance._train
     index = library.vector_index(volume.name, "books", create=True, dimension=DIMENSION)

@@ -14,8 +14,6 @@ from tests.support.s3.clients import WAIT_S, fails
 from tests.support.vectors.clients import Index, boto
 from tests.support.vectors.datasets import files, keys_of
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def books(library, volume, monkeypatch):

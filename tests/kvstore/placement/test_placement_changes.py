@@ -97,6 +97,7 @@ def check_growth(nodes: list[Node], groups: int, width: int) -> None:
         owners = changed
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("width", [1, 2, 3])
 @pytest.mark.parametrize("count", [2, 3, 4, 5, 6, 7])
 def test_each_join_of_a_growing_cluster_takes_from_every_old_node(count: int, width: int) -> None:
@@ -105,6 +106,7 @@ def test_each_join_of_a_growing_cluster_takes_from_every_old_node(count: int, wi
         check_growth(even_nodes(count, racks=count), groups, width)
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("weights", [[1] * 7, [3, 5, 2, 5, 4, 1, 2], [2, 4, 3, 2, 5, 4, 4]])
 @pytest.mark.parametrize("groups", [777, full_only(6_000)])
 def test_a_growing_cluster_of_many_groups_or_unlike_nodes_moves_little(
@@ -114,6 +116,7 @@ def test_a_growing_cluster_of_many_groups_or_unlike_nodes_moves_little(
     check_growth([replace(n, weight=w) for n, w in zip(nodes, weights, strict=True)], groups, 3)
 
 
+@pytest.mark.full
 @QUICK
 @given(
     seed=SEEDS,

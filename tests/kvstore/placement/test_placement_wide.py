@@ -131,6 +131,7 @@ def test_a_changed_weight_moves_little_more_than_the_difference(
     check_change(nodes, heavier, owners, slack_groups=count / 2)
 
 
+@pytest.mark.full
 @QUICK
 @given(
     seed=SEEDS,
@@ -149,6 +150,7 @@ def test_a_node_that_joins_or_leaves_one_of_several_racks_moves_little(
     check_change(nodes[:-1], left, owners, slack_groups=count / 2)
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(("count", "bound"), [(24, 1.1), (50, 1.1), (100, 1.15)])
 def test_a_leave_refills_the_same_rack_where_each_row_needs_every_rack(
     count: int, bound: float

@@ -131,6 +131,7 @@ async def _restart_while_sending() -> list[Item]:
     return reports
 
 
+@pytest.mark.full
 def test_member_that_restarts_is_reached_again_whatever_the_stream_was_doing() -> None:
     reports = asyncio.run(_restart_while_sending())
     assert {Unreachable(member) for member in MEMBERS} <= set(reports)

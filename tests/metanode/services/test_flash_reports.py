@@ -5,8 +5,6 @@ import pytest
 from holdfast_proto import meta_pb2 as meta
 from tests.support.metanode.metadata_client import MetadataClient
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def operator(one):

@@ -8,8 +8,6 @@ from tests.support.metanode.member_processes import wait_until
 from tests.support.metanode.metadata_client import MetadataClient
 from tests.support.patience import PATIENT
 
-pytestmark = pytest.mark.process
-
 
 def test_a_data_node_of_the_first_release_is_named(one):
     address = one.members[0].address

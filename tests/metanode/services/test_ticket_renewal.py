@@ -11,8 +11,6 @@ from holdfast_kvstore.errors import InvalidArgument, NotFound
 from tests.support.metanode.member_processes import Members
 from tests.support.metanode.metadata_client import MetadataClient
 
-pytestmark = pytest.mark.process
-
 
 def become_new_tenant(client: MetadataClient) -> None:
     name = f"tenant-{os.urandom(4).hex()}"

@@ -60,6 +60,7 @@ def happen(cluster: MovingCluster, event: str, draw: random.Random) -> None:
             cluster.planner.forget()
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_owner_since_a_move_began_stays_a_holder_until_it_ends(seed: int) -> None:
     draw = random.Random(seed)
@@ -96,6 +97,7 @@ def jammed(draw: random.Random) -> MovingCluster:
     return cluster
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("remedy", ["undrain", "add", "undrain and add"])
 def test_undrain_or_an_empty_node_ends_a_jammed_drain(remedy: str, seed: int) -> None:

@@ -111,6 +111,7 @@ def join(rig: MachineRig) -> int:
     return node
 
 
+@pytest.mark.full
 @settings(max_examples=30, deadline=None, print_blob=True)
 @given(
     width=st.sampled_from([3, 4, 6, 8]),

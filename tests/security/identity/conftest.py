@@ -30,7 +30,7 @@ def issuer(issuers):
 
 
 @pytest.fixture(scope="session")
-def trusting_cluster(issuers):
+def trusting_cluster(daemons, issuers):
     layout = holdfast.LocalLayout(
         flash_mib=256,
         down_after_ms=30_000,

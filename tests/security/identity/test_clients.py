@@ -32,7 +32,6 @@ from tests.support.patience import PATIENT
 from tests.support.privileges import require_fuse
 from tests.support.security.issuer import SUBJECT
 
-pytestmark = pytest.mark.process
 HOLDFAST = (sys.executable, "-m", "holdfast", "--deadline=30s")
 FUNCTION = """
 import holdfast
@@ -162,6 +161,7 @@ def test_a_revoked_key_stays_revoked_after_it_was_removed(owner, put_role, excha
             assume(request, timeout=60)
 
 
+@pytest.mark.full
 def test_writes_apply_once_while_their_role_changes(owner, put_role, agent):
     put_role()
     volume = agent.volume("lake")
@@ -190,6 +190,7 @@ def test_a_space_that_leaves_the_role_takes_no_other_with_it(owner, put_role, ag
     assert agent.space("lost").match([b"key"]) == 0
 
 
+@pytest.mark.full
 def test_a_write_back_mount_loses_nothing_without_a_key(
     owner, put_role, issuer, token_file, tmp_path
 ):
@@ -216,6 +217,7 @@ def test_a_write_back_mount_loses_nothing_without_a_key(
     assert written and owner.volume("lake").batch.get(list(written)) == list(written.values())
 
 
+@pytest.mark.full
 def test_a_mount_keeps_its_open_files_through_renewals(owner, put_role, tmp_path):
     require_fuse()
     put_role(lifetime=4)
@@ -274,6 +276,7 @@ def test_engines_and_fsspec_take_a_role(owner, put_role, token_file):
     assert files.cat_file("lake/in/file") == b"inside"
 
 
+@pytest.mark.full
 def test_the_command_line_manages_and_assumes_roles(trusting_cluster, owner, issuer, monkeypatch):
     monkeypatch.setenv("OWNER_KEY", trusting_cluster.key)
     as_owner = ("--tenant=local", "--key=env:OWNER_KEY")

@@ -25,6 +25,7 @@ def connect(trusting_cluster):
     return connect_with
 
 
+@pytest.mark.full
 def test_a_full_tenant_reads_and_deletes_through_a_role(
     trusting_cluster, connect, exchange, issuer
 ):
@@ -79,6 +80,7 @@ def test_an_upload_belongs_to_the_subject_and_not_to_one_key(
     assert owner.volume("lake").get("dropped") == b"whole"
 
 
+@pytest.mark.full
 def test_a_client_renews_while_the_audit_log_refuses_new_keys(issuer, token_file):
     layout = holdfast.LocalLayout(flash_mib=256, issuers=[{"url": issuer.url}])
     with (

@@ -19,8 +19,6 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.support.patience import PATIENT
 from tests.support.security.issuer import SUBJECT
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture
 def read(trusting_cluster):

@@ -15,7 +15,7 @@ from tests.support.patience import PATIENT
 from tests.support.rounds import full_only
 from tests.support.security.issuer import SUBJECT
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.programs]
 DATA = os.urandom(200_000)
 
 
@@ -33,7 +33,7 @@ def kubernetes(request, tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def local(kubernetes):
+def local(daemons, kubernetes):
     own_token = kubernetes.folder / "metanode.token"
     own_token.write_text(token_of(kubernetes, "metanode"))
     issuer = {"url": kubernetes.url, "ca_file": str(kubernetes.ca_file)}

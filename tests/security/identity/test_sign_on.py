@@ -11,8 +11,6 @@ from tests.support.gateways.console_user import User
 from tests.support.gateways.processes import gateway_processes
 from tests.support.security.issuer import CLIENT_ID, CLIENT_SECRET
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture(scope="module")
 def console(trusting_cluster, issuers, tmp_path_factory):

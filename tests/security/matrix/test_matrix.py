@@ -18,7 +18,6 @@ from tests.security.matrix.pointers import POINTERS
 from tests.security.matrix.s3_rows import S3
 from tests.security.matrix.sql_rows import FILE, SQL, statement
 from tests.security.matrix.vectors_rows import VECTORS
-from tests.support.rounds import FULL
 
 PARTS = {
     "native": (OPERATOR, NATIVE),
@@ -47,7 +46,7 @@ READS = {
 
 
 @pytest.fixture(scope="module")
-def deployment(tmp_path_factory):
+def deployment(daemons, tmp_path_factory):
     """Ends with the checks of all that the tests have left in the logs."""
     with ExitStack() as stack:
         running = Deployment(stack, tmp_path_factory.mktemp("gateways"))
@@ -71,21 +70,25 @@ def test_the_rows_are_those_of_the_declared_operations(protocol):
     assert {name.partition(": ")[0] for name in protocol.rows} == set(protocol.declared)
 
 
-@pytest.mark.process
 @pytest.mark.parametrize(("protocol", "name"), ROWS)
-def test_each_key_gets_what_it_permits(deployment, protocol, name):
+def test_the_keys_on_either_side_of_a_row_get_what_they_permit(deployment, protocol, name):
     run = Run(deployment, PROTOCOLS[protocol], name)
-    problems = run.problems(with_every_key=FULL or READS.get(protocol) == name)
+    problems = run.problems(with_every_key=READS.get(protocol) == name)
     assert not problems, "\n".join(problems)
 
 
-@pytest.mark.process
+@pytest.mark.full
+@pytest.mark.parametrize(("protocol", "name"), ROWS)
+def test_each_key_gets_what_it_permits(deployment, protocol, name):
+    problems = Run(deployment, PROTOCOLS[protocol], name).problems(with_every_key=True)
+    assert not problems, "\n".join(problems)
+
+
 @pytest.mark.parametrize("name", POINTERS)
 def test_a_stored_pointer_leads_no_key_beyond_its_scope(deployment, cell, name):
     POINTERS[name](cell, deployment.connect(cell.key.token))
 
 
-@pytest.mark.process
 def test_what_a_gateway_has_cached_outlives_no_revocation_or_suspension(deployment):
     tenant = deployment.new_tenant()
     revoked, suspended = (tenant.create_key("", [EVERYTHING]) for _ in range(2))
@@ -104,7 +107,6 @@ def test_what_a_gateway_has_cached_outlives_no_revocation_or_suspension(deployme
         assert set(found.values()) <= {"permission_denied", "forbidden"}, found
 
 
-@pytest.mark.process
 def test_a_client_of_sql_cannot_state_its_own_address(deployment, cell):
     false_token = deployment.gateway_token[:-8] + "0" * 8
     for token in (false_token, cell.key.token, "", deployment.gateway_token):
@@ -116,7 +118,6 @@ def test_a_client_of_sql_cannot_state_its_own_address(deployment, cell):
         assert addresses == {"192.0.2.1" if is_gateway else cell.caller.address}
 
 
-@pytest.mark.process
 def test_the_final_checks_see_a_missing_refusal_and_a_leaked_secret(deployment, cell):
     audit = Audit(deployment.local.admin.audit)
     audit.expect(cell.tenant.name, cell.caller.address, lambda it: it.outcome == "denied", "none")

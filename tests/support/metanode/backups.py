@@ -5,32 +5,24 @@ from __future__ import annotations
 import os
 import random
 import shutil
-import subprocess
-import sys
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
+from tests.support.processes import run_command
 
 FILES = {f"f{number}": random.Random(number).randbytes(60_000) for number in range(24)}
 
 
-def cluster(**settings):
-    layout = holdfast.LocalLayout(arena_mib=32, durable_flash=True, gc_grace_s=3, **settings)
-    return holdfast.LocalCluster(layout)
+def cluster(directory=None, **settings):
+    layout = holdfast.LocalLayout(
+        arena_mib=32, durable_flash=True, gc_grace_s=3, scan_delay_ms=1000, **settings
+    )
+    return holdfast.LocalCluster(layout, directory)
 
 
 def run(local, *arguments, status=0):
     access = {"HOLDFAST_ADDRESS": local.address, "HOLDFAST_SECRET": f"file:{local.secret_path}"}
-    done = subprocess.run(
-        [sys.executable, "-m", "holdfast", *map(str, arguments)],
-        env=os.environ | access,
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
-    assert done.returncode == status, done.stdout + done.stderr
-    return " ".join((done.stdout + done.stderr).split())
+    return " ".join(run_command(os.environ | access, *arguments, status=status).split())
 
 
 def restore(local, backup, *, restart_nodes=False):

@@ -44,10 +44,6 @@ from holdfast_proto.recovery_pb2 import RecoveryCommand, ScanSummary
 
 _LOG = structlog.get_logger("controller")
 _LOOK_S = 0.25
-_SETTLE_S = 3.0
-"""From a change of the cluster to its scan, so that returning nodes have caught up."""
-_AGAIN_S = 5.0
-"""From a scan that found damage, or failed, to the next. It doubles up to `scan.interval_s`."""
 _SLICE_S = 0.02
 """A background scan works for so long between two pauses."""
 _KEYS_PER_CALL = 2048
@@ -75,25 +71,28 @@ class Scanner:
 
     async def _look(self) -> None:
         scans, state, now_s = self._scans, self._cluster_state(), time.monotonic()
+        settings = self._member.config.scan
         if state is None:
             self._seen = scans.last = None
         elif state != self._seen or scans.is_outdated:
-            settled_s = now_s + _SETTLE_S
+            settled_s = now_s + settings.delay_ms / 1000
             self._due_s = settled_s if self._seen is None else min(self._due_s, settled_s)
             self._seen, self._retries, scans.is_outdated = state, 0, False
         self._report()
         if state is None or (now_s < self._due_s and scans.awaited <= scans.begun):
             return
-        rest_s: float = self._member.config.scan.interval_s
+        rest_s: float = settings.interval_s
         if await self._scan():
             self._retries = 0
         else:
-            rest_s = Backoff(_AGAIN_S, rest_s).pause_s(self._retries)
+            rest_s = Backoff(settings.retry_ms / 1000, rest_s).pause_s(self._retries)
             self._retries += 1
         now_s = time.monotonic()
         self._due_s = now_s + rest_s
         if len(self._orphans):
-            self._due_s = min(self._due_s, max(self._orphans_due_s, now_s + _SETTLE_S))
+            self._due_s = min(
+                self._due_s, max(self._orphans_due_s, now_s + settings.delay_ms / 1000)
+            )
 
     def _cluster_state(self) -> tuple[int, ...] | None:
         """Returns numbers that change when data may have been lost; None if no scan may run."""

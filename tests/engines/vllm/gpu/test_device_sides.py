@@ -10,7 +10,6 @@ import pytest
 from holdfast.engines.vllm.scheduler.groups import KvGroup
 from tests.engines.vllm.vllm_stand_in import HASH_TOKENS, StandInEngine
 
-pytestmark = pytest.mark.process
 _MODELS = (f"device-model-{number}" for number in count())
 STAGING_BYTES = 2 << 20
 """128 blocks each way."""

@@ -11,7 +11,7 @@ from tests.chaos.certificate import write_self_signed
 from tests.support.rounds import full_only
 from tests.support.s3.clients import own_gateway
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.programs]
 
 
 def stored(volume, prefix):

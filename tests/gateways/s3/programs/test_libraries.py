@@ -9,7 +9,6 @@ import pytest
 
 from ops.programs import find
 
-pytestmark = pytest.mark.process
 HERE = Path(__file__).parent
 
 

@@ -23,7 +23,7 @@ from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed, rounds
 from tests.support.s3.clients import WAIT_S, form, send
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.programs]
 SIZE = 2000
 LONG_AGO_S = 1_000_000_000
 
@@ -138,6 +138,7 @@ def model(request, served, channel, bucket, volume, tmp_path):
         yield Model(Random(seed), bucket, volume, storage, fs, root)
 
 
+@pytest.mark.variations
 def test_each_tool_syncs_the_changes_of_every_protocol(model, run, environment, tmp_path):
     tree, url = f"{model.volume.name}/tree", environment["AWS_ENDPOINT_URL"]
     environment["S3_ENDPOINT_URL"] = url
