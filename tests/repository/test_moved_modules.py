@@ -30,7 +30,12 @@ def test_an_old_name_is_the_same_module():
     moved = {name for name in RELEASED - DISSOLVED if current_name(name) != name}
     assert "holdfast.cli.app" in moved
     for old in sorted({*moved, *MOVED, "holdfast.gateways._server.tables.avro"}):
-        module = importlib.import_module(old)
+        try:
+            module = importlib.import_module(old)
+        except ModuleNotFoundError as error:  # The alias has led to a module that needs an engine.
+            if error.name in ("vllm", "torch"):
+                continue
+            raise
         assert module is importlib.import_module(current_name(old))
         assert module.__name__ == module.__spec__.name == current_name(old)
 

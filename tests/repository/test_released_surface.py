@@ -28,7 +28,8 @@ def test_it_is_still_offered(offered: Callable[[], Iterator[str]]) -> None:
 
 @pytest.mark.process
 def test_metrics_are_still_served(tmp_path: Path) -> None:
-    assert sorted(set(RELEASED["metrics"]) - set(served_metrics.metrics(tmp_path))) == []
+    released = set(RELEASED["metrics"])
+    assert sorted(released - set(served_metrics.metrics(tmp_path, released))) == []
 
 
 def test_no_released_call_requires_a_new_argument() -> None:
