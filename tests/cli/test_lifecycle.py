@@ -242,3 +242,17 @@ def test_a_cluster_without_metadata_members_ends(tmp_path: Path) -> None:
     rig = SupervisorRig(tmp_path)
     with pytest.raises(Unavailable, match="no metadata node is running"):
         rig.end_often(rig.member)
+
+
+def test_a_restart_that_fails_is_tried_again(tmp_path: Path) -> None:
+    def fail() -> None:
+        raise Unavailable("cannot start data-1")
+
+    rig = SupervisorRig(tmp_path)
+    node = rig.nodes[0]
+    node.ended, node.start = -9, fail
+    rig.supervisor.look()
+    assert rig.said[-1] == "cannot start data-1"
+    del node.start
+    rig.supervisor.look()
+    assert node.running

@@ -24,7 +24,10 @@ METANODES = [f"hf-metanode-{ordinal}" for ordinal in (2, 1, 0)]
 DATANODES = [f"hf-datanode-{ordinal}" for ordinal in (2, 1, 0)]
 
 
-@pytest.fixture(scope="module", params=["1.33.4", full_only("1.34.3")])
+@pytest.fixture(
+    scope="module",
+    params=["1.33.4", pytest.param("1.34.3", marks=[pytest.mark.full, pytest.mark.part("1.34")])],
+)
 def kubernetes(request, tmp_path_factory):
     with Kubernetes(tmp_path_factory.mktemp("rollouts"), request.param, CONTROLLERS) as running:
         yield running

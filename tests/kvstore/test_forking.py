@@ -80,6 +80,14 @@ def test_a_variable_that_python_reads_at_its_start_applies(run):
     assert run(program, environment=os.environ | {"PYTHONOPTIMIZE": "1"}) == "False\n"
 
 
+def test_an_exit_is_reported_to_a_caller_that_blocks_signals(run):
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
+    try:
+        run("raise SystemExit(7)", 7, environment=os.environ | {"TZ": "UTC-7"})
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
 def test_modules_are_imported_once_and_a_missing_one_fails_only_its_user(run):
     assert "No module named 'absent'" in run("import absent", 1, modules=["absent", "wave"])
     assert run("import sys; print('wave' in sys.modules)") == "True\n"

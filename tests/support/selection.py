@@ -9,6 +9,8 @@ from holdfast import DaemonProcess
 from tests.support.rounds import FULL
 
 WORKERS_MAX = 8
+LONG_TIMEOUT_S = 1800
+"""When a long pass counts as hung. Some take minutes of CPU time, and share their core."""
 SESSION_CLUSTERS = (
     *("local", "flash_cluster", "collecting_cluster", "served", "audited_cluster", "sites"),
     *("engine_cluster", "trusting_cluster"),
@@ -73,14 +75,14 @@ def _add_marks(items):
             if item.function in varied:
                 item.add_marker("full")
             varied.add(item.function)
+        if (FULL or item.get_closest_marker("full")) and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
 
 
 def _selected(config, items):
     marked = {it for it in items if it.get_closest_marker("full")}
     if fifth := config.getoption("fifth"):
-        # A file stays whole, because its tests share clusters and may build on one another.
-        chosen = sorted({_part_of(it) for it in marked})[fifth - 1 :: 5]
-        return [it for it in marked if _part_of(it) in chosen]
+        return sorted(marked, key=lambda it: it.nodeid)[fifth - 1 :: 5]
     if config.getoption("long"):
         return [it for it in items if it in marked or _LENGTHS & vars(it.module).keys()]
     return items if FULL else [it for it in items if it not in marked]
@@ -107,15 +109,9 @@ def pytest_runtest_teardown(item, nextitem):
         item.session._setupstate.teardown_exact(None)  # pytest has no public way to do this
 
 
-def _part_of(item):
-    """Returns the test's file, and its part of that file if it has one."""
-    part = item.get_closest_marker("part")
-    return ".".join([item.module.__name__, *(part.args if part else ())])
-
-
 def _group_of(item):
     """Tests of one group run in order on one worker, and share their clusters."""
+    if part := item.get_closest_marker("part"):
+        return f"{item.module.__name__}.{part.args[0]}"
     shared = [name for name in SESSION_CLUSTERS if name in item.fixturenames]
-    if shared and not item.get_closest_marker("part"):
-        return f"{item.module.__package__}.{shared[0]}"
-    return _part_of(item)
+    return f"{item.module.__package__}.{shared[0]}" if shared else item.module.__name__

@@ -96,10 +96,7 @@ def test_rolling_upgrade_under_load(tmp_path):
 
 @pytest.mark.parametrize(
     ("commit", "version", "level"),
-    [
-        pytest.param("9e920c5d", "", 8, marks=pytest.mark.part("second")),
-        pytest.param("b771c80f", "0.3.0", 9, marks=pytest.mark.part("third")),
-    ],
+    [("9e920c5d", "", 8), ("b771c80f", "0.3.0", 9)],
 )
 def test_rolling_upgrade_of_volumes_and_topics_under_load(tmp_path, commit, version, level):
     with ExitStack() as stack:

@@ -67,4 +67,7 @@ class Supervisor:
         else:
             self._restarts[daemon.name] = [*times, now_s]
             self._report(f"{daemon.name} exited with status {daemon.exit_code}: restarting it")
-            daemon.start()
+            try:
+                daemon.start()
+            except Unavailable as error:  # The next look tries again.
+                self._report(error.message)

@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+# Once the main thread has ended, Python refuses to import it, and a first use may come that late.
+import concurrent.futures.thread  # noqa: F401
 import sys
 from collections.abc import Callable, Mapping
 from importlib import import_module
 from importlib.util import find_spec, resolve_name
+
+from holdfast_kvstore.runtime.fork_gate import ForkGate
+
+_IMPORTS = ForkGate(fork_s_max=30.0)
+"""A child that is forked during another thread's import would wait for that import for ever."""
+_IMPORTS.register()
 
 
 def lazy_exports(
@@ -20,6 +28,7 @@ def lazy_exports(
     sources = {name: module for module, names in exports.items() for name in names.split()}
     namespace = vars(sys.modules[package])
 
+    @_IMPORTS.inside()
     def load(name: str) -> object:
         if name in sources:
             # Like a `from` statement, this also imports a name that is a module.

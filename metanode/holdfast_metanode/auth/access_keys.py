@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import os
+import re
 from collections.abc import Sequence
 
 from holdfast_kvstore.cluster.spaces import check_name
@@ -40,13 +41,28 @@ def new_key_info(request: ns.AccessKeyRequest, now_ms: int) -> ns.AccessKeyInfo:
         )
     if request.lifetime_ms > _LIFETIME_MS_MAX:
         raise InvalidArgument("the lifetime of an access key must be at most 100 years")
+    rules = checked_rules(request.scope)
+    for rule in rules:
+        for prefix in rule.prefixes:
+            _refuse_wildcard(prefix)
     return ns.AccessKeyInfo(
         id="HF" + base64.b32encode(os.urandom(15)).decode()[:18],
         description=request.description,
-        scope=stored_scope(checked_rules(request.scope)),
+        scope=stored_scope(rules),
         created_at_ms=now_ms,
         expires_at_ms=request.lifetime_ms and now_ms + request.lifetime_ms,
     )
+
+
+def _refuse_wildcard(prefix: str) -> None:
+    """Derived keys are exempt, because programs take their prefixes from paths that exist."""
+    if wildcard := re.search(r"(?<![^/])\*|\*+$", prefix):
+        meant = prefix[: wildcard.start()]
+        advice = f"write {shortened(meant)}" if meant else "leave the prefix out"
+        raise InvalidArgument(
+            f"the prefix {shortened(prefix)} looks like a pattern, but a prefix has no wildcards "
+            f"and covers all paths that start with it: {advice}"
+        )
 
 
 def record_of(
@@ -123,13 +139,6 @@ def _checked_rule(scope: ns.AccessScope) -> ns.AccessScope:
     for prefix in scope.prefixes:
         if not encode_prefix(prefix):
             raise InvalidArgument("a prefix is empty: leave it out to permit all paths")
-        if prefix.endswith("*"):
-            meant = prefix.rstrip("*")
-            advice = f"write {shortened(meant)}" if meant else "leave the prefix out"
-            raise InvalidArgument(
-                f"the prefix {shortened(prefix)} ends with '*', but a prefix has no wildcards and "
-                f"covers all paths that start with it: {advice}"
-            )
     if unknown := set(scope.actions) - set(Action):
         raise InvalidArgument(
             f"action {shortened(min(unknown))} is not known: use {', '.join(Action)}"

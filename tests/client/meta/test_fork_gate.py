@@ -6,7 +6,8 @@ import gc
 import threading
 import weakref
 
-from holdfast_kvstore.metadata.channels import FORK_S_MAX, ForkGate, GrpcWatch
+from holdfast_kvstore.metadata.channels import GrpcWatch
+from holdfast_kvstore.runtime.fork_gate import FORK_S_MAX, ForkGate
 from holdfast_proto import meta_pb2 as pb
 
 PATIENCE_S = 120.0

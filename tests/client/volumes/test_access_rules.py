@@ -37,15 +37,17 @@ def paths(volume, prefix=""):
 
 @pytest.mark.parametrize(
     ("prefix", "advice"),
-    [("public/*", "write 'public/'"), ("logs-**", "write 'logs-'"), ("*", "leave the prefix out")],
+    [
+        ("public/*", "write 'public/'"),
+        ("public/*.csv", "write 'public/'"),
+        ("logs-**", "write 'logs-'"),
+        ("*", "leave the prefix out"),
+    ],
 )
-def test_a_prefix_that_ends_with_a_star_is_refused_with_its_spelling(
-    client, volume, prefix, advice
-):
+def test_a_prefix_with_a_wildcard_is_refused_with_its_spelling(client, prefix, advice):
     for create in (
         lambda: client.keys.create(prefixes=["other/", prefix]),
         lambda: client.keys.create(rules=["list", f"read prefix={prefix}"]),
-        lambda: client.keys.derive(volume.name, prefix),
     ):
         with pytest.raises(holdfast.InvalidArgument, match=f"no wildcards.*{advice}$"):
             create()

@@ -19,8 +19,9 @@ def _can_mount():
 
 
 @pytest.fixture(autouse=True)
-def _no_hanging():
-    with watchdog():
+def _no_hanging(request):
+    timeout = request.node.get_closest_marker("timeout")
+    with watchdog(*timeout.args if timeout else ()):
         yield
 
 

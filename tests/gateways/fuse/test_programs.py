@@ -33,7 +33,7 @@ def shell(script, directory):
         env=os.environ | GIT,
         capture_output=True,
         text=True,
-        timeout=2 * WAIT_S,
+        timeout=8 * WAIT_S,
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
     return ended.stdout

@@ -18,8 +18,7 @@ GIT = {
     **{f"GIT_{role}_NAME": "Agent" for role in ("AUTHOR", "COMMITTER")},
     **{f"GIT_{role}_EMAIL": "agent@example.com" for role in ("AUTHOR", "COMMITTER")},
 }
-_HANG_S = 280
-"""Shorter than pytest's timeout, whose signal cannot end a call that waits for a FUSE server."""
+_MARGIN_S = 20
 _running = set()
 
 
@@ -87,9 +86,14 @@ class Mount:
 
 
 @contextlib.contextmanager
-def watchdog():
-    """Ends every mount if its block takes too long, which fails the calls that wait for one."""
-    timer = threading.Timer(_HANG_S, lambda: [each.process.kill() for each in list(_running)])
+def watchdog(timeout_s=300):
+    """Ends every mount if its block takes too long, which fails the calls that wait for one.
+
+    It acts before pytest's `timeout_s`, whose signal cannot end a call that waits for a mount.
+    """
+    timer = threading.Timer(
+        timeout_s - _MARGIN_S, lambda: [each.process.kill() for each in list(_running)]
+    )
     timer.start()
     try:
         yield

@@ -140,6 +140,7 @@ def _end_with_caller(channel: int) -> None:
 def main() -> None:
     """Serves requests. In each new process, it runs that process's task instead."""
     gc.disable()  # Modules are never garbage, and scanning them would be a third of the work.
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # The caller's thread may block SIGCHLD.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     os.chdir("/")  # The caller's directory may be a mount, which the server would keep busy.

@@ -1,0 +1,95 @@
+"""Makes a fork wait until no other thread is in code that would leave the child unusable."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from threading import Condition
+
+FORK_S_MAX = 3.0
+"""The default of the longest time that a fork waits: a little more than one attempt of a call."""
+_ENTRY_FACTOR = 5
+"""A thread waits so much longer for a fork. It must not enter just when the process forks."""
+
+
+class ForkGate:
+    """Holds back a fork while other threads are inside, and new entries during a fork. Thread-safe.
+
+    Args:
+        fork_s_max: The longest time that a fork waits.
+    """
+
+    def __init__(self, fork_s_max: float = FORK_S_MAX) -> None:
+        self._fork_s_max = fork_s_max
+        self._changed = Condition()
+        self._inside: dict[int, int] = {}
+        self._streams: dict[object, Callable[[], object]] = {}
+        self._forker: int | None = None
+
+    def register(self) -> None:
+        """Applies the gate to all later forks of this process."""
+        os.register_at_fork(
+            before=self.before_fork,
+            after_in_parent=self.after_fork_in_parent,
+            after_in_child=self.after_fork_in_child,
+        )
+
+    @contextmanager
+    def inside(self) -> Iterator[None]:
+        """Waits while another thread forks, unless this thread is inside already."""
+        me = threading.get_ident()
+        with self._changed:
+            self._changed.wait_for(
+                lambda: self._forker in (None, me) or me in self._inside,
+                _ENTRY_FACTOR * self._fork_s_max,
+            )
+            self._inside[me] = self._inside.get(me, 0) + 1
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._inside[me] -= 1
+                if not self._inside[me]:
+                    del self._inside[me]
+                self._changed.notify_all()
+
+    def add_stream(self, stream: object, end: Callable[[], object]) -> None:
+        """A stream that stays inside for long; `end` ends it from any thread."""
+        with self._changed:
+            self._streams[stream] = end
+
+    def remove_stream(self, stream: object) -> None:
+        """It has ended."""
+        with self._changed:
+            self._streams.pop(stream, None)
+
+    def before_fork(self) -> None:
+        """Closes the gate and waits, within bounds, until nobody else is inside."""
+        me = threading.get_ident()
+        until_s = time.monotonic() + self._fork_s_max
+        with self._changed:
+            self._changed.wait_for(lambda: self._forker is None, self._fork_s_max)
+            self._forker = me
+            streams = list(self._streams.values())
+        for end in streams:
+            end()
+        with self._changed:
+            self._changed.wait_for(
+                lambda: not self._inside.keys() - {me}, until_s - time.monotonic()
+            )
+
+    def after_fork_in_parent(self) -> None:
+        """Opens the gate."""
+        with self._changed:
+            self._forker = None
+            self._changed.notify_all()
+
+    def after_fork_in_child(self) -> None:
+        """Resets the state, because the child has no thread that would release the locks."""
+        self._changed = Condition()
+        self._inside = {}
+        self._streams = {}
+        self._forker = None
