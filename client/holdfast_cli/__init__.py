@@ -9,15 +9,17 @@ from functools import cache
 
 from holdfast.errors import HoldfastError
 from holdfast_cli.exit_codes import ExitCode, exit_code_of
+from holdfast_cli.imports import importing
 
 
 @cache
 def _root_command() -> Callable[..., object]:
-    from typer.main import get_command
+    with importing():
+        from typer.main import get_command
 
-    from holdfast_cli.app import app
+        from holdfast_cli.app import app
 
-    return get_command(app)
+        return get_command(app)
 
 
 def _print_error(message: str) -> None:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import gc
 import inspect
 import pkgutil
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 import typer
+
+from holdfast_cli.imports import importing
 
 _PANELS: dict[str, dict[str, str]] = {
     "A cluster on this machine": {
@@ -92,14 +93,9 @@ class CommandTable(Mapping[str, Any]):
         return self._loaded[name]
 
 
+@importing()
 def _load(name: str, panel: str) -> Any:
-    # Modules are never garbage, and scanning them would be a large part of a short command's time.
-    gc.disable()
-    try:
-        command = pkgutil.resolve_name(f"holdfast_cli.commands.{_PANELS[panel][name]}")
-    finally:
-        gc.freeze()
-        gc.enable()
+    command = pkgutil.resolve_name(f"holdfast_cli.commands.{_PANELS[panel][name]}")
     parent = typer.Typer(rich_markup_mode="rich")
     if isinstance(command, typer.Typer):
         parent.add_typer(command, name=name, rich_help_panel=panel)

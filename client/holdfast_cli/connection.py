@@ -9,9 +9,9 @@ from pathlib import Path
 
 import typer
 
+import holdfast
 from holdfast import (
     AccessKey,
-    AdminClient,
     Cluster,
     Context,
     Timeouts,
@@ -99,12 +99,12 @@ class ConnectionOptions:
         return value
 
     @contextmanager
-    def admin(self) -> Iterator[AdminClient]:
+    def admin(self) -> Iterator[holdfast.AdminClient]:
         """Connects as an operator. Raises ConfigInvalid without an address or the secret."""
         address, secret = self.required("address"), self.required("secret")
         with (
             self._explaining_errors(),
-            AdminClient(address, secret, self.deadline_s, self._tls) as admin,
+            holdfast.AdminClient(address, secret, self.deadline_s, self._tls) as admin,
         ):
             yield admin
 

@@ -11,13 +11,15 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rich.console import Console, ConsoleOptions, RenderableType
-from rich.progress import Progress
 from rich.text import Text
 
 from holdfast_kvstore.text import printable, printable_lines
+
+if TYPE_CHECKING:  # Most commands show no progress.
+    from rich.progress import Progress
 
 _GAP = "  "
 _INDENT = "    "
@@ -135,6 +137,8 @@ def print_error(message: str) -> None:
 
 def progress_bars() -> Progress:
     """Returns progress bars that show only on a terminal, and vanish when they are done."""
+    from rich.progress import Progress
+
     return Progress(console=err, disable=not err.is_terminal, transient=True)
 
 

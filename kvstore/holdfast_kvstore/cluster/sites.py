@@ -7,10 +7,6 @@ import re
 from datetime import UTC, datetime
 
 import grpc
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 
 from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, from_wire
 from holdfast_kvstore.reasons import Reason
@@ -58,6 +54,12 @@ def checked_reply(reply: pb.SiteReply) -> pb.SiteReply:
 
 def new_identity() -> tuple[bytes, bytes]:
     """Returns a PEM private key and its self-signed certificate. Peers pin the certificate."""
+    # Every client imports this module, and none needs these large ones.
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.x509.oid import NameOID
+
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, os.urandom(8).hex())])
     certificate = (
@@ -76,6 +78,9 @@ def new_identity() -> tuple[bytes, bytes]:
 
 def normalized_certificate(pem: bytes) -> bytes:
     """Returns the form in which certificates are stored and compared. Raises ValueError."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import serialization
+
     return x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.PEM)
 
 

@@ -8,14 +8,14 @@ import re
 import ssl
 from collections.abc import Iterator
 from pathlib import Path
-
-from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from typing import TYPE_CHECKING
 
 from holdfast_kvstore.errors import ConfigInvalid
 from holdfast_kvstore.settings.config_file import expand_home
 from holdfast_kvstore.text import as_utf8
+
+if TYPE_CHECKING:  # It takes long to import, and a client without TLS never needs it.
+    from cryptography import x509
 
 _FILE_BYTES_MAX = 4 << 20
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
@@ -43,6 +43,9 @@ def read_private_key(path: Path, what: str, certificate_path: Path, certificate:
 
     Raises ConfigInvalid if the file holds no key, an encrypted key, or another certificate's key.
     """
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
     pem = _read(path, what)
     try:
         key = load_pem_private_key(pem, password=None)
@@ -88,6 +91,8 @@ def is_unknown_issuer(message: str) -> bool:
 
 
 def _issued(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
+    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+
     if certificate.issuer != authority.subject:
         return False
     try:
@@ -101,6 +106,8 @@ def _issued(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
 
 def _parse(pem: bytes) -> Iterator[x509.Certificate]:
     """Skips malformed certificates: system bundles contain old ones that TLS libraries accept."""
+    from cryptography import x509
+
     for block in _CERTIFICATE.findall(pem):
         with contextlib.suppress(ValueError, x509.InvalidVersion):
             yield x509.load_pem_x509_certificate(block)
