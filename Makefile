@@ -83,12 +83,12 @@ simulate-scale: install  ## the control plane of a large cluster (NODES= TENANTS
 cargo_test := cargo test $(NATIVE) --release --workspace --exclude holdfast-native --quiet
 # SECURE=1 turns on TLS and encryption at rest in the clusters of `test` and `chaos`.
 export HOLDFAST_SECURE := $(or $(SECURE),$(HOLDFAST_SECURE))
-# WORKERS= pytest processes (two for each core). tests/support/selection.py makes the groups.
+# WORKERS= pytest processes (two for each core, and one more). tests/support/selection.py makes the groups.
 parallel := --numprocesses $(or $(WORKERS),auto) --dist loadgroup --no-loadscope-reorder
 
 .PHONY: test test-native test-python build-tests
-test:  ## the Python and Rust tests, without long passes and outside programs (SECURE=1)
-	@$(MAKE) --keep-going test-python test-native
+test: install  ## the Python and Rust tests, without long passes and outside programs (SECURE=1)
+	@$(MAKE) --keep-going $(if $(filter 0,$(WORKERS)),,--jobs 2) test-python test-native
 
 # Needs no .venv, so it can run beside `make install`.
 build-tests:
@@ -115,7 +115,7 @@ test-long: install build/compiler.stamp programs-full  ## the long Python passes
 
 # The commit chooses by default. Loops keep their short lengths and seeds, so that a run repeats.
 FIFTH ?= $(shell echo $$((0x$$(git rev-parse HEAD | cut -c 1-8) % 5 + 1)))
-test-fifth: install build/compiler.stamp programs-full  ## a fifth of the tests marked `full`, as in CI (FIFTH=1 to 5)
+test-fifth: install build/compiler.stamp programs-full  ## a fifth of the tests marked `full` (FIFTH=1 to 5)
 	@echo "== to repeat this choice: make test-fifth FIFTH=$(FIFTH)"
 	@$(PYTHON) -m pytest -q $(parallel) --fifth $(FIFTH)
 

@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import gc
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+_THREADS = "OPENBLAS_NUM_THREADS"
 
 
 @contextmanager
 def importing() -> Iterator[None]:
-    """Exempts all that its block loads from garbage collection. Modules are never garbage."""
+    """Loads modules without garbage collections, and numpy without threads.
+
+    Modules are never garbage. numpy would start a spinning thread on each core, although no command
+    multiplies matrices. Workers that do are other processes, which get the user's own variables.
+    """
+    is_chosen = _THREADS in os.environ
+    os.environ.setdefault(_THREADS, "1")
     gc.disable()
     try:
         yield
     finally:
         gc.freeze()
         gc.enable()
+        if not is_chosen:
+            os.environ.pop(_THREADS, None)

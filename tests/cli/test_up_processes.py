@@ -237,6 +237,7 @@ def test_a_signal_to_a_running_cluster_leaves_nothing(
     assert not machine.context.exists()
 
 
+@pytest.mark.full
 def test_a_terminal_that_closes_leaves_nothing(machine: Machine) -> None:
     ours, terminal = os.openpty()
     try:

@@ -89,6 +89,7 @@ def test_what_was_put_while_a_node_stood_still_for_a_moment_comes_to_it() -> Non
         wait_for(lambda: rig.node(node_id).load.blocks == COUNT, DEADLINE_S)
 
 
+@pytest.mark.full
 def test_what_was_deleted_while_a_node_was_away_does_not_come_back() -> None:
     with (
         LocalCluster(layout(data_nodes=2)) as local,

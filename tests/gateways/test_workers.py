@@ -77,6 +77,7 @@ def test_the_processes_end_together(served, tmp_path, name, victim, number):
     assert (f"a worker process of the {name} gateway" in gateway.log.read_text()) == bool(victim)
 
 
+@pytest.mark.full
 def test_a_second_gateway_cannot_join_the_port(served, tmp_path):
     with gateway_processes(served, tmp_path, grpc=["--workers", "2"]) as gateways:
         options = ["--address", served.address, "--listen", gateways["grpc"].address]

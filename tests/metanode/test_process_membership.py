@@ -143,6 +143,7 @@ def _receives(member: Member) -> bool:
     return any(folder.glob("incoming-*")) or any(folder.glob("checkpoint-*"))
 
 
+@pytest.mark.full
 def test_restart_continues_from_compacted_log(tmp_path: Path) -> None:
     with Members(tmp_path, 1, SHORT_LOG) as members:
         members.leader()

@@ -75,6 +75,7 @@ class NotingCredential(ClusterCredential):
         return super().headers(method, body)
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize(
     ("name", "key_bits", "is_framed"),
     [

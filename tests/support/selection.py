@@ -22,8 +22,8 @@ _LENGTHS = {"FULL", "rounds", "draw_seed", "seeds"}
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers():
-    """Two workers for each core, because tests often wait for daemons."""
-    return min(2 * len(os.sched_getaffinity(0)), WORKERS_MAX)
+    """Two workers for each core and one more, because tests often wait for daemons."""
+    return min(2 * len(os.sched_getaffinity(0)) + 1, WORKERS_MAX)
 
 
 def pytest_addoption(parser):

@@ -104,6 +104,7 @@ def test_only_the_key_that_fills_the_archive_is_refused(local, owner):
         local.admin.audit.set_retention(max_archive_bytes=0)
 
 
+@pytest.mark.full
 def test_the_archive_outlives_its_tenant_and_a_lost_flash_is_named(local, owner, tmp_path):
     flood(owner.cluster.volume("data"), 800)
     assert usage(owner.cluster.audit, "read").archived

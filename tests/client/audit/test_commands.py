@@ -72,6 +72,7 @@ def test_settings_and_the_level_of_a_topic(run, as_tenant):
     assert "audit: all" in run("topic", "describe", "t", *as_tenant).stdout
 
 
+@pytest.mark.full
 @pytest.mark.process
 def test_an_eviction_is_shown_in_a_cluster_without_flash(tmp_path):
     with holdfast.LocalCluster(holdfast.LocalLayout(data_nodes=0)) as local:

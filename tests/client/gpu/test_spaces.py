@@ -88,6 +88,7 @@ def test_a_round_trip(wide_cluster, cupy, new_name, transport, settings):
         assert (report.direct_blocks, report.staged_blocks) == (0, COUNT)
 
 
+@pytest.mark.variations
 @pytest.mark.usefixtures("shared_gpu", "stream")
 @pytest.mark.parametrize(
     "kind",

@@ -214,6 +214,7 @@ def test_only_a_standby_is_promoted_without_a_confirmation(sites, shared, client
     shared.sharing.unshare("us", force=True)
 
 
+@pytest.mark.full
 def test_a_cut_off_replica_serves_its_snapshots_after_a_restart(sites, shared, clients):
     shared.home.put("public/file", DATA[:200_000])
     shared.home.put("secret", b"secret")

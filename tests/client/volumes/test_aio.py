@@ -91,16 +91,16 @@ def test_a_stopped_loop_holds_up_neither_threads_nor_other_loops(volume):
     assert volume.info().files == 12
 
 
-@pytest.mark.parametrize("daemons", ["members", "data_nodes"])
+@pytest.mark.parametrize("kind", ["members", "data_nodes"])
 def test_a_call_gives_way_while_it_waits_and_ends_before_its_cancellation(
-    flash_cluster, volume, daemons
+    flash_cluster, volume, kind
 ):
     data = random.Random(1).randbytes(1 << 20)
     volume.put("file", data)
     memory = bytearray(len(data))
 
     async def main():
-        with paused(getattr(flash_cluster, daemons)):
+        with paused(getattr(flash_cluster, kind)):
             reading = asyncio.create_task(volume.aio.read_into("file", memory))
             for _ in range(2):
                 assert not (await asyncio.wait([reading], timeout=0.1))[0]

@@ -228,6 +228,7 @@ def test_the_source_of_a_repeated_change_is_the_weakest_that_data_may_have(tenan
     assert volume.update(redundancy="mirror:2").reencoding.source == "ec:2+2"
 
 
+@pytest.mark.full
 def test_a_topic_is_re_encoded_while_it_is_written_and_merged(tenant):
     topic = tenant.cluster.topic("t", create=True, partitions=1, redundancy="single")
     values = [

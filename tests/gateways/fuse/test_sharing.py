@@ -158,6 +158,7 @@ def test_appended_lines_stay_whole_and_followers_see_them_in_their_final_places(
     assert [seen == stored for seen in followers.values()] == [True] * 3
 
 
+@pytest.mark.variations
 def test_what_the_kernel_has_cached_under_a_lease_ends_with_it(shared):
     def look():
         assert not (shared.a / f"absent-{number}").exists()

@@ -139,6 +139,7 @@ def test_time_travel(sql):
     assert sql("SELECT n FROM t") == [(1,)]
 
 
+@pytest.mark.variations
 @pytest.mark.parametrize("ending", ["parquet", "csv", "jsonl"])
 def test_copy_to_a_volume(sql, volume, limited, ending):
     rows = [(1, 'a,"b"\n=c', math.pi), (2, None, None)]

@@ -152,6 +152,7 @@ def test_joins_where_domains_are_tight_move_little_more_than_can_be(
         owners = changed
 
 
+@pytest.mark.full
 @QUICK
 @given(seed=SEEDS, count=st.integers(12, 60), shape=ROOMY, width=st.integers(1, 3))
 def test_a_leave_moves_little_more_than_what_the_node_had(

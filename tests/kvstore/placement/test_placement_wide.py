@@ -81,6 +81,7 @@ def test_owners_lie_apart_and_whole_rows_follow_the_weights(
     check_balance(nodes, owners)
 
 
+@pytest.mark.full
 @QUICK
 @given(seed=SEEDS, count=st.integers(4, 40), shape=SHAPES, width=WIDTHS)
 def test_a_wider_table_keeps_every_owner_at_its_place(
@@ -106,6 +107,7 @@ def test_a_join_moves_little_more_than_the_new_nodes_share(
     check_change(nodes, [*nodes, node_like(nodes, seed + 1, shape)], owners, slack_groups=4)
 
 
+@pytest.mark.full
 @QUICK
 @given(seed=SEEDS, count=st.integers(5, 60), shape=ROOMY, width=WIDTHS)
 def test_a_leave_moves_little_more_than_what_the_node_had(
