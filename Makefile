@@ -99,7 +99,7 @@ test-native: install
 	@$(cargo_test) --no-fail-fast $(if $(filter 1,$(HOLDFAST_FULL)),-- --include-ignored) \
 		>build/cargo-test.log 2>&1 || { cat build/cargo-test.log; exit 1; }
 	@awk '/^test result: / { passed += $$4; failed += $$6 } \
-		END { printf "test result: ok. %d passed; %d failed\n", passed, failed }' build/cargo-test.log
+		END { printf "\ntest result: ok. %d passed; %d failed\n", passed, failed }' build/cargo-test.log
 
 test-python: install build/compiler.stamp
 	@echo "== Python tests"

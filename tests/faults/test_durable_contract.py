@@ -55,6 +55,8 @@ class Bed:
             return set(up) == self._running
 
         wait_for(f"nodes {wanted} alone", is_so, WAIT_S)
+        epoch = self.local.admin.list_nodes().epoch
+        wait_for("the client's map", lambda: self.cluster.epoch >= epoch, WAIT_S)
 
     def nodes(self) -> list[pb.NodeInfo]:
         return list(self.local.admin.list_nodes().nodes)

@@ -146,7 +146,11 @@ def test_a_revoked_key_stays_revoked_after_it_was_removed(owner, put_role, excha
     )
     with grpc.insecure_channel(os.environ["HOLDFAST_ADDRESS"]) as channel:
         assume = TokenExchangeStub(channel).AssumeRole
-        key_id = assume(request, timeout=60).key.id
+        # A new key removes ended ones that sort behind it, so a very low id would stay for long.
+        for number in range(64):
+            request.session = bytes([number]) * 16
+            if (key_id := assume(request, timeout=60).key.id) > "HFA":
+                break
         role = put_role(lifetime=3)
         owner.keys.revoke(key_id)
 
