@@ -269,6 +269,7 @@ def test_every_series_that_the_alerts_select_exists(query):
         wait_for(selector, lambda selector=selector: query(selector), WAIT_S)
 
 
+@pytest.mark.programs
 def test_every_panel_of_the_dashboard_has_data(query):
     panels = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
     expressions = [target["expr"] for panel in panels for target in panel.get("targets", ())]
