@@ -98,6 +98,12 @@ def test_a_process_forks_others_from_the_same_server(run):
     assert outer == inner
 
 
+def test_a_caller_exits_without_a_warning():
+    command = [sys.executable, "-W", "error", "-c", NESTED]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 def test_each_thread_gets_the_status_of_its_own_process():
     def status_of(number):
         return fork("test", partial(os._exit, number)).wait(WAIT_S)

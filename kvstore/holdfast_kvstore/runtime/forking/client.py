@@ -8,14 +8,18 @@ import resource
 import socket
 import subprocess
 import sys
-import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from threading import Thread
 
-from holdfast_kvstore.runtime.forking.process import MESSAGE_BYTES_MAX, ForkedProcess, is_readable
+from holdfast_kvstore.runtime.forking.process import (
+    MESSAGE_BYTES_MAX,
+    ForkedProcess,
+    OwnedSocket,
+    is_readable,
+)
 from holdfast_kvstore.runtime.progress import StartProgress
 
 _START_VARIABLES = (
@@ -43,8 +47,7 @@ class Task:
 
 class _Server:
     def __init__(self, requests: socket.socket, pid: int, inheritance: object) -> None:
-        self.requests, self.pid, self.inheritance = requests, pid, inheritance
-        weakref.finalize(self, requests.close).atexit = False
+        self.requests, self.pid, self.inheritance = OwnedSocket(requests), pid, inheritance
 
     def send(self, modules: Iterable[str], descriptors: Sequence[int] = ()) -> None:
         """Raises BlockingIOError if the server's queue is full."""
@@ -138,7 +141,6 @@ def _server_for(environment: Mapping[str, str]) -> _Server:
             start_new_session=True,
         )
     Thread(target=process.wait, name="fork-server-reaper", daemon=True).start()
-    ours.setblocking(False)
     server = _server = _Server(ours, process.pid, inheritance)
     return server
 

@@ -7,23 +7,32 @@ import select
 import signal
 import socket
 import subprocess
-import weakref
 from contextlib import suppress
 
 MESSAGE_BYTES_MAX = 32
+
+
+class OwnedSocket(socket.socket):
+    """Takes over a socket and makes it non-blocking. It closes when it is dropped."""
+
+    def __init__(self, given: socket.socket) -> None:
+        super().__init__(fileno=given.detach())
+        self.setblocking(False)
+
+    def __del__(self) -> None:
+        self.close()
 
 
 class ForkedProcess:
     """Offers the part of `subprocess.Popen` that controls a process. Thread-safe."""
 
     def __init__(self, name: str, pid: int, channel: socket.socket) -> None:
-        self.name, self.pid, self._channel = name, pid, channel
-        weakref.finalize(self, channel.close).atexit = False
+        self.name, self.pid, self._channel = name, pid, OwnedSocket(channel)
 
     def poll(self) -> int | None:
         """Returns None while the process runs, and a negative status if a signal has ended it."""
         try:
-            status = self._channel.recv(MESSAGE_BYTES_MAX, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+            status = self._channel.recv(MESSAGE_BYTES_MAX, socket.MSG_PEEK)
         except BlockingIOError:
             return None
         # A process holds the channel too, so its end shows even after the server was killed. Its
