@@ -26,7 +26,8 @@ JUMP_MS = TIMES.credential_skew_s * 1000
 """Clocks agree if they are at most this far apart. A larger change of the time is a jump."""
 _PRECISION_MS = 2_000
 """Of another process's reading, which may be in whole seconds and was some time on its way."""
-_NOISE_MS = 100
+_NOISE_MS, _ROUNDING_MS = 100, 1
+"""Differences that do not move the time: from another machine's clock, and from this one's."""
 _READING_LIFE_MS = 10_000
 _SHORT_HOLD_MS, _LONG_HOLD_MS = 2_000, 30_000
 """For how long clocks must agree on a jump before it is made."""
@@ -164,7 +165,8 @@ class ClusterClock:
         # A reading that was delayed looks early, so even a short step back must prove to last.
         if self.is_set and -_PRECISION_MS <= target_ms - held_ms <= JUMP_MS:
             self._has_agreed |= has_quorum
-            self._move_to(target_ms if has_quorum else held_ms)
+            noise_ms = _ROUNDING_MS if target_ms == own_ms else _NOISE_MS
+            self._move_to(target_ms if has_quorum else held_ms, noise_ms)
             return
         if self._proposed is None or abs(self._proposed[0] - target_ms) > JUMP_MS:
             self._proposed = target_ms, now_ms
@@ -192,9 +194,9 @@ class ClusterClock:
         heard = {name: it for name, it in self._readings.items() if it.at_ms > oldest_ms}
         return heard | {_OWN: own}
 
-    def _move_to(self, offset_ms: int) -> None:
+    def _move_to(self, offset_ms: int, noise_ms: int = _NOISE_MS) -> None:
         now_ms, old_ms = self.machine.boot_ms(), self._offset_ms
-        if old_ms is None or abs(offset_ms - old_ms) > _NOISE_MS:
+        if old_ms is None or abs(offset_ms - old_ms) > noise_ms:
             if old_ms is None:
                 old_ms = self._state_ms - now_ms if self._state_ms else offset_ms
             if offset_ms - old_ms > JUMP_MS:

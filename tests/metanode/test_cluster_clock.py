@@ -197,3 +197,13 @@ def test_a_damaged_file_does_not_move_the_time(tmp_path):
         member.path.write_bytes(intact[:place] + bytes([intact[place] ^ 1]) + intact[place + 1 :])
         member.restart()
         assert member.error_ms == 0
+
+
+@pytest.mark.parametrize("delay_ms", [-90, -10, 10, 90])
+def test_a_delay_in_setting_the_time_does_not_last(tmp_path, delay_ms):
+    member = Member(tmp_path, ["here"])
+    member.clock = ClusterClock(member.machine, tmp_path / "new.json", PAUSE_MS)
+    member.clock.follow(member.machine.true_ms + delay_ms)
+    assert member.error_ms == delay_ms
+    member.run(1)
+    assert (member.error_ms, member.clock.may_delete) == (0, True)
