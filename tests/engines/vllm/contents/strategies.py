@@ -24,6 +24,8 @@ def models(draw):
         heads = draw(st.lists(one_of(counts), min_size=1, max_size=1 if kind == "state" else 2))
         spans = {"window": [17, 32, 33, 40], "chunk": [32, 64]}.get(kind, [0])
         sizes = [BLOCK, BLOCK, 2 * BLOCK] if groups and kind != "state" else [BLOCK]
+        if kind == "chunk":  # vLLM refuses a model in which another group has larger blocks.
+            sizes = [size for size in sizes if all(size >= it.block_tokens for it in groups)]
         groups.append(Group(kind, draw(one_of(spans)), tuple(heads), draw(one_of(sizes))))
     can_draft = RELEASE >= (0, 35) and kinds[-1] in ("full", "window")
     return Model(tuple(groups), draw(one_of([0, 1, 3])) if can_draft else 0)
