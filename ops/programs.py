@@ -197,12 +197,15 @@ class GoModules:
         return folder if (folder / "installed").exists() else None
 
     def install(self) -> None:
-        """Creates the module and downloads what it requires, with the Go toolchain on PATH."""
+        """Creates the module and compiles what it requires, with the Go toolchain on PATH."""
         folder = FOLDER.resolve() / self.package
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
         run(("go", "mod", "init", "programs"), INSTALL_LIMIT_S, folder)
         run(("go", "get", *self.imports), INSTALL_LIMIT_S, folder)
+        # This fills Go's cache. The first compilation takes longer than a test may wait.
+        paths = (it.partition("@")[0] for it in self.imports)
+        run(("go", "build", *paths), INSTALL_LIMIT_S, folder)
         (folder / "installed").touch()
 
 
