@@ -115,7 +115,7 @@ test-long: install build/compiler.stamp programs-full  ## the long Python passes
 
 # The commit chooses by default. Loops keep their short lengths and seeds, so that a run repeats.
 FIFTH ?= $(shell echo $$((0x$$(git rev-parse HEAD | cut -c 1-8) % 5 + 1)))
-test-fifth: install build/compiler.stamp programs-full  ## a fifth of the tests marked `full` (FIFTH=1 to 5)
+test-fifth: install build/compiler.stamp programs-test  ## a fifth of the long passes that are not `heavy` (FIFTH=1 to 5)
 	@echo "== to repeat this choice: make test-fifth FIFTH=$(FIFTH)"
 	@$(PYTHON) -m pytest -q $(parallel) --fifth $(FIFTH)
 

@@ -21,7 +21,7 @@ from tests.support.source_files import ROOT
 BUILD_S = 3600
 pytestmark = [
     pytest.mark.programs,
-    pytest.mark.full,
+    pytest.mark.heavy,
     pytest.mark.process,
     pytest.mark.timeout(2 * BUILD_S),
 ]

@@ -26,7 +26,7 @@ DATANODES = [f"hf-datanode-{ordinal}" for ordinal in (2, 1, 0)]
 
 @pytest.fixture(
     scope="module",
-    params=["1.33.4", pytest.param("1.34.3", marks=[pytest.mark.full, pytest.mark.part("1.34")])],
+    params=["1.33.4", pytest.param("1.34.3", marks=[pytest.mark.heavy, pytest.mark.part("1.34")])],
 )
 def kubernetes(request, tmp_path_factory):
     with Kubernetes(tmp_path_factory.mktemp("rollouts"), request.param, CONTROLLERS) as running:

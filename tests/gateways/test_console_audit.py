@@ -34,7 +34,7 @@ def test_a_tenant_changes_its_settings_and_filters_by_path(served, key, request)
     assert [it["detail"] for it in user("GET audit", category="query")["records"]] == ["SELECT 42"]
 
 
-@pytest.mark.full
+@pytest.mark.heavy
 def test_the_page_has_the_settings_and_the_filter(served, key, request):
     url = f"http://{served.gateway_address('console')}/"
     with chromium() as browser, console_page(browser, url) as page:

@@ -13,7 +13,7 @@ from tests.support.gateways.console_user import admin_token
 from tests.support.monitored_cluster import repeating
 from tests.support.patience import PATIENT
 
-pytestmark = [pytest.mark.process, pytest.mark.full]
+pytestmark = [pytest.mark.process, pytest.mark.heavy]
 MARKUP = "<img src=x onerror=alert(1)>"
 NAMES = (MARKUP, "\"'><svg onload=alert(1)>", "javascript:alert(1)", "#?&=%2f+ ü", "x" * 300)
 

@@ -13,7 +13,7 @@ import pytest
 from tests.support.client.command_runner import run_with
 from tests.support.source_files import ROOT
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.heavy, pytest.mark.timeout(1800)]
 GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3"
 GUIDE = (ROOT / "docs/guides/grpc.md").read_text()
 

@@ -2,10 +2,12 @@
 
 import gc
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from holdfast import DaemonProcess
+from ops.programs import PROGRAMS
 from tests.support.rounds import FULL
 
 WORKERS_MAX = 8
@@ -31,7 +33,7 @@ def pytest_addoption(parser):
         "--long", action="store_true", help="only what HOLDFAST_FULL=1 adds or extends"
     )
     parser.addoption(
-        "--fifth", type=int, choices=range(1, 6), help="only this fifth of the tests marked `full`"
+        "--fifth", type=int, choices=range(1, 6), help="only this fifth of CI's long passes"
     )
 
 
@@ -71,6 +73,8 @@ def _add_marks(items):
     for item in items:
         if "daemons" in item.fixturenames:
             item.add_marker("process")
+        if item.get_closest_marker("heavy"):
+            item.add_marker("full")
         if item.get_closest_marker("variations") and not item.get_closest_marker("full"):
             if item.function in varied:
                 item.add_marker("full")
@@ -82,7 +86,8 @@ def _add_marks(items):
 def _selected(config, items):
     marked = {it for it in items if it.get_closest_marker("full")}
     if fifth := config.getoption("fifth"):
-        return sorted(marked, key=lambda it: it.nodeid)[fifth - 1 :: 5]
+        light = (it for it in marked if not it.get_closest_marker("heavy"))
+        return sorted(light, key=lambda it: it.nodeid)[fifth - 1 :: 5]
     if config.getoption("long"):
         return [it for it in items if it in marked or _LENGTHS & vars(it.module).keys()]
     return items if FULL else [it for it in items if it not in marked]
@@ -90,16 +95,23 @@ def _selected(config, items):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
-    """Fails a test of `make check` that starts a daemon."""
+    """Fails a test that starts a daemon, or runs a program that CI lacks, without its mark."""
 
     def refuse(daemon, *_):
         pytest.fail(
             f"to start {daemon.name}, request the fixture `daemons` or add the mark `process`"
         )
 
+    def refuse_program(name):
+        pytest.fail(f"CI does not install {name}: add the mark `heavy`")
+
+    marks = {it.name for it in item.iter_markers()}
     with pytest.MonkeyPatch.context() as patch:
-        if not {"process", "programs", "full"} & {it.name for it in item.iter_markers()}:
+        if not {"process", "programs", "full"} & marks:
             patch.setattr(DaemonProcess, "_spawn", refuse)
+        for name, (group, _) in PROGRAMS.items():
+            if group == "full" and "heavy" not in marks:
+                patch.setitem(PROGRAMS, name, (group, SimpleNamespace(locate=refuse_program)))
         return (yield)
 
 

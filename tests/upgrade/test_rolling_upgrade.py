@@ -27,7 +27,7 @@ from tests.upgrade.release_cluster import (
 )
 from tests.upgrade.volume_use import use_volumes
 
-pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(BUILD_S + 1200)]
+pytestmark = [pytest.mark.heavy, pytest.mark.process, pytest.mark.timeout(BUILD_S + 1200)]
 
 
 def connect(cluster, key=None):

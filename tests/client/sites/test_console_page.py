@@ -10,7 +10,7 @@ from tests.support.gateways.console_browser import chromium, console_page, log_i
 from tests.support.gateways.console_user import admin_token
 from tests.support.patience import PATIENT
 
-pytestmark = [pytest.mark.process, pytest.mark.full]
+pytestmark = [pytest.mark.process, pytest.mark.heavy]
 
 
 def test_an_operator_sees_links_lag_and_policies(tmp_path):

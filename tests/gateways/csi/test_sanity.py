@@ -11,7 +11,7 @@ import pytest
 from ops.programs import find
 from tests.support.source_files import ROOT
 
-pytestmark = [pytest.mark.programs, pytest.mark.full]
+pytestmark = [pytest.mark.programs, pytest.mark.heavy]
 _RUN_S = 400
 
 

@@ -97,7 +97,7 @@ def test_safetensors_loads_weights_through_a_memory_map(shared):
             assert np.array_equal(model.get_tensor(name), tensors[name])
 
 
-@pytest.mark.full
+@pytest.mark.heavy
 @pytest.mark.parametrize("options", [(), ("--write-back",)])
 def test_git_pip_npm_and_sqlite_work_in_a_mounted_clone(
     flash_cluster, volume, source, tmp_path, options

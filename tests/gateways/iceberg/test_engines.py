@@ -21,7 +21,7 @@ from tests.support.iceberg.clients import (
 )
 from tests.support.sql.serving import running_gateway
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
 _DAFT = """
 import sys, daft
 from pyiceberg.catalog import load_catalog

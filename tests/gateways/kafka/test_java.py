@@ -8,7 +8,7 @@ import pytest
 from ops.programs import find
 from tests.support.kafka.clients import WAIT_S
 
-pytestmark = [pytest.mark.full]
+pytestmark = [pytest.mark.heavy]
 COUNT = 2000
 
 

@@ -192,7 +192,7 @@ def test_no_text_is_a_formula_in_the_format_for_spreadsheets(served, gateway, tm
         ]
 
 
-@pytest.mark.full
+@pytest.mark.heavy
 def test_jdbc(gateway, library, volume):
     key = library.keys.create(volumes=[volume.name])
     address = gateway.url.partition("://")[2]
@@ -217,7 +217,7 @@ def test_jdbc(gateway, library, volume):
     ]
 
 
-@pytest.mark.full
+@pytest.mark.heavy
 def test_the_console_page(served, gateway, volume):
     markup = "<img src=x onerror=alert(1)>"
     url = f"http://{served.gateway_address('console')}/"

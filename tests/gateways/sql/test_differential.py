@@ -221,7 +221,7 @@ def test_answers_equal_the_data(sql, volume, tmp_path, writer, rows, split):
     check_everything(sql, volume, tmp_path, writer, rows, split)
 
 
-@pytest.mark.full
+@pytest.mark.heavy
 @pytest.mark.parametrize("writer", WRITERS)
 @settings(QUICK, max_examples=80)
 @given(rows=tables(), split=st.integers(0, 10))

@@ -12,7 +12,6 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.kubernetes import Kubernetes
 from tests.support.patience import PATIENT
-from tests.support.rounds import full_only
 from tests.support.security.issuer import SUBJECT
 
 pytestmark = [pytest.mark.programs]
@@ -23,7 +22,7 @@ def token_of(kubernetes, account, *options):
     return kubernetes.kubectl("create", "token", account, "--namespace=agents", *options)
 
 
-@pytest.fixture(scope="module", params=["1.33.4", full_only("1.34.3")])
+@pytest.fixture(scope="module", params=["1.33.4", pytest.param("1.34.3", marks=pytest.mark.heavy)])
 def kubernetes(request, tmp_path_factory):
     with Kubernetes(tmp_path_factory.mktemp("issuer"), request.param) as running:
         running.kubectl("create", "namespace", "agents")

@@ -81,7 +81,7 @@ def test_a_wrong_id_token_opens_no_session(user, issuer, monkeypatch, claims):
     assert (response.status, response.headers["Set-Cookie"]) == (401, None)
 
 
-@pytest.mark.full
+@pytest.mark.heavy
 def test_a_browser_comes_back_to_the_page_that_it_asked_for(console):
     with chromium() as browser, browser.new_context() as context:
         page = context.new_page()

@@ -16,7 +16,7 @@ from tests.gateways.kafka.differential.transcript import Transcript
 from tests.support.kafka.clients import WAIT_S
 from tests.support.patience import PATIENT
 
-pytestmark = [pytest.mark.process, pytest.mark.full]
+pytestmark = [pytest.mark.process, pytest.mark.heavy]
 _SCRIPTS = vars(cluster_scripts) | vars(group_scripts) | vars(record_scripts)
 _LOGIN = ("user", "password")
 _CURRENT, _FORMER = "kafka-jars", "kafka-3-jars"

@@ -19,7 +19,7 @@ def test_pyarrow_writes_and_filters_a_partitioned_dataset(run, volume):
     assert [entry.path for entry in volume.list()] == ["kept.parquet"]
 
 
-@pytest.mark.full
+@pytest.mark.heavy
 @pytest.mark.parametrize("crt_from_bytes", [1 << 40, 5 << 20], ids=["plain", "crt"])
 def test_nixl_stores_finds_and_loads_blocks(run, environment, volume, files, crt_from_bytes):
     environment["PYTHONPATH"] = str(find("nixl"))
