@@ -31,6 +31,17 @@ def models(draw):
     return Model(tuple(groups), draw(one_of([0, 1, 3])) if can_draft else 0)
 
 
+def breaks_vllm(model):
+    """Returns whether vLLM's own prefix cache fails with this model, although nothing is loaded."""
+    last, extra = model.groups[-1], model.lookahead - 1
+    if last.kind != "window" or extra < 1:
+        return False
+    # Without full attention, its lookup runs past the request's last hash. And a hit has only the
+    # window's blocks, although the drafter may need one more.
+    blocks = {math.ceil((last.span - 1 + it) / last.block_tokens) for it in (0, extra)}
+    return len(model.groups) == 1 or len(blocks) > 1
+
+
 def lengths():
     return st.builds(
         lambda n, off: 16 * n + off, one_of([4, 2, 3, 6, 8]), one_of([0, 1, -1, 2, 3, 9])
@@ -65,7 +76,7 @@ def scenarios(draw):
         interleave=draw(one_of([1, 4])),
         shows_replicas=draw(st.booleans()),
         heads_outermost=draw(st.booleans()),
-        prefix_caching="state" in kinds or draw(st.booleans()),
+        prefix_caching="state" in kinds or (draw(st.booleans()) and not breaks_vllm(model)),
         processor_cache=draw(st.booleans()),
     )
     asked = st.lists(
