@@ -165,7 +165,9 @@ class ClusterClock:
         # A reading that was delayed looks early, so even a short step back must prove to last.
         if self.is_set and -_PRECISION_MS <= target_ms - held_ms <= JUMP_MS:
             self._has_agreed |= has_quorum
-            noise_ms = _ROUNDING_MS if target_ms == own_ms else _NOISE_MS
+            # This process may have stood still between reading its two clocks.
+            own_noise_ms = _ROUNDING_MS + now_ms - readings[_OWN].at_ms
+            noise_ms = own_noise_ms if target_ms == own_ms else _NOISE_MS
             self._move_to(target_ms if has_quorum else held_ms, noise_ms)
             return
         if self._proposed is None or abs(self._proposed[0] - target_ms) > JUMP_MS:

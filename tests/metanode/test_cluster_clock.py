@@ -207,3 +207,15 @@ def test_a_delay_in_setting_the_time_does_not_last(tmp_path, delay_ms):
     assert member.error_ms == delay_ms
     member.run(1)
     assert (member.error_ms, member.clock.may_delete) == (0, True)
+
+
+def test_a_pause_between_reading_the_two_clocks_does_not_move_the_time(tmp_path):
+    member = Member(tmp_path, ["here"])
+
+    def unix_ms_after_a_pause():
+        member.machine.true_ms += 10
+        return member.machine.true_ms
+
+    member.machine.unix_ms = unix_ms_after_a_pause
+    member.run(1)
+    assert member.error_ms == 0
