@@ -79,7 +79,8 @@ def _add_marks(items):
             if item.function in varied:
                 item.add_marker("full")
             varied.add(item.function)
-        if (FULL or item.get_closest_marker("full")) and not item.get_closest_marker("timeout"):
+        has_timeout = item.get_closest_marker("timeout") or item.config.getoption("timeout")
+        if (FULL or item.get_closest_marker("full")) and not has_timeout:
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
 
 
