@@ -33,7 +33,7 @@ def log_advice(unit: str) -> str:
 
 
 def is_ready(admin: AdminClient, inventory: Inventory, data_nodes: int) -> bool:
-    """Whether every daemon has started, and the data nodes have taken over their groups."""
+    """Whether every daemon has started, every member votes, and data nodes have their groups."""
     try:
         status = admin.status()
     except (Unavailable, DeadlineExceeded) as error:
@@ -43,6 +43,7 @@ def is_ready(admin: AdminClient, inventory: Inventory, data_nodes: int) -> bool:
     findings = [*_metanodes(status, inventory), *_datanodes(status, inventory, data_nodes)]
     return (
         all(finding.level is not Level.PROBLEM for finding in findings)
+        and not any(member.learner for member in status.members)
         and all(node.load.epoch == status.epoch for node in status.nodes)
         and all(node.groups or node.state != pb.NODE_STATE_UP for node in status.nodes)
         and not any(node.groups_to_move for node in status.nodes)
