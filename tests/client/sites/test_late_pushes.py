@@ -1,5 +1,7 @@
 """The home stores no chunk that garbage collection would not find."""
 
+from contextlib import suppress
+
 import pytest
 
 import holdfast
@@ -27,6 +29,12 @@ def test_chunks_that_a_partition_holds_up_beyond_their_collection_are_not_stored
     def stored_bytes():
         return sites.clusters["eu"].admin.list_nodes().nodes[0].load.durable_used_bytes
 
+    def open_connections(volume):
+        """Opening the link's connections can outlast the short grace period on a busy machine."""
+        with suppress(holdfast.Expired):
+            volume.put("a", bytes(32 * MIB))
+        return volume.exists("a")
+
     def wait_for_collection():
         """Abandons a write, whose slice is collected after all earlier ones."""
         with home.objects.writer("marker") as marker:
@@ -46,7 +54,7 @@ def test_chunks_that_a_partition_holds_up_beyond_their_collection_are_not_stored
         home = eu.volume("files", create=True)
         eu.sharing("files").share("us")
         with sites.clusters["us"].connect(timeouts=PATIENT) as patient:
-            patient.volume("files").put("a", bytes(32 * MIB))  # This opens the link's connections.
+            wait_for("the first write", lambda: open_connections(patient.volume("files")), 120)
         home.delete("a")
         with us.volume("files").objects.writer("a") as writer:
             writer.write(bytes(8 * MIB))
