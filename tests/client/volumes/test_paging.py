@@ -13,9 +13,13 @@ from tests.support.rounds import draw_seed, rounds
 KEYS = ["a", "a/", "a/b", "b", "L" * 445]
 
 
+def identities(page):
+    """A null version can be replaced. Its ETag tells them apart, or a delete marker's time."""
+    return [(it.key, it.version, it.etag or it.mtime_ns) for it in page.objects]
+
+
 def versions_of(objects):
-    """A null version can be replaced, so its ETag is part of its identity."""
-    return [(it.key, it.version, it.etag) for it in objects.list_page(versions=True).objects]
+    return identities(objects.list_page(versions=True))
 
 
 def write_history(draw, volume):
@@ -55,10 +59,11 @@ def test_versions(in_process, monkeypatch):
         while True:
             limit = draw.randint(1, 3)
             page = objects.list_page(versions=True, limit=limit, after=after, after_version=version)
-            listed += [(it.key, it.version, it.etag) for it in page.objects]
+            listed += identities(page)
             if not page.more:
                 break
             after, version = page.last_key, page.last_version
+            in_process.rig.now_ms += 1
             chosen = [listed[-1:], listed, draw.sample(before, min(2, len(before))), []]
             for key, deleted, _ in draw.choice(chosen):
                 objects.delete(key, deleted)
