@@ -70,6 +70,15 @@ def test_a_failed_load_of_local_attention_is_computed_from_the_start(serve, grou
     assert serve(Model((group,)), asking(100), failing)[1] > [0]
 
 
+@pytest.mark.parametrize("is_tight", [False, True])
+def test_a_failed_load_is_repeated_only_if_there_is_room(serve, is_tight):
+    """`serve` returns the last load's tokens. From 0.36 on, vLLM never asks for a second load."""
+    model = Model((Group(), Group("chunk", 128)))
+    failing = asking(100, lost=frozenset({4}), is_tight=is_tight)
+    is_repeated = not is_tight and RELEASE < (0, 36)
+    assert serve(model, asking(100), failing) == [[0], [64 if is_repeated else 96]]
+
+
 def test_no_request_reuses_the_blocks_of_a_failed_synchronous_load(serve):
     prompts = (Prompt(100, aborted=0), Prompt(100, arrives=1000))
     failing = Deployment(prompts, lost=frozenset({1}), settings={"load": "sync"})

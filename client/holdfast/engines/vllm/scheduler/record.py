@@ -136,6 +136,10 @@ class Record:
     """Tokens that the engine had itself, and tokens offered behind them."""
     loading: int = 0
     """Tokens being read; 0 once a worker has answered."""
+    load_failed: bool = False
+    """Whether one of its loads has failed."""
+    loads: bool = True
+    """False once no more of its blocks are offered to the engine."""
     scheduled: bool = False
     """Whether a step computed some of it since its last load began. Until then a worker may still
     be reading, into blocks that the engine counts as computed."""

@@ -128,7 +128,13 @@ class SchedulerSide:
         record = self._records.get(request.request_id)
         if record is None or skips_reading(request):
             return 0, False
+        if record.load_failed and record.offered is not None:
+            # The last offer found no room. vLLM counts the blocks that it reserved for the failed
+            # load against the next one, so a long prompt would wait for ever.
+            record.loads = False
         record.offered = None
+        if not record.loads:
+            return 0, False
         if record.lookup is None or self._is_old(record, record.lookup):
             if self._ends_at(record, computed):
                 return 0, False
@@ -407,6 +413,6 @@ class SchedulerSide:
             self._stored.discard(key)
         record = self._records.get(name)
         if record is not None:
-            record.loading = 0
+            record.loading, record.load_failed = 0, True
             record.lookup = None
             record.saved = [0] * len(self._groups)
