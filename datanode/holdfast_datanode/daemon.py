@@ -16,9 +16,11 @@ from typing import Any
 import structlog
 
 from holdfast_datanode.cluster.catch_up import CatchUp
+from holdfast_datanode.cluster.knowledge import store_knowledge
 from holdfast_datanode.cluster.load import load_of
-from holdfast_datanode.cluster.membership import Description, Membership, store_knowledge
+from holdfast_datanode.cluster.membership import Description, Membership
 from holdfast_datanode.cluster.membership_client import MembershipClient, PeerTickets
+from holdfast_datanode.cluster.missed_writes import MissedWrites
 from holdfast_datanode.cluster.old_image import OldImage
 from holdfast_datanode.cluster.trust import SyncState, Trust
 from holdfast_datanode.cluster.view import View
@@ -29,7 +31,7 @@ from holdfast_datanode.host.machine_limits import (
     raise_descriptor_limit,
 )
 from holdfast_datanode.host.readiness import announce, announce_stop, reserve_address, taking_long
-from holdfast_datanode.identity import DataDirectory, Identity
+from holdfast_datanode.identity import DataDirectory, Identity, identity_on_flash
 from holdfast_datanode.metrics import DataNodeCollector
 from holdfast_datanode.native.factory import native_node
 from holdfast_datanode.tls import NodeTls
@@ -60,6 +62,7 @@ _log = structlog.get_logger(__name__)
 _THREAD_STOP_S = 2.0
 _LEAVE_MS = 1_000
 _LOOK_S = 0.1
+_WITNESS_S = 1.0
 _BUILDS_MAX = 3
 
 
@@ -131,9 +134,8 @@ class DataNode:
         directory = parts.enter_context(DataDirectory(config.data_directory))
         metadata = MembershipClient(config.members, secret, authority)
         parts.callback(metadata.close)
-        membership = Membership(
-            metadata, directory, config.metadata_deadline_ms, on_fatal=self._end_with
-        )
+        deadline_ms, on_flash = config.metadata_deadline_ms, identity_on_flash(config.flash.path)
+        membership = Membership(metadata, directory, deadline_ms, self._end_with, on_flash=on_flash)
         incarnation = secrets.randbits(63) | 1
         known = membership.identity
         node, identity = self._start_node(parts, membership, directory, incarnation)
@@ -180,7 +182,14 @@ class DataNode:
             own_mark < joined.flash_mark or joined.flash_was_replaced
         )
         recovered_file = directory.recovered_file if restored else None
-        trust = Trust(node, recovered_file, is_new=is_new, is_old_image=is_old_image)
+        trust = Trust(
+            node,
+            recovered_file,
+            is_new=is_new,
+            is_old_image=is_old_image,
+            is_incomplete=joined.flash_is_incomplete,
+        )
+        membership.missed = MissedWrites(node.take_missed_writes)
         marks = FlashMarkWorker(
             node,
             joined.flash_mark,
@@ -190,6 +199,7 @@ class DataNode:
         workers, lag_file = self._make_workers(node, view, membership, directory, trust)
         never_paused = Jobs()
         never_paused.start(lag_file)
+        never_paused.every("witness", membership.witness.store, _WITNESS_S)
         parts.callback(never_paused.stop, _THREAD_STOP_S)
         self._start_workers(parts, view, [*workers, marks] if restored else workers)
         # At the end, from here upwards: heartbeats end, nobody is sent here any more, background
@@ -209,7 +219,7 @@ class DataNode:
         def load() -> dict[str, Any]:
             found = load_of(node.stats(), durable_only=flash.durable_only)
             marks.note_corruption(found["corrupt"])
-            found["jobs"] = self._jobs.report()
+            found["jobs"], found["is_flash_incomplete"] = self._jobs.report(), trust.is_recovering
             return found | {"flash_mark": marks.mark, "had_corruption": marks.had_corruption}
 
         membership.start(
@@ -323,7 +333,9 @@ class DataNode:
         scrub = ScrubWorker(
             node, pace.scrub_within_s, pace.scrub_mib_per_s, directory.scrubbed_file
         )
-        repair = RepairWorker(node, view, tickets(), pace, budgets, trust, on_damage=scrub.hurry)
+        repair = RepairWorker(
+            node, view, tickets(), pace, budgets, trust, membership.missed, on_damage=scrub.hurry
+        )
         report = membership.report_moves
         store = partial(store_knowledge, directory.knowledge_file)
         rebuild = RebuildWorker(

@@ -12,18 +12,32 @@ from types import TracebackType
 from typing import Self
 
 from holdfast_kvstore.errors import ConfigInvalid, Corrupt, VersionSkew
+from holdfast_native import flash_owner
 
 _FORM_VERSION = 1
+_SUPERBLOCKS_BYTES = 8192
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What the cluster gave this node at its first join; it lasts as long as the directory."""
+    """What the cluster gave this node at its first join. Its directory and its flash have it."""
 
     node: int
     """The node's id, at least 1."""
     cluster_id: bytes
     """16 bytes."""
+
+
+def identity_on_flash(path: Path | None) -> Identity | None:
+    """Returns whose store a flash file or device holds, or None. It changes nothing."""
+    try:
+        if path is None or not (path.is_file() or path.is_block_device()):
+            return None
+        with path.open("rb", buffering=0) as flash:
+            owner = flash_owner(flash.read(_SUPERBLOCKS_BYTES))
+    except OSError:  # Opening the store reports it, or reads the second superblock alone.
+        return None
+    return None if owner is None else Identity(owner[1], owner[0])
 
 
 def write_durably(path: Path, data: bytes) -> None:
@@ -84,6 +98,11 @@ class DataDirectory:
         return self.path / "cluster-map"
 
     @property
+    def witness_file(self) -> Path:
+        """The newest position of the metadata log that this node has heard of."""
+        return self.path / "metadata-position"
+
+    @property
     def scrubbed_file(self) -> Path:
         """Empty; as old as the last pass that read every block."""
         return self.path / "scrubbed"
@@ -138,7 +157,7 @@ class DataDirectory:
             raise Corrupt(f"{self.identity_file} is not JSON: {error}") from error
         raise Corrupt(
             f"{self.identity_file} has no node id and cluster id: restore it, or remove it to let "
-            "this node join under a new id"
+            "this node take the id on its flash, or else a new one"
         )
 
     def set_identity_aside(self, identity: Identity) -> Path:

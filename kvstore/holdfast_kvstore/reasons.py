@@ -16,6 +16,8 @@ class Reason(StrEnum):
     """The CA did not sign the server's certificate."""
     THROTTLED = "throttled"
     """A healthy server is holding the tenant back."""
+    NO_CHECKPOINT = "no_checkpoint"
+    """A member is still taking the checkpoint that another has asked for."""
     REPAIRING = "repairing"
     RESTORED = "restored"
     SECRET = "secret"

@@ -83,8 +83,9 @@ class ClusterSection(ConfigSection):
     initial_members: tuple[MemberAddress, ...] = ()
     """The 1, 3 or 5 nodes that bootstrap the cluster. The list is the same on each."""
     join: tuple[PeerAddress, ...] = Field(default=(), max_length=16)
-    """Addresses of existing members. A node that joins later has this instead of
-    `initial_members`."""
+    """Addresses of other members. A node that joins later has this instead of `initial_members`.
+    An initial member lists here those that were added later, and then never forms a new cluster
+    without them."""
     planned_nodes: int = Field(default=4, ge=1, le=LIMITS.nodes_max)
     """Expected number of data nodes. To grow beyond it, see `holdfast node split-groups --help`."""
     groups: int = Field(default=0, ge=0, le=LIMITS.groups_max)
@@ -99,7 +100,7 @@ class ClusterSection(ConfigSection):
             raise ValueError("initial_members names an id twice")
         if self.initial_members and len(ids) not in (1, 3, 5):
             raise ValueError(f"initial_members has {len(ids)} members, it must have 1, 3 or 5")
-        if bool(self.initial_members) == bool(self.join):
+        if not self.initial_members and not self.join:
             raise ValueError(
                 "set either initial_members (to bootstrap a new cluster) or join (to join an "
                 "existing one)"

@@ -30,16 +30,19 @@ from holdfast_metanode import identity
 from holdfast_metanode.audit.aggregator import Aggregator
 from holdfast_metanode.auth.ticket_issuer import TicketIssuer
 from holdfast_metanode.clock import SystemClock
+from holdfast_metanode.cluster import member_folder
 from holdfast_metanode.cluster.clock_watch import ClockWatch
 from holdfast_metanode.cluster.comparison import Comparison, report_damage
 from holdfast_metanode.cluster.context import MemberContext, tenant_share_bytes
 from holdfast_metanode.cluster.demand_exchange import DemandExchange
+from holdfast_metanode.cluster.enrollment import Enrollment
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.flash_marks import log_flash_marks
 from holdfast_metanode.cluster.join import JoinClient, Registrar
 from holdfast_metanode.cluster.leadership import Leadership
 from holdfast_metanode.cluster.notifiers import AppendNotifier, WatchNotifier
 from holdfast_metanode.cluster.repair import RepairNeededError, note_peers, open_state
+from holdfast_metanode.cluster.survey import Survey
 from holdfast_metanode.cluster_clock import ClusterClock
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
@@ -47,6 +50,7 @@ from holdfast_metanode.controller.audit_writer import AuditWriter
 from holdfast_metanode.controller.backup_schedule import BackupSchedule
 from holdfast_metanode.controller.collector import Collector
 from holdfast_metanode.controller.event_publisher import EventPublisher
+from holdfast_metanode.controller.health import watch_health
 from holdfast_metanode.controller.recalls import RecallTimer
 from holdfast_metanode.controller.reconciler import Reconciler
 from holdfast_metanode.controller.scan.scanner import Scanner
@@ -56,6 +60,7 @@ from holdfast_metanode.metrics import MemberCollector
 from holdfast_metanode.qos.scheduler import OperationScheduler
 from holdfast_metanode.raft.channels import Channels, TlsFiles
 from holdfast_metanode.raft.driver import HostDriver
+from holdfast_metanode.raft.guard import LogGuard
 from holdfast_metanode.raft.host import HostConfig, RaftHost
 from holdfast_metanode.raft.interfaces import ThreadJobs, TurnReport
 from holdfast_metanode.raft.peers import PeerAddresses, PeerNetwork
@@ -67,7 +72,7 @@ from holdfast_metanode.server.listener import raise_descriptor_limit
 from holdfast_metanode.server.server import Server
 from holdfast_metanode.services.calls.key_uses import KeyUses
 from holdfast_metanode.services.operators.activity import record_history
-from holdfast_native import NativeError, RaftConfig, RaftLogInUseError
+from holdfast_native import EncryptionKey, NativeError, RaftConfig, RaftLog, RaftLogInUseError
 
 _LOG = structlog.get_logger("daemon")
 _SWITCH_INTERVAL_S = 0.0005
@@ -97,20 +102,14 @@ class Metanode:
         self._failure: asyncio.Future[None] = self._loop.create_future()
         self._tasks: list[asyncio.Task[None]] = []
         identity.claim(config.member.data, config.member.id, self._secret)
-        data_key = unlock(config)
+        self._data_key = data_key = unlock(config)
         self._peer_addresses = PeerAddresses(
             {m.id: m.address for m in config.cluster.initial_members}
         )
         self._noted_peers: list[str] | None = None
         self._channels = Channels(self._secret, self._clock, self._tls)
         self._executor = ThreadPoolExecutor(_BACKGROUND_JOBS_MAX, "raft-job")
-        try:
-            self._log = open_log(config.member.data, data_key)
-        except RaftLogInUseError as error:
-            raise ConfigInvalid(
-                f"member.data {config.member.data} is in use by another member: give each member a "
-                "folder of its own"
-            ) from error
+        self._log = _open_log(config.member.data, data_key)
         try:
             self._store = open_state(config, data_key, self._log.recovered(), self._channels)
         except RepairNeededError:
@@ -163,14 +162,17 @@ class Metanode:
         )
         initial_voters = [member.id for member in config.cluster.initial_members]
         recovered = recover(self._log, self._machine, self._store, initial_voters)
+        record = member_folder.load_record(config.member.data)
+        guard = LogGuard(config.member.id, recovered, self._machine, self._clock, record)
         self._network = PeerNetwork(
             config.member.id, self._peer_addresses, self._channels, self._cluster_id, self._report,
-            raft.snapshot_transfer_ms / 1000,
+            raft.snapshot_transfer_ms / 1000, guard.report,
         )  # fmt: skip
         return RaftHost(
             host_config,
             recovered,
             log=self._log,
+            guard=guard,
             machine=self._machine,
             store=self._store,
             clock=self._clock,
@@ -233,9 +235,14 @@ class Metanode:
         self._learn_members()
         self._notifier.refresh()
         self._spawn(ClockWatch(member, self._channels).run())
+        join_client = JoinClient(self._channels, self._config.member.id, self.address)
+        enrollment = Enrollment(member, self._channels, join_client, self._data_key)
+        enrollment.begin_if_alone()
         await self._server.start()
         self._driver.start(self._host)
-        join_client = JoinClient(self._channels, self._config.member.id, self.address)
+        self._spawn(enrollment.run())
+        self._spawn(Survey(member, self._channels).run())
+        self._spawn(watch_health(member))
         self._spawn(member.leadership.run(member.jobs))
         self._spawn(Reconciler(member, member.leadership, self.address).run())
         self._audit_writer = AuditWriter(member, self._channels)
@@ -354,6 +361,21 @@ class Metanode:
             self._failure.cancel()
         _LOG.info("stopped", clean=stopped)
         return stopped
+
+
+def _open_log(data: Path, data_key: EncryptionKey | None) -> RaftLog:
+    """The log's lock shows that no other member runs on the folder before anything is replaced."""
+    try:
+        log = open_log(data, data_key)
+        if member_folder.has_changes(data):
+            log.close()
+            member_folder.finish_changes(data)
+            log = open_log(data, data_key)
+    except RaftLogInUseError as error:
+        raise ConfigInvalid(
+            f"member.data {data} is in use by another member: give each member a folder of its own"
+        ) from error
+    return log
 
 
 def _follow_node_ca(config: MetanodeConfig) -> Callable[[], bytes]:

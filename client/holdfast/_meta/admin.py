@@ -24,7 +24,14 @@ from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.qos import check_qos
 from holdfast_kvstore.security.secret import Secret, load_secret, naming_origin
 from holdfast_kvstore.settings.addresses import split_addresses
-from holdfast_proto import accounts_pb2, activity_pb2, clock_pb2, reencoding_pb2
+from holdfast_proto import (
+    accounts_pb2,
+    activity_pb2,
+    clock_pb2,
+    members_pb2,
+    recovery_pb2,
+    reencoding_pb2,
+)
 from holdfast_proto import meta_pb2 as pb
 
 DEADLINE_S = TIMES.metadata_deadline_ms / 1000
@@ -287,11 +294,36 @@ class AdminClient:
         request.weight = weight
         return self._call(methods.SET_NODE_WEIGHT, request).node
 
+    def set_maintenance(self, host: str, duration_s: int, *, force: bool = False) -> dict[str, int]:
+        """Keeps the data nodes of a host from being marked out, so that it can reboot.
+
+            admin.set_maintenance("store-3", 2 * 3600)
+
+        Returns, for every host in maintenance, the Unix time in milliseconds at which that ends.
+        Raises FailedPrecondition if data would be unreadable without the host.
+
+        Args:
+            host: The name that `list_nodes` shows.
+            duration_s: Seconds from now, up to 7 days; 0 ends the maintenance.
+            force: Accept that data is unreadable meanwhile.
+        """
+        check_text("host", host)
+        check_integer("duration_s", duration_s, 0, _UINT32_MAX)
+        request = pb.MaintenanceRequest(host=host, duration_s=duration_s, force=bool(force))
+        return {it.host: it.until_ms for it in self._call(methods.SET_MAINTENANCE, request).windows}
+
     def split_groups(self, factor: int) -> int:
         """Splits every placement group into `factor` groups and returns the new epoch."""
         check_integer("factor", factor, 1, _UINT32_MAX)
         request = pb.SplitGroupsRequest(factor=factor)
         return self._call(methods.SPLIT_GROUPS, request).epoch
+
+    def bootstrap(self) -> None:
+        """Lets a majority of the initial members form a new cluster without the others.
+
+        It needs the cluster secret. Raises FailedPrecondition if a cluster is known to exist.
+        """
+        self._call(methods.BOOTSTRAP, members_pb2.BootstrapRequest())
 
     def add_member(self, member: int, address: str) -> list[pb.MemberStatus]:
         """Records a metadata node's address. The node joins the Raft group when it starts."""
@@ -345,6 +377,10 @@ class AdminClient:
             accepts_last: Return the result of the last scan, if there is one, and begin none.
         """
         return scan(self._call, timeout_s, accepts_last=accepts_last)
+
+    def approve_orphans(self) -> None:
+        """Lets scans delete the orphaned chunks that exist now, however many they are."""
+        self._call(methods.APPROVE_ORPHANS, recovery_pb2.ApproveOrphansRequest())
 
     def confirm_time(self, unix_ms: int | None = None) -> clock_pb2.ConfirmTimeReply:
         """Vouches for a time, by default this machine's. It needs the cluster secret.

@@ -9,6 +9,7 @@ from holdfast_proto import (
     clock_pb2,
     gateway_pb2,
     identity_pb2,
+    members_pb2,
     recovery_pb2,
     reencoding_pb2,
     residency_pb2,
@@ -111,17 +112,20 @@ DRAIN_NODE = Method(_PREFIX + "Admin/DrainNode", pb.NodeReply)
 UNDRAIN_NODE = Method(_PREFIX + "Admin/UndrainNode", pb.NodeReply)
 REMOVE_NODE = Method(_PREFIX + "Admin/RemoveNode", pb.NodeReply)
 SET_NODE_WEIGHT = Method(_PREFIX + "Admin/SetNodeWeight", pb.NodeReply)
+SET_MAINTENANCE = Method(_PREFIX + "Admin/SetMaintenance", pb.MaintenanceTable)
 SPLIT_GROUPS = Method(_PREFIX + "Admin/SplitGroups", pb.MapReply)
 ADD_MEMBER = Method(_PREFIX + "Admin/AddMember", pb.MemberReply)
 REMOVE_MEMBER = Method(_PREFIX + "Admin/RemoveMember", pb.MemberReply)
 TRANSFER_LEADER = Method(_PREFIX + "Admin/TransferLeader", pb.MemberReply)
 RAISE_LEVEL = Method(_PREFIX + "Admin/RaiseLevel", pb.StatusReply)
 ROTATE_SIGNING_KEY = Method(_PREFIX + "Admin/RotateSigningKey", pb.RotateSigningKeyReply)
+BOOTSTRAP = Method(_PREFIX + "Members/Bootstrap", members_pb2.BootstrapReply)
 
 CREATE_BACKUP = Method(_PREFIX + "Backups/CreateBackup", recovery_pb2.BackupRecord)
 READ_BACKUP = Method(_PREFIX + "Backups/ReadBackup", recovery_pb2.BackupPiece)
 RELEASE_BACKUP = Method(_PREFIX + "Backups/ReleaseBackup", recovery_pb2.BackupRecord)
 SCAN = Method(_PREFIX + "Backups/Scan", recovery_pb2.ScanReply)
+APPROVE_ORPHANS = Method(_PREFIX + "Backups/ApproveOrphans", recovery_pb2.RecoveryRecord)
 FIND_WEAK_DATA = Method(_PREFIX + "Backups/FindWeakData", reencoding_pb2.WeakData)
 FINISH_RECOVERY = Method(_PREFIX + "Backups/FinishRecovery", recovery_pb2.RecoveryRecord)
 REVOKE_RESTORED_KEYS = Method(_PREFIX + "Backups/RevokeRestoredKeys", recovery_pb2.RecoveryRecord)

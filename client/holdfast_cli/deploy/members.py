@@ -29,14 +29,14 @@ def membership_settings(nodes: Sequence[Service], state: dict[str, Any]) -> dict
         for number in sorted(map(int, known))
         if known[str(number)]["initial"]
     ]
+    added = [node.address for node in nodes if not known[str(ids[node.host])]["initial"]]
+    later = {"join": added} if added else {}  # Emptied initial members must ask these too.
     settings = {}
     for node in nodes:
         others = [other.address for other in nodes if other is not node] or [node.address]
         is_initial = known[str(ids[node.host])]["initial"]
-        settings[node.host] = {
-            "member": {"id": ids[node.host]},
-            "cluster": {"initial_members": initial} if is_initial else {"join": others},
-        }
+        cluster = {"initial_members": initial, **later} if is_initial else {"join": others}
+        settings[node.host] = {"member": {"id": ids[node.host]}, "cluster": cluster}
     return settings
 
 

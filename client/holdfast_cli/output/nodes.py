@@ -7,7 +7,7 @@ from typing import Any
 
 from rich.text import Text
 
-from holdfast_cli.output.console import fields_of, human_bytes, percent, styled
+from holdfast_cli.output.console import fields_of, human_bytes, human_time, percent, styled
 from holdfast_cli.output.durable_capacity import DURABLE_COLUMNS, durable_cells
 from holdfast_kvstore.policies import TIMES
 from holdfast_proto import meta_pb2 as pb
@@ -122,11 +122,22 @@ def version_lines(found: pb.StatusReply) -> list[str]:
     ]
 
 
+def maintenance_lines(found: pb.StatusReply) -> list[str]:
+    """Returns a line for each host in maintenance."""
+    ends = {
+        node.host: node.maintenance_until_ms for node in found.nodes if node.maintenance_until_ms
+    }
+    return [
+        f"host {host} is in maintenance until {human_time(ends[host])}" for host in sorted(ends)
+    ]
+
+
 def node_values(node: pb.NodeInfo) -> dict[str, Any]:
     """Returns a data node as JSON values."""
     return {
         **fields_of(node, "id tls host rack weight groups groups_to_move durable_full"),
         **fields_of(node, "heartbeat_age_ms"),
+        "maintenance_until_ms": node.maintenance_until_ms or None,
         "state": _state(node).plain,
         "address": node.tcp_address,
         "version": node.load.version or None,

@@ -40,6 +40,12 @@ def show_scan(summary: ScanSummary, lost: Sequence[LostFile]) -> None:
             f"{human_bytes(summary.orphaned_bytes)} of orphaned chunks, of which this scan deleted "
             f"{human_bytes(summary.deleted_bytes)}"
         )
+    if summary.unexplained_chunks:
+        say(
+            f"no orphan is deleted, because interrupted writes cannot explain "
+            f"{counted(summary.unexplained_chunks, 'chunk')}: check that no files are missing, "
+            "then pass --delete-orphans"
+        )
     if summary.unknown_space_bytes:
         say(
             f"{human_bytes(summary.unknown_space_bytes)} belong to spaces, volumes or topics that "

@@ -46,10 +46,15 @@ class Gateway(ABC):
         self.jobs = Jobs()
         self.running = ExitStack()
         """`stop` closes it."""
+        self._servers: list[SocketServer] = []
 
     @abstractmethod
     def listen(self) -> str:
         """Starts the gateway's own parts and its server, and returns the server's address."""
+
+    def responds(self, timeout_s: float) -> bool:
+        """Returns whether the gateway would begin to handle a new request within that time."""
+        return all(server.responds(timeout_s) for server in self._servers)
 
     def sweep(self) -> None:
         """Frees what has been idle for long. It is called every `sweep_s`."""
@@ -92,6 +97,7 @@ class Gateway(ABC):
         """As `run`, and returns the server's address."""
         address = server.start(shares_port=self.config.workers > 1)
         self.running.callback(server.stop)
+        self._servers.append(server)
         return address
 
     def connect_as_gateway(self, deadline_s: float) -> GatewayClient:

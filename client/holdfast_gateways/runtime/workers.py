@@ -1,42 +1,40 @@
 """Runs a gateway until a signal stops it, as one process or as several that share its port.
 
-The first process forks the others before it has threads. It serves like them, and also announces
-the gateway and serves the metrics of all. If one process ends, they all do, so that whatever
-supervises the gateway sees the failure.
+Several workers have a supervisor, which does not serve and has no threads, so that it can fork a
+worker in the place of one that hangs. The first worker also announces the gateway, and serves the
+metrics of all. If a worker ends by itself, they all do, so that whatever runs the gateway sees it.
 """
 
 from __future__ import annotations
 
 import gc
-import multiprocessing
 import os
 import resource
 import signal
 import socket
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from multiprocessing.connection import Connection, wait
+from multiprocessing.connection import wait
 from pathlib import Path
-from threading import Lock
 
 import structlog
 
 from holdfast.errors import Unavailable
 from holdfast_gateways.runtime.config import GatewayConfig
-from holdfast_gateways.runtime.gateway import Gateway
-from holdfast_gateways.runtime.metrics import MetricsEndpoint, Values
+from holdfast_gateways.runtime.worker import STOP_SIGNALS, Create, Worker
 from holdfast_kvstore.runtime.logs import configure_logging
 from holdfast_kvstore.settings.addresses import split_address
 
-Create = Callable[[GatewayConfig], Gateway]
-_START, _REPORT, _STOP = b"start", b"report", b"stop"
 _GC_ALLOCATIONS = 10_000
 _START_S = 120.0
 _REPORT_S = 1.0
+_CHECK_S = 1.0
+_SILENT_CHECKS_MAX = 20
+"""Checks are counted, and not seconds, so that a pause of the whole machine replaces no worker."""
 _EXIT_S = 30.0
 """How long a worker may take to stop, beyond the grace period."""
-_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _LOG = structlog.get_logger("gateway")
 
 
@@ -44,9 +42,9 @@ def serve(create: Create, config: GatewayConfig, ready_path: Path | None = None)
     """Serves until SIGTERM or SIGINT, and logs JSON lines to standard error.
 
     Args:
-        create: Returns the gateway. Each process calls it.
+        create: Returns the gateway. Each worker calls it.
         config: What `create` is given.
-        ready_path: A file to which the process id is written once all processes serve.
+        ready_path: A file to which the process id is written once all workers serve.
     """
     configure_logging()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)  # The soft limit is often 1,024.
@@ -54,36 +52,31 @@ def serve(create: Create, config: GatewayConfig, ready_path: Path | None = None)
     # Modules are never garbage, and most of a request's objects are freed without a collection.
     gc.freeze()
     gc.set_threshold(_GC_ALLOCATIONS)
+    # A signal may be delivered to any thread, and the pipe wakes this one.
+    signals, writable = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+    signal.set_wakeup_fd(writable)
+    for number in STOP_SIGNALS:
+        signal.signal(number, lambda *_: None)
     with ExitStack() as running:
+        supervisor = None
         if config.workers > 1:
             address = running.enter_context(_reserved(config.listener.address))
             config = replace(config, listener=replace(config.listener, address=address))
-        workers = [_Worker(create, config) for _ in range(config.workers - 1)]
-        for worker in workers:
-            running.callback(worker.join, config.grace_s + _EXIT_S)
-        # A signal may be delivered to any thread, and the pipe wakes this one.
-        signals, writable = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-        signal.set_wakeup_fd(writable)
-        for number in _STOP_SIGNALS:
-            signal.signal(number, lambda *_: None)
-        # All processes have their grace period at the same time.
-        stop_gateway = running.enter_context(ExitStack())
-        for worker in workers:
-            running.callback(worker.send, _STOP)
-        gateway = create(config)
-        gateway.metrics.other_workers = lambda: [worker.report() for worker in workers]
-        address = gateway.start()
-        stop_gateway.callback(gateway.stop)
-        for worker in workers:
-            worker.ask(_START, 0)
-        if not all(worker.ask(_START, _START_S) for worker in workers if not worker.values):
-            raise Unavailable("a worker process of the gateway has not started: see the log")
-        _LOG.info("serving", gateway=gateway.name, listen=address, workers=config.workers)
+            supervisor = _Supervisor(create, config)
+            running.callback(supervisor.stop)
+            name = supervisor.start()
+        else:
+            gateway = create(config)
+            name, address = gateway.name, gateway.start()
+            running.callback(gateway.stop)
+        _LOG.info("serving", gateway=name, listen=address, workers=config.workers)
         if ready_path is not None:
             ready_path.write_text(f"{os.getpid()}\n")
-        if signals not in wait([signals, *(worker.process.sentinel for worker in workers)]):
-            raise Unavailable(f"a worker process of the {gateway.name} gateway has ended")
-        _LOG.info("stopping", gateway=gateway.name)
+        if supervisor is None:
+            wait([signals])
+        else:
+            supervisor.run(signals)
+        _LOG.info("stopping", gateway=name)
 
 
 @contextmanager
@@ -102,58 +95,73 @@ def _reserved(address: str) -> Iterator[str]:
         yield f"{address.rpartition(':')[0]}:{reserving.getsockname()[1]}"
 
 
-class _Worker:
-    """The first process's handle of a further one."""
+class _Supervisor:
+    """Starts, checks and replaces the workers, and passes their metrics to the first one."""
 
     def __init__(self, create: Create, config: GatewayConfig) -> None:
-        self._channel, theirs = multiprocessing.Pipe()
-        own = replace(config, metrics=MetricsEndpoint(), is_listed=False)
-        self.process = multiprocessing.get_context("fork").Process(
-            target=self._work, args=(create, own, theirs)
-        )
-        self.process.start()
-        theirs.close()
-        self._lock = Lock()
-        self.values: Values = {}
-        """Its metrics, as of its last response. They are empty until it serves."""
-        self._is_asked = False
+        self._create, self._config = create, config
+        self._workers: list[Worker] = []
 
-    def report(self) -> Values:
-        """Returns the worker's metrics, or its previous ones if it is slow to respond."""
-        if self.values:
-            self.ask(_REPORT, _REPORT_S)
-        return self.values
+    def start(self) -> str:
+        """Returns the gateway's name once all workers serve. Raises what kept one from it."""
+        # The first one starts alone, so that a wrong option is reported once.
+        for count in (1, self._config.workers):
+            while len(self._workers) < count:
+                self._workers.append(self._fork(len(self._workers)))
+            if not all(worker.wait_for_reply(_START_S) for worker in self._workers):
+                raise Unavailable("a worker process of the gateway has not started: see the log")
+        return self._workers[0].name
 
-    def send(self, order: bytes) -> None:
-        with suppress(OSError):  # The worker has ended.
-            self._channel.send_bytes(order)
+    def run(self, signals: int) -> None:
+        """Returns once `signals` is readable. Raises Unavailable if a worker has ended."""
+        name, check_at_s = self._workers[0].name, time.monotonic() + _CHECK_S
+        while True:
+            ends = [worker.process.sentinel for worker in self._workers]
+            scrapes = self._workers[0].scrapes
+            ready = wait([signals, scrapes, *ends], max(0, check_at_s - time.monotonic()))
+            if signals in ready:
+                return
+            if any(end in ready for end in ends):
+                self._workers[[end in ready for end in ends].index(True)].wait_for_reply(0)
+                raise Unavailable(f"a worker process of the {name} gateway has ended")
+            if scrapes in ready:
+                self._answer_scrape()
+            if time.monotonic() >= check_at_s:
+                self._check()
+                check_at_s = time.monotonic() + _CHECK_S
 
-    def join(self, timeout_s: float) -> None:
-        self.process.join(timeout_s)
-        if self.process.is_alive():
-            _LOG.warning("killed a worker that did not stop", pid=self.process.pid)
-            self.process.kill()
+    def stop(self) -> None:
+        """Lets all workers have their grace period at the same time."""
+        for worker in self._workers:
+            worker.ask_to_stop()
+        end_s = time.monotonic() + self._config.grace_s + _EXIT_S
+        for worker in self._workers:
+            worker.process.join(max(0, end_s - time.monotonic()))
+            if worker.process.is_alive():
+                _LOG.warning("killed a worker that did not stop", pid=worker.process.pid)
+                worker.kill()
 
-    def ask(self, order: bytes, timeout_s: float) -> bool:
-        """Sends an order unless one is outstanding. Returns whether the worker has responded."""
-        with self._lock, suppress(EOFError, OSError):
-            if not self._is_asked:
-                self._is_asked = True
-                self.send(order)
-            if self._channel.poll(timeout_s):
-                self.values, self._is_asked = self._channel.recv(), False
-        return not self._is_asked
+    def _fork(self, index: int) -> Worker:
+        return Worker(self._create, self._config, self._workers, is_first=not index)
 
-    def _work(self, create: Create, config: GatewayConfig, channel: Connection) -> None:
-        self._channel.close()
-        for number in _STOP_SIGNALS:  # The first process gets them too, and passes them on.
-            signal.signal(number, signal.SIG_IGN)
-        with suppress(EOFError, ConnectionError):  # The first process has been killed.
-            if channel.recv_bytes() == _START:
-                gateway = create(config)
-                gateway.start()
-                channel.send(gateway.metrics.values())
-                while channel.recv_bytes() == _REPORT:
-                    channel.send(gateway.metrics.values())
-                gateway.stop()
-        os._exit(0)
+    def _answer_scrape(self) -> None:
+        """A worker that is slow to respond counts with its previous values."""
+        first, *others = self._workers
+        end_s = time.monotonic() + _REPORT_S
+        for worker in others:
+            worker.wait_for_reply(0)
+            worker.ask()
+        for worker in others:
+            worker.wait_for_reply(max(0, end_s - time.monotonic()))
+        first.answer_scrape([worker.values for worker in others])
+
+    def _check(self) -> None:
+        for index, worker in enumerate(self._workers):
+            if worker.wait_for_reply(0):
+                worker.ask()
+                continue
+            worker.silent_checks += 1
+            if worker.silent_checks > (_SILENT_CHECKS_MAX if worker.name else _START_S / _CHECK_S):
+                _LOG.error("replacing a worker that hangs", pid=worker.process.pid)
+                worker.kill()
+                self._workers[index] = self._fork(index)

@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
-import hashlib
 import math
 import threading
 import time
 from collections.abc import Callable, Generator
 from contextlib import closing
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import structlog
 
+from holdfast_datanode.cluster.knowledge import WitnessFile, load_knowledge
 from holdfast_datanode.cluster.load import USAGE_ROWS_PER_HEARTBEAT, space_loads, tenant_loads
 from holdfast_datanode.cluster.membership_client import MembershipClient
+from holdfast_datanode.cluster.missed_writes import MissedWrites
 from holdfast_datanode.cluster.traffic import Denial, Denials, TrafficMeter
 from holdfast_datanode.cluster.view import View
-from holdfast_datanode.identity import DataDirectory, Identity, write_durably
-from holdfast_kvstore.errors import HoldfastError, Internal, NotFound, Unavailable, WrongCluster
+from holdfast_datanode.identity import DataDirectory, Identity
+from holdfast_kvstore.errors import (
+    FailedPrecondition,
+    HoldfastError,
+    Internal,
+    NotFound,
+    Unavailable,
+    WrongCluster,
+)
 from holdfast_kvstore.policies import TIMES
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.backoff import Backoff
@@ -28,7 +35,6 @@ from holdfast_kvstore.version import VERSION
 from holdfast_proto import meta_pb2
 from holdfast_proto.recovery_pb2 import NodeKnowledge
 
-_DIGEST_BYTES = 32
 _log = structlog.get_logger(__name__)
 _WATCH_MS = 60_000
 """A stream is opened anew after this time, so that one that died silently is not trusted."""
@@ -51,25 +57,6 @@ OnHeard = Callable[[float, float, int], None]
 cluster's epoch)."""
 
 
-def store_knowledge(path: Path, known: NodeKnowledge) -> None:
-    """Stores the map from which a restored cluster learns the placement. Raises OSError."""
-    data = known.SerializeToString()
-    write_durably(path, hashlib.sha256(data).digest() + data)
-
-
-def load_knowledge(path: Path) -> NodeKnowledge:
-    """Returns what is stored, or an empty record if the file is missing or damaged."""
-    try:
-        stored = path.read_bytes()
-    except FileNotFoundError:
-        return NodeKnowledge()
-    digest, data = stored[:_DIGEST_BYTES], stored[_DIGEST_BYTES:]
-    if hashlib.sha256(data).digest() != digest:
-        _log.warning("ignoring a damaged copy of the cluster map", path=str(path))
-        return NodeKnowledge()
-    return NodeKnowledge.FromString(data)
-
-
 @dataclass(frozen=True, slots=True)
 class Description:
     """What the cluster is told about this node at a join."""
@@ -87,10 +74,34 @@ class Description:
     """Whether its flash takes blocks of durable spaces just now."""
 
 
+def _foreign_flash(own: Identity, found: Identity) -> FailedPrecondition:
+    if own.cluster_id != found.cluster_id:
+        return FailedPrecondition(
+            f"the flash store belongs to cluster {found.cluster_id.hex()}, and this node to "
+            f"cluster {own.cluster_id.hex()}: attach the right drive; the store was not changed"
+        )
+    return FailedPrecondition(
+        f"the flash store belongs to node {found.node} of this cluster, and data_directory to node "
+        f"{own.node}: return the drive to its node, or move data_directory aside to let this host "
+        f"run as node {found.node}; the store was not changed"
+    )
+
+
+def _removed_flash(found: Identity) -> NotFound:
+    return NotFound(
+        f"the flash store belongs to node {found.node}, which was removed from the cluster. It may "
+        "have the last copies of some data, so keep it until `holdfast scan` finds nothing lost. "
+        "With another flash.path, this host joins as a new node",
+        node=str(found.node),
+    )
+
+
 class Membership:
     """Heartbeats and the watch, each in a thread of its own.
 
-    `on_fatal` is called once if the cluster will not have this node, with the reason.
+    `on_fatal` is called once if the cluster will not have this node, with the reason. `on_flash` is
+    the identity of the node's flash store, which stands in for a directory that has none. Raises
+    FailedPrecondition if the two differ.
     """
 
     def __init__(
@@ -100,13 +111,19 @@ class Membership:
         deadline_ms: int,
         on_fatal: Callable[[HoldfastError], None],
         monotonic_s: Callable[[], float] = time.monotonic,
+        on_flash: Identity | None = None,
     ) -> None:
         self._metadata = metadata
         self._directory = directory
         self._deadline_ms = deadline_ms
         self._on_fatal = on_fatal
         self._monotonic_s = monotonic_s
-        self._identity = directory.load_identity()
+        self._stored, self._on_flash = directory.load_identity(), on_flash
+        if self._stored and on_flash and self._stored != on_flash:
+            raise _foreign_flash(self._stored, on_flash)
+        self._identity = self._stored or on_flash
+        self.witness = WitnessFile(directory.witness_file)
+        self.missed = MissedWrites()
         self._description: Description | None = None
         self._interval_s = TIMES.heartbeat_interval_ms / 1000
         self._stopping = threading.Event()
@@ -180,13 +197,15 @@ class Membership:
         except NotFound:
             if self._identity is None:
                 raise
+            if self._on_flash is not None:
+                raise _removed_flash(self._on_flash) from None
             self._set_identity_aside(self._identity)
         self._identity = None
         return self._join_as_known(description, deadline_ms, ended)
 
     def _set_identity_aside(self, removed: Identity) -> None:
         """The cluster will never know this id again; what it stood for was in memory alone."""
-        kept = self._directory.set_identity_aside(removed)
+        kept, self._stored = self._directory.set_identity_aside(removed), None
         _log.warning("this node was removed from the cluster", node=removed.node, kept_as=str(kept))
 
     def _join_as_known(
@@ -206,6 +225,8 @@ class Membership:
                 weight=description.weight,
                 capacity_bytes=description.capacity_bytes,
                 takes_durable=description.takes_durable(),
+                witness=self.witness.current,
+                is_id_from_flash=known is not None and self._stored is None,
             ),
             deadline_ms,
             cancelled,
@@ -213,9 +234,9 @@ class Membership:
         joined = Identity(reply.id, reply.cluster_id)
         if known is not None and known.cluster_id != joined.cluster_id:
             raise WrongCluster(known.cluster_id.hex(), joined.cluster_id.hex())
-        if joined != known:
+        if joined != self._stored:
             self._directory.store_identity(joined)
-            self._identity = joined
+            self._identity = self._stored = joined
         self._description = description
         self.joined = reply
         self._metadata.members.learn(reply.member_addresses)
@@ -367,10 +388,16 @@ class Membership:
                 refusals=self._denials.report(stats),
                 demands=view.shares.report(),
                 omits_usage=omits_usage,
+                witness=self.witness.current,
+                missed_writes=self.missed.of_others(),
+                repaired=self.missed.repaired,
             ),
             self._deadline_ms,
         )
         self._denials.delivered()
+        self.missed.note_reply(reply)
+        if reply.witness.cluster_id == self._identity.cluster_id:
+            self.witness.current = reply.witness
         if not reply.has_usage:
             self._usage_skips = 0
         if reply.unknown:
@@ -390,8 +417,8 @@ class Membership:
         except NotFound:
             self._set_identity_aside(known)
             raise NotFound(
-                f"node {known.node} was removed from the cluster: if it is restarted, it joins as "
-                "a new, empty node",
+                f"node {known.node} was removed from the cluster: if it is restarted without its "
+                "flash store, it joins as a new, empty node",
                 node=str(known.node),
             ) from None
 

@@ -52,7 +52,7 @@ class OldImage:
             raise Unavailable(
                 f"the flash is an old image, and other nodes may have lost {loss}. So it may have "
                 "the last copies of lost blocks, and also deleted ones: set flash.accept_old_image "
-                "to keep them all, or start with an empty flash"
+                "to keep them all, or see docs/operations/backup.md"
             )
         groups = np.ones(map_.group_count, np.bool_)
         survey = durable_survey(self._node, self._view, map_, groups, 0, _DEADLINE_MS, only=spaces)

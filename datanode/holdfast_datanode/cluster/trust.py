@@ -54,11 +54,14 @@ class Trust:
         *,
         is_new: bool,
         is_old_image: bool = False,
+        is_incomplete: bool = False,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         """recovered_file: names the last flash store that was whole; None without flash.
         is_new: the node has joined for the first time, so there is nothing that it can have missed.
         is_old_image: the flash lacks writes that this node has acknowledged.
+        is_incomplete: the cluster says that the rebuild on this flash has not finished, which
+        counts only if the file is missing.
         """
         self._node = node
         self._recovered_file = recovered_file
@@ -69,7 +72,7 @@ class Trust:
         self._lapses = 0
         self.needed_epoch = math.inf
         """Repair and rebuilding must cover every group under a map of at least this epoch."""
-        if is_old_image and recovered_file is not None:
+        if recovered_file and (is_old_image or (is_incomplete and not recovered_file.exists())):
             write_durably(recovered_file, b"0\n")  # No flash store has this incarnation.
         if not is_new and self._has_new_flash():
             kind = "an old image" if is_old_image else "new"
@@ -94,6 +97,11 @@ class Trust:
     def is_current(self) -> bool:
         """Whether repair has fetched every write that the node missed while it was down."""
         return self._state is SyncState.CURRENT
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether the flash still lacks records that an earlier one had."""
+        return self._state is SyncState.RECOVERING
 
     def renew(self, sent_s: float, lease_s: float, epoch: int) -> None:
         """Notes the answer to a heartbeat that was sent at `sent_s`, and the epoch in it."""

@@ -21,9 +21,10 @@ from holdfast_kvstore.cluster.map_codec import decode_map, patch_map
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import DURABLE
 from holdfast_kvstore.errors import Corrupt, InvalidArgument
+from holdfast_kvstore.objects.slices import CHUNK_BYTES, STANDARD_CLASSES
 from holdfast_kvstore.policies import LIMITS
 from holdfast_proto import meta_pb2
-from holdfast_proto.recovery_pb2 import NodeKnowledge
+from holdfast_proto.recovery_pb2 import NodeKnowledge, ReportedPool
 
 _parse = lru_cache(maxsize=512)(Redundancy.parse)
 _WRAPS = 2
@@ -47,8 +48,8 @@ class Spaces:
     """The number of data shards of each erasure-coded space."""
     durable: dict[int, int] = field(default_factory=dict)
     """The write quorum of each durable space."""
-    pooled: set[int] = field(default_factory=set)
-    """The spaces that hold the chunks of files and topics."""
+    pooled: dict[int, int] = field(default_factory=dict)
+    """The block size of each space that holds the chunks of files and topics."""
 
     def updated(self, view: meta_pb2.NodeView) -> Spaces:
         """Returns the spaces after a view, which may be a delta from the present ones."""
@@ -56,9 +57,9 @@ class Spaces:
             return self
         old = self if view.base_version else Spaces()
         new = Spaces(dict(old.redundancies), dict(old.terms), dict(old.cut), dict(old.durable))
-        new.pooled.update(old.pooled.difference(view.spaces_deleted))
+        new.pooled.update(old.pooled)
         for number in view.spaces_deleted:
-            for mapping in (new.redundancies, new.terms, new.cut, new.durable):
+            for mapping in (new.redundancies, new.terms, new.cut, new.durable, new.pooled):
                 mapping.pop(number, None)
         for info in view.spaces:
             new._add(info)
@@ -76,6 +77,26 @@ class Spaces:
         has_unknown = len(self.terms) < len(self.redundancies)
         most = LIMITS.owners_max if has_unknown else max((it.owners for it in known), default=1)
         return most, frozenset(each.owners for each in known if each.is_erasure_coded)
+
+    @cached_property
+    def pools(self) -> list[ReportedPool]:
+        """The pools. The spaces of each were numbered in the order of their size classes."""
+        found = []
+        for first in (it for it, size in self.pooled.items() if size == CHUNK_BYTES[0]):
+            classes = 1
+            while (
+                classes < len(CHUNK_BYTES)
+                and self.pooled.get(first + classes) == CHUNK_BYTES[classes]
+            ):
+                classes += 1
+            if classes >= STANDARD_CLASSES - 1:
+                last = first + classes - 1
+                pool = ReportedPool(
+                    tenant_number=self.terms[first][0], first_space=first, size_classes=classes
+                )
+                pool.redundancy, pool.write_quorum = self.redundancies[last], self.durable[last]
+                found.append(pool)
+        return found
 
     def _add(self, info: meta_pb2.SpaceInfo) -> None:
         number = info.number
@@ -100,7 +121,7 @@ class Spaces:
         if durable:
             self.durable[number] = info.write_quorum or redundancy.owners
         if info.holds_slices:
-            self.pooled.add(number)
+            self.pooled[number] = info.block_bytes
 
 
 class LeftBehind:
@@ -308,6 +329,7 @@ class View:
                 generation=view.generation,
                 space_last=self._space_number_max,
                 tenant_last=max([tenant_last, *self._tenants]),
+                pools=spaces.pools,
             )
             self._assignment = assignment
             self._version = view.version

@@ -12,6 +12,7 @@ import numpy.typing as npt
 import structlog
 
 from holdfast_datanode.cluster.durable_survey import Groups, durable_survey, owned_groups
+from holdfast_datanode.cluster.missed_writes import MissedWrites
 from holdfast_datanode.cluster.trust import Trust
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.config import WorkersConfig
@@ -68,8 +69,9 @@ class RepairWorker(Job):
     """Rebuilds what a disk lost, applies missed writes and takes groups over, all in one way.
 
     A survey compares records with the other nodes and plans what to fetch. It covers all groups
-    when the map has changed and at an interval, and single groups when they may be out of date. A
-    group is *complete* when this node has every write that was acknowledged before the survey.
+    when the map has changed, after missed writes and at an interval, and single groups when they
+    may be out of date. A group is *complete* when this node has every write that was acknowledged
+    before the survey.
     """
 
     name = "repair"
@@ -82,6 +84,7 @@ class RepairWorker(Job):
         config: WorkersConfig,
         budgets: RepairBudgets,
         trust: Trust,
+        missed: MissedWrites,
         *,
         on_damage: Callable[[], None],
         monotonic_s: Callable[[], float] = time.monotonic,
@@ -93,6 +96,9 @@ class RepairWorker(Job):
         self._config = config
         self._budgets = budgets
         self._trust = trust
+        self._missed = missed
+        self._surveyed_for = missed.counted
+        """The count of missed writes when the last survey of all groups began."""
         self._on_damage = on_damage
         self._monotonic_s = monotonic_s
         self._map: ClusterMap | None = None
@@ -152,6 +158,8 @@ class RepairWorker(Job):
         if self._trust.lapses != self._lapses:
             self._lapses = self._trust.lapses
             self._full_due_s = min(self._full_due_s, now_s + _RETURN_S)
+        if self._missed.counted != self._surveyed_for:
+            self._full_due_s = min(self._full_due_s, now_s + _SUSPECT_S)
         groups, damaged, has_many_tombstones = self._node.take_repair_needs(map_.group_count)
         if groups:
             self._suspect[groups] = True
@@ -167,6 +175,7 @@ class RepairWorker(Job):
         groups: Groups = self._owned.copy()
         if now_s >= self._full_due_s:
             self._full_due_s = now_s + self._config.rebuild_interval_s
+            self._surveyed_for = self._missed.counted
         else:
             groups &= self._suspect | self._incomplete
         self._due_s, self._incomplete = math.inf, groups
@@ -234,3 +243,4 @@ class RepairWorker(Job):
         else:
             self._pauses = _BACKOFF.pauses()
             self._progress["chunks_missing"] = 0
+            self._missed.repaired = self._surveyed_for

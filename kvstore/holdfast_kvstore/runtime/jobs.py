@@ -23,12 +23,20 @@ import structlog
 
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_kvstore.runtime.backoff import Backoff
+from holdfast_native import NativeError
 from holdfast_proto.jobs_pb2 import JobReport
 
 _LOG = structlog.get_logger("jobs")
 _BACKOFF = Backoff(0.2, 30.0)
 _ERROR_BYTES_MAX = 200
 """Of an error in a report, which travels with every heartbeat. The log has the whole text."""
+
+
+class FatalJobError(Exception):
+    """The one kind of error that `Jobs.repeat` passes on, because the daemon must act on it."""
+
+
+_ENDS_JOB = (FatalJobError, asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit)
 
 
 class JobState(StrEnum):
@@ -59,10 +67,13 @@ class JobStatus:
     last_error_at_ms: int = 0
     failures: int = 0
     """The consecutive steps that have failed."""
+    has_crashed: bool = False
+    """Whether the last step has raised an error that nothing expected."""
 
     def end_step(self, error: BaseException | None = None) -> None:
         """Records that a step has returned, or has raised `error`."""
         self.last_run_at_ms = time.time_ns() // 1_000_000
+        self.has_crashed = error is not None and is_unexpected(error)
         if error is None:
             self.steps, self.failures, self.state = self.steps + 1, 0, JobState.WAITING
         else:
@@ -73,10 +84,19 @@ class JobStatus:
         """Records an error. It is logged unless the step before has failed in the same way."""
         text = f"{type(error).__name__}: {error}"
         if not self.failures or text != self.last_error:
-            is_transient = isinstance(error, HoldfastError) and error.retryable
-            (_LOG.info if is_transient else _LOG.warning)("job failed", job=self.name, error=text)
+            if is_unexpected(error):
+                _LOG.error("job failed", job=self.name, error=text, exc_info=error)
+            elif isinstance(error, HoldfastError) and error.retryable:
+                _LOG.info("job failed", job=self.name, error=text)
+            else:
+                _LOG.warning("job failed", job=self.name, error=text)
         self.errors, self.last_error = self.errors + 1, text
         self.last_error_at_ms = time.time_ns() // 1_000_000
+
+
+def is_unexpected(error: BaseException) -> bool:
+    """Returns whether an error points to a bug, and not to the cluster, a disk or the network."""
+    return not isinstance(error, HoldfastError | NativeError | OSError)
 
 
 class Job(ABC):
@@ -210,8 +230,8 @@ class Jobs:
     ) -> None:
         """Runs a job on the caller's event loop, until it is cancelled.
 
-        A step that raises a HoldfastError is tried again. Any other exception is raised to the
-        caller, because the job may have left state that it shares with the loop half changed.
+        A step that raises is tried again, with growing pauses unless the error is a HoldfastError.
+        Only a FatalJobError is raised to the caller.
 
         Args:
             name: Unique within the daemon.
@@ -232,10 +252,15 @@ class Jobs:
                         pause_s = await step()
                         status.end_step()
                     else:
-                        status.state, pause_s = JobState.STANDBY, None
+                        status.state, status.has_crashed, pause_s = JobState.STANDBY, False, None
                 except HoldfastError as error:
                     status.end_step(error)
                     pause_s = retry_s
+                except _ENDS_JOB:
+                    raise
+                except BaseException as error:  # A panic of native code is not an Exception.
+                    pause_s = max(retry_s or interval_s, _BACKOFF.pause_s(status.failures))
+                    status.end_step(error)
         finally:
             status.state = JobState.STOPPED
 
@@ -266,6 +291,7 @@ class Jobs:
                 errors=it.errors,
                 last_error=_shortened(it.last_error),
                 last_error_at_ms=it.last_error_at_ms,
+                has_crashed=it.has_crashed,
             )
             for it in [*(thread._status for thread in self.threads), *self._on_loop.values()]
         ]

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from threading import Thread
+from threading import Event, Thread
 from time import monotonic
 from typing import Protocol, TypeVar, cast
 
@@ -144,6 +144,13 @@ class SocketServer:
         self._thread = Thread(target=self._run, args=(listening,), name="server-loop", daemon=True)
         self._thread.start()
         return f"{address.rpartition(':')[0]}:{listening.getsockname()[1]}"
+
+    def responds(self, timeout_s: float) -> bool:
+        """Returns whether the event loop gets to a new task within that time."""
+        has_run = Event()
+        with contextlib.suppress(RuntimeError):  # The loop has ended.
+            self._loop.call_soon_threadsafe(has_run.set)
+        return has_run.wait(timeout_s)
 
     def stop(self, timeout_s: float | None = None) -> None:
         """Refuses new requests, and cancels those that outlast the grace period.

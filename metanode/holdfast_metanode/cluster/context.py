@@ -17,6 +17,7 @@ from holdfast_metanode.cluster.activity import ActivityHistory
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.gateway_registry import GatewayRegistry
 from holdfast_metanode.cluster.leadership import Leadership
+from holdfast_metanode.cluster.missed_writes import MissedWriteCounts
 from holdfast_metanode.cluster.node_reports import NodeReports
 from holdfast_metanode.cluster.notifiers import AppendNotifier, WatchNotifier
 from holdfast_metanode.cluster.scan_results import ScanResults
@@ -104,6 +105,8 @@ class MemberContext:
     jobs: Jobs = field(default_factory=Jobs, kw_only=True)
     peer_jobs: dict[int, Sequence[JobReport]] = field(default_factory=dict, kw_only=True)
     """By member id, the jobs that the member reported at the last comparison of states."""
+    silent_peers: set[int] = field(default_factory=set, kw_only=True)
+    """The voters that did not respond to the last survey, or take no part in Raft."""
     notifier: WatchNotifier
     appends: AppendNotifier = field(default_factory=AppendNotifier, kw_only=True)
     detector: FailureDetector
@@ -111,6 +114,7 @@ class MemberContext:
     gateways: GatewayRegistry = field(default_factory=GatewayRegistry, kw_only=True)
     leadership: Leadership
     reports: NodeReports = field(default_factory=NodeReports, kw_only=True)
+    missed_writes: MissedWriteCounts = field(default_factory=MissedWriteCounts, kw_only=True)
     problems: Problems = field(default_factory=Problems, kw_only=True)
     scans: ScanResults = field(default_factory=ScanResults, kw_only=True)
     tickets: TicketIssuer

@@ -28,6 +28,7 @@ async def log_reported_marks(member: MemberContext) -> None:
 
 
 def _changed_marks(member: MemberContext) -> list[FlashMark]:
+    notes_rebuilds = member.has_level(levels.DISK_FAULTS)
     with member.machine.view() as view:
         marks = (
             FlashMark(
@@ -35,6 +36,7 @@ def _changed_marks(member: MemberContext) -> list[FlashMark]:
                 incarnation=heard.incarnation,
                 mark=heard.load.flash_mark,
                 had_corruption=heard.load.had_corruption,
+                is_incomplete=notes_rebuilds and heard.load.is_flash_incomplete,
             )
             for node in view.map().nodes
             if (heard := member.detector.heard_from(node.id)) and not heard.is_join

@@ -1,12 +1,10 @@
-"""Joins this member to an existing cluster and keeps its registered address up to date."""
+"""Registers this member and its address with the leader."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 
 import grpc.aio
-import structlog
 
 from holdfast_kvstore.errors import HoldfastError, NotLeader
 from holdfast_metanode.cluster.context import MemberContext
@@ -15,10 +13,8 @@ from holdfast_metanode.state.levels import LEVEL_MAX
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.meta_pb2_grpc import RaftStub
 
-_LOG = structlog.get_logger("raft")
 _JOIN = "/holdfast.v1.Raft/JoinMember"
 _CALL_DEADLINE_S = 5.0
-_PAUSE_S = 0.3
 _REGISTER_INTERVAL_S = 1.0
 
 
@@ -45,17 +41,6 @@ class JoinClient:
                     failure, target = error, None
         raise failure
 
-    async def join_with_retries(self, addresses: Sequence[str]) -> meta.JoinMemberReply:
-        """Retries until the member has joined. Raises errors that are not retryable."""
-        while True:
-            try:
-                return await self.try_join(addresses)
-            except HoldfastError as error:
-                if not error.retryable:
-                    raise
-                _LOG.info("cannot join the metadata cluster yet; retrying", reason=error.message)
-            await asyncio.sleep(_PAUSE_S)
-
     async def _call(self, address: str) -> meta.JoinMemberReply:
         metadata = self._channels.signed(_JOIN, self._request.SerializeToString())
         async with self._channels.open_async(address) as channel:
@@ -69,8 +54,7 @@ class JoinClient:
 
 
 class Registrar:
-    """Keeps a member that does not lead known to the cluster: asks to join, then about its
-    address when that has changed."""
+    """Keeps the registered address and feature level of a follower up to date."""
 
     def __init__(self, join_client: JoinClient, member: MemberContext, address: str) -> None:
         self._join_client = join_client
@@ -80,13 +64,7 @@ class Registrar:
         )
 
     async def run(self) -> None:
-        """Until cancelled. Raises what will not change by waiting, such as a removed member."""
-        config = self._member.config
-        if config.cluster.join and not self._bootstrapped():
-            reply = await self._join_client.join_with_retries(config.cluster.join)
-            for found in reply.members:
-                self._member.peer_addresses.configure(found.id, found.address)
-            _LOG.info("joined the metadata cluster", cluster_id=reply.cluster_id.hex())
+        """Runs until it is cancelled."""
         await self._member.jobs.repeat(
             "register", self._register, _REGISTER_INTERVAL_S, when=self._follows, at_once=True
         )

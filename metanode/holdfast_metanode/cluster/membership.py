@@ -53,6 +53,21 @@ async def add_member(member: MemberContext, request: meta.MemberRequest) -> None
         await member.proposer.change_members(("add_learner", request.id))
 
 
+def rejoin_index(member: MemberContext, member_id: int) -> int:
+    """Returns the applied index if the cluster counts on a member's log, and else 0.
+
+    It must follow `add_member`, which a majority has committed without that member, because one
+    without a log hears nothing. Whatever the member has once acknowledged lies before that entry,
+    and no candidate that it has once voted for can win any more.
+    """
+    applied = member.machine.applied()
+    configuration = RaftConfiguration.decode(applied.configuration)
+    votes = member_id in (*configuration.voters, *configuration.voters_outgoing)
+    progress = member.host.status.progress
+    has_stored = any(it.member_id == member_id and it.matched for it in progress)
+    return applied.index if votes or has_stored else 0
+
+
 def _check_address(address: str) -> None:
     try:
         _ADDRESS.validate_python(address)

@@ -19,8 +19,12 @@ class NodeReports:
     """Soft state of the restored member. Nodes repeat their reports until the cluster resumes."""
 
     def __init__(self) -> None:
+        self.clear()
+
+    def clear(self) -> None:
+        """Forgets the reports, which say nothing about a later recovery."""
         self.highest = NodeKnowledge()
-        """The newest map, and the highest value of each counter."""
+        """The newest map and pools, and the highest value of each counter."""
         self._map: ClusterMap | None = None
         self._nodes: set[int] = set()
         self._first_at_ms: int | None = None
@@ -31,6 +35,9 @@ class NodeReports:
             reported = decode_map(report.map)
             if self._map is None or reported.epoch > self._map.epoch:
                 self._map, self.highest.map = reported, report.map
+        if report.view_version > self.highest.view_version:
+            del self.highest.pools[:]
+            self.highest.pools.extend(report.pools)
         for name in _COUNTERS:
             setattr(self.highest, name, max(getattr(self.highest, name), getattr(report, name)))
         self._nodes.add(report.node)

@@ -18,6 +18,8 @@ import grpc
 import structlog
 
 from holdfast_kvstore.errors import Corrupt, HoldfastError, Unavailable
+from holdfast_kvstore.runtime.jobs import FatalJobError
+from holdfast_metanode.cluster import member_folder
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.raft import transfer
 from holdfast_metanode.raft.channels import Channels, error_of
@@ -43,7 +45,7 @@ _PAUSE_S = 0.5
 _ROUNDS_MAX = 240
 
 
-class RepairNeededError(Exception):
+class RepairNeededError(FatalJobError):
     """The member must start again, after `replacement` has run if there is one."""
 
     def __init__(self, reason: str, replacement: Replacement | None = None) -> None:
@@ -68,7 +70,8 @@ def note_diverged(data: Path) -> None:
 
 
 def forget_peers(data: Path) -> None:
-    """Undoes `note_peers` and `note_diverged`, for a member that goes on alone."""
+    """Forgets all that is noted of other members, for a member that goes on alone."""
+    member_folder.forget(data)
     for name in (_PEERS, _DIVERGED):
         (data / "state" / name).unlink(missing_ok=True)
 
@@ -115,8 +118,12 @@ def open_state(
         raise RepairNeededError("its state and its checkpoint were damaged", replacement) from error
     store.copies_have_checksums = _all_read_checksums
     with store.read() as reader:
-        is_behind = max(1, read_applied(reader).index) < log.snapshot_index
-    if is_behind and peers:
+        applied = read_applied(reader).index
+    if peers and log.last_index <= 1 < applied:
+        store.close()
+        member_folder.note_outdated(config.member.data)
+        raise RepairNeededError("its log was missing")
+    if peers and max(1, applied) < log.snapshot_index:
         store.close()
         raise RepairNeededError("its state ended before its log began", replacement)
     if store.repaired and store.newest_checkpoint() is None and not store.damage:
@@ -183,7 +190,9 @@ class Replacement:
                 if self._cancelled.is_set():
                     raise Unavailable("the repair of the metadata store was interrupted")
                 try:
-                    self._fetch(store, address)
+                    fetch_checkpoint(
+                        self._config, self._channels, store, address, self._request, self._cancelled
+                    )
                 except HoldfastError as error:
                     if address not in failures:
                         _LOG.info("no checkpoint yet", address=address, reason=error.message)
@@ -196,22 +205,33 @@ class Replacement:
             "start the other members, or restore the newest backup with `holdfast backup restore`"
         )
 
-    def _fetch(self, store: LmdbStore, address: str) -> None:
-        metadata = self._channels.signed(_OFFER, self._request.SerializeToString())
-        try:
-            with self._channels.open(address) as channel:
-                offer = RaftStub(channel).OfferCheckpoint(
-                    self._request, metadata=metadata, timeout=_CALL_DEADLINE_S
-                )
-        except grpc.RpcError as error:
-            raise error_of(error) from error
-        checkpoint = transfer.checkpoint_of(records.CheckpointDescriptor.FromString(offer.offered))
-        stall_s = self._config.raft.snapshot_transfer_ms / 1000
-        downloads = transfer.Downloads(self._channels, stall_s, self._cancelled)
 
-        def fetch(offset: int) -> Iterable[bytes]:
-            request = meta.FetchSnapshotRequest(index=checkpoint.index, offset=offset)
-            return downloads.pieces(address, request)
+def fetch_checkpoint(
+    config: MetanodeConfig,
+    channels: Channels,
+    store: LmdbStore,
+    address: str,
+    request: recovery_pb2.OfferCheckpointRequest,
+    cancelled: threading.Event,
+) -> None:
+    """Installs another member's checkpoint, and resumes an earlier download. Blocks.
 
-        transfer.stage(store, checkpoint, fetch)
-        store.install(checkpoint.index)
+    Raises Unavailable, also while that member is still taking the checkpoint.
+    """
+    metadata = channels.signed(_OFFER, request.SerializeToString())
+    try:
+        with channels.open(address) as channel:
+            offer = RaftStub(channel).OfferCheckpoint(
+                request, metadata=metadata, timeout=_CALL_DEADLINE_S
+            )
+    except grpc.RpcError as error:
+        raise error_of(error) from error
+    checkpoint = transfer.checkpoint_of(records.CheckpointDescriptor.FromString(offer.offered))
+    downloads = transfer.Downloads(channels, config.raft.snapshot_transfer_ms / 1000, cancelled)
+
+    def fetch(offset: int) -> Iterable[bytes]:
+        wanted = meta.FetchSnapshotRequest(index=checkpoint.index, offset=offset)
+        return downloads.pieces(address, wanted)
+
+    transfer.stage(store, checkpoint, fetch)
+    store.install(checkpoint.index)

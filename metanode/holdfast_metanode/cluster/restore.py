@@ -14,6 +14,7 @@ from holdfast_kvstore.security.master_keys import load_master_keys
 from holdfast_metanode import identity
 from holdfast_metanode.clock import SystemClock
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.member_folder import replace_parts
 from holdfast_metanode.commands.machine import StateMachine
 from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.data_key import open_log, unlock
@@ -26,7 +27,6 @@ from holdfast_native import RaftLogError, RaftLogInUseError
 from holdfast_proto.recovery_pb2 import BackupManifest, BackupRecord
 
 _SCRATCH = "restoring"
-_PARTS = ("state", "raft")
 
 
 def restore(config: MetanodeConfig, manifest: BackupManifest, content: BinaryIO) -> Path | None:
@@ -69,7 +69,7 @@ def restore(config: MetanodeConfig, manifest: BackupManifest, content: BinaryIO)
         continue_alone(store, config.member.id, checkpoint.term, now_ms)
         store.take_checkpoint()
         recover(log, StateMachine(store), store, ())
-    return _swap(data, scratch, data / f"replaced-{now_ms}")
+    return replace_parts(data, scratch)
 
 
 def _data_key_of(config: MetanodeConfig, manifest: BackupManifest) -> bytes:
@@ -82,26 +82,6 @@ def _data_key_of(config: MetanodeConfig, manifest: BackupManifest) -> bytes:
         "the backup is encrypted, and none of the configured encryption keys opens it: add the "
         "master key that the cluster had when the backup was taken"
     )
-
-
-def _swap(data: Path, scratch: Path, replaced: Path) -> Path | None:
-    """A member that has only one of the two parts refuses to start, and the restore is repeated."""
-    for part in _PARTS:
-        if (data / part).exists():
-            replaced.mkdir(exist_ok=True)
-            (data / part).rename(replaced / part)
-    for part in reversed(_PARTS):
-        (scratch / part).rename(data / part)
-    scratch.rmdir()
-    folder = os.open(data, os.O_RDONLY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
-    if not replaced.exists():
-        return None
-    shutil.copy(data / identity.IDENTITY_FILE, replaced)
-    return replaced
 
 
 def export_state(member: MemberContext, backup: BackupRecord, folder: Path) -> BackupManifest:

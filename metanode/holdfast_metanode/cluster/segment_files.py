@@ -57,6 +57,10 @@ class SegmentFiles:
 
     def read(self, segment: audit.AuditSegment) -> Sequence[audit.AuditEntry]:
         """Returns a segment's records. Raises Corrupt, which says what happened to the segment."""
+        return decode(self.read_bytes(segment), segment.key).entries
+
+    def read_bytes(self, segment: audit.AuditSegment) -> bytes:
+        """Returns what `write` was given. Raises Corrupt if a chunk is missing."""
         keys, space = _keys(segment), self.spaces.get(segment.slice)
         try:
             found = self._chunks.get(space, keys) if space else {}
@@ -64,7 +68,7 @@ class SegmentFiles:
             raise Unavailable(f"the audit archive cannot be read now: {error}") from None
         if len(found) < len(keys):
             raise Corrupt("is missing")
-        return decode(b"".join([found[key] for key in keys])[: segment.length], segment.key).entries
+        return b"".join([found[key] for key in keys])[: segment.length]
 
     def write(self, segment: audit.AuditSegment, data: bytes) -> None:
         """Returns once the segment is durable."""

@@ -18,7 +18,7 @@ from holdfast_metanode.commands.limited import is_held_to_limits, keeps_accounts
 from holdfast_metanode.commands.operation import failure_of
 from holdfast_metanode.commands.registry import OPERATIONS, check_level
 from holdfast_metanode.commands.write_group import SharedParts, UndoneError, Workspace, recall
-from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state import history, levels, tables
 from holdfast_metanode.state.accounting import census
 from holdfast_metanode.state.accounting.ledger import Ledger
 from holdfast_metanode.state.accounting.limits import Allowance
@@ -162,6 +162,7 @@ class StateMachine:
                 results, fingerprints = [], []
                 for entry in entries:
                     assert entry.index == position.index + 1, "entries apply without a gap"
+                    history.note_entry(writer, position.term, entry.term, entry.index, entry.data)
                     results.append(self._apply_entry(writer, entry.data))
                     position.index, position.term = entry.index, entry.term
                     if entry.configuration:

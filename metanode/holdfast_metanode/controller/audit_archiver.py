@@ -13,6 +13,7 @@ from holdfast_metanode.cluster import segment_files
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.segment_files import SegmentFiles
 from holdfast_metanode.commands.audit.logs import archive_redundancy
+from holdfast_metanode.controller.audit_mover import AuditMover
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.audit.bounds import Bounds
@@ -50,7 +51,11 @@ class AuditArchiver:
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
-        await self._member.jobs.repeat("archive_audit", self._paced_step, _IDLE_S, retry_s=_RETRY_S)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(AuditMover(self._member, self._store, self._propose).run())
+            await self._member.jobs.repeat(
+                "archive_audit", self._paced_step, _IDLE_S, retry_s=_RETRY_S
+            )
 
     async def _paced_step(self) -> float:
         try:
@@ -123,6 +128,14 @@ class AuditArchiver:
         if not content.entries:
             return
         segment, data, actors = await asyncio.to_thread(_sealed, content)
+        with member.machine.view() as view:
+            _add_shares(view.reader, segment, actors)
+        await self._store(segment, data)
+        step = audit.AuditCommand.Archive(log=log, segment=segment)
+        await self._propose(audit.AuditCommand(archive=step))
+
+    async def _store(self, segment: audit.AuditSegment, data: bytes) -> None:
+        member = self._member
         # A chunk that arrived after its slice was collected would be an orphan.
         until_ms = member.clock.unix_ms() + self._grace_ms * 3 // 2
         await self._propose(audit.AuditCommand(lease=segment))
@@ -133,10 +146,7 @@ class AuditArchiver:
             map_, owners = view.map(), space.spec.redundancy.owners
             if not (is_durably_placed(map_, owners) and has_places(map_, owners, all_up=False)):
                 raise Unavailable(f"the groups do not have {owners} owners with flash yet")
-            _add_shares(view.reader, segment, actors)
         await asyncio.to_thread(_write, files, segment, data)
-        step = audit.AuditCommand.Archive(log=log, segment=segment)
-        await self._propose(audit.AuditCommand(archive=step))
 
     async def _propose(self, step: audit.AuditCommand) -> None:
         step.grace_ms = self._grace_ms

@@ -13,6 +13,7 @@ import structlog
 from holdfast_kvstore import backup_file
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.disk_room import check_backup_fits
 from holdfast_metanode.cluster.restore import export_state
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.backups import kept_backups
@@ -36,8 +37,8 @@ class BackupSchedule:
     def __init__(self, member: MemberContext) -> None:
         self._member, self._settings = member, member.config.backup
         self._retry_at_ms = 0
-        self._pruned_for = 0
-        """The id of the newest backup when the directory was last pruned."""
+        self._newest_id = 0
+        self._prune_at_ms = 0
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
@@ -67,21 +68,28 @@ class BackupSchedule:
             )
             member.jobs.note_error("back_up", error)
             found = f"a scheduled backup failed: {getattr(error, 'message', error)}"
-            member.problems.report("backup_failed", found, "check `backup.directory`")
+            advice = "check `backup.directory`: it may need more room, or a shorter `backup.keep_s`"
+            member.problems.report("backup_failed", found, advice)
 
     async def _step(self, directory: Path, cluster: str, scheduled: list[BackupRecord]) -> None:
         member = self._member
         newest = next((it for it in reversed(scheduled) if it.sealed), BackupRecord())
-        if newest.id != self._pruned_for:
+        now_ms = member.clock.unix_ms()
+        is_due = now_ms >= newest.created_at_ms + self._settings.interval_s * 1000
+        if newest.id != self._newest_id:
             member.problems.clear("backup_failed")
-            before_ms = newest.created_at_ms - self._settings.keep_s * 1000
+            self._newest_id, self._prune_at_ms = newest.id, 0
+        if is_due or now_ms >= self._prune_at_ms:
+            before_ms = now_ms - self._settings.keep_s * 1000
             await asyncio.to_thread(_prune, directory, cluster, before_ms)
-            self._pruned_for = newest.id
+            shutil.rmtree(self._partial(directory), ignore_errors=True)  # A crash leaves it.
+            self._prune_at_ms = now_ms + _RETRY_MS
         if not member.host.role_status.leads or not member.has_level(levels.RECOVERY):
             return
         for abandoned in (it for it in scheduled if not it.sealed):
             await self._propose(RecoveryCommand(release_backup=abandoned.id))
-        if member.clock.unix_ms() >= newest.created_at_ms + self._settings.interval_s * 1000:
+        if is_due:
+            await asyncio.to_thread(self._check_room, directory)
             begin = RecoveryCommand(begin_backup_keep_ms=self._settings.keep_s * 1000)
             begin.member = member.config.member.id
             backup = await self._propose(begin)
@@ -94,8 +102,15 @@ class BackupSchedule:
     async def _propose(self, step: RecoveryCommand) -> BackupRecord:
         return (await self._member.proposer.propose(records.Command(recovery=step))).backup
 
+    def _check_room(self, directory: Path) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        check_backup_fits(self._member, directory, copies=2)  # The export, and the file.
+
+    def _partial(self, directory: Path) -> Path:
+        return directory / f".member-{self._member.config.member.id}.partial"
+
     def _write(self, backup: BackupRecord, path: Path) -> None:
-        folder = path.with_name(f".member-{self._member.config.member.id}.partial")
+        folder = self._partial(path.parent)
         try:
             manifest = export_state(self._member, backup, folder)
             with (

@@ -79,10 +79,14 @@ class EventPublisher:
 
     async def _serve(self, tenant_number: int, names: list[str]) -> None:
         """Gives each trigger one step, or several if few of the tenant's triggers have work."""
-        for name in names * max(1, _STEPS_MAX // len(names)):
-            async with self._slots:
-                await self._step(tenant_number, name)
-            await asyncio.sleep(0)
+        try:
+            for name in names * max(1, _STEPS_MAX // len(names)):
+                async with self._slots:
+                    await self._step(tenant_number, name)
+                await asyncio.sleep(0)
+        except Exception as error:  # It would end the task group, and with it the member.
+            self._member.jobs.note_error("publish_events", error)
+            await asyncio.sleep(_RETRY_S)
         self._busy_tenants.remove(tenant_number)
 
     async def _step(self, tenant_number: int, name: str) -> None:
@@ -104,7 +108,7 @@ class EventPublisher:
         except HoldfastError:
             pass  # The trigger's owner sees a lasting cause in its state.
         # Tenants choose what is read here. A bug that it provokes must not stop every leader.
-        except (ArithmeticError, AssertionError, LookupError, TypeError, ValueError):
+        except Exception:
             _LOG.exception("a trigger failed unexpectedly", tenant=tenant_number, trigger=name)
         self.counts["trigger_failures"] += 1
         self._paused_until_s[trigger.id] = time.monotonic() + _RETRY_S

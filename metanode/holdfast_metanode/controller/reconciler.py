@@ -17,6 +17,7 @@ from holdfast_metanode.controller.placement_plan import PlacementPlanner
 from holdfast_metanode.controller.redirects import Pressure
 from holdfast_metanode.state.durable_demand import DurableDemandCache
 from holdfast_metanode.state.levels import LEVEL_MAX
+from holdfast_metanode.state.maintenance import windows_of
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
@@ -68,6 +69,7 @@ class Reconciler:
         if recovery.awaits_nodes:
             await self._resume(recovery.map_epoch)
             return
+        self._member.reports.clear()
         if is_new:  # the leader that bootstrapped the cluster did not get this far
             await self._raise_first_level()
         await self._register()
@@ -121,6 +123,7 @@ class Reconciler:
     async def _judge(self) -> None:
         with self._member.machine.view() as view:
             cluster_map = view.map()
+            resting = windows_of(view.reader, self._member.clock.unix_ms())
         # What this round waited for until now may have been a standstill: the detector must know.
         self._leadership.look()
         now_ms = self._member.clock.monotonic_ms()
@@ -129,6 +132,8 @@ class Reconciler:
         for verdict in verdicts:
             if self._leadership.look() != self._led:
                 return  # another leader may have heard the node since
+            if verdict.state is NodeState.OUT and verdict.node.host in resting:
+                continue
             if not self._member.detector.holds(verdict, self._member.clock.monotonic_ms()):
                 continue
             command = records.Command(

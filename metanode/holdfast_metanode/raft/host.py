@@ -14,16 +14,10 @@ from functools import partial
 
 import structlog
 
-from holdfast_kvstore.errors import (
-    Busy,
-    FailedPrecondition,
-    HoldfastError,
-    InvalidArgument,
-    NotLeader,
-    Unavailable,
-)
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError
 from holdfast_metanode.clock import Clock
 from holdfast_metanode.commands.machine import Applied, StateMachine
+from holdfast_metanode.raft.guard import LogGuard
 from holdfast_metanode.raft.interfaces import Jobs, Log, Network, RoleStatus, TurnReport
 from holdfast_metanode.raft.lease import Lease
 from holdfast_metanode.raft.queues import (
@@ -33,6 +27,7 @@ from holdfast_metanode.raft.queues import (
     Outbox,
     grouped,
 )
+from holdfast_metanode.raft.refusals import refusal_of
 from holdfast_metanode.raft.requests import (
     CheckpointRead,
     CheckpointTaken,
@@ -53,9 +48,8 @@ from holdfast_metanode.raft.waiters import EntryWaiters, ReadWaiters
 from holdfast_metanode.state import levels
 from holdfast_metanode.store.interface import Store
 from holdfast_native import (
-    ConfigurationChangeError,
-    ConfigurationChangePendingError,
     LeaderNotReadyError,
+    MemberOutdatedError,
     NotLeaderError,
     ProposalDroppedError,
     RaftConfig,
@@ -103,6 +97,7 @@ class RaftHost:
         recovered: RaftRecovered,
         *,
         log: Log,
+        guard: LogGuard,
         machine: StateMachine,
         store: Store,
         clock: Clock,
@@ -115,6 +110,7 @@ class RaftHost:
     ) -> None:
         self._config = config
         self._log = log
+        self.guard = guard
         self._syncs = syncs
         self._machine = machine
         self._clock = clock
@@ -145,8 +141,7 @@ class RaftHost:
         self._are_members_current = False
         """Whether all members keep the promises of `Lease` and know groups of writes."""
         self._note_level()
-        if known.voters == (config.raft.member_id,):
-            self._core.campaign()  # nobody else could lead
+        self._campaign_if_alone()
         self._ticked_at_ms = clock.monotonic_ms()
         self._outcomes: list[tuple[Done, bytes | HoldfastError]] = []
         self._moved = False
@@ -157,6 +152,16 @@ class RaftHost:
         self._election_ms = config.raft.election_ticks * config.tick_ms
         self.status: RaftStatus = self._core.status()
         """As of the last tick; any thread reads it."""
+
+    def begin(self) -> None:
+        """Lets a member without a log take part, once it is known never to have had one."""
+        self.guard.is_empty = False
+        self._campaign_if_alone()  # A held core has no effects outstanding, so it takes input.
+
+    def _campaign_if_alone(self) -> None:
+        is_alone = self._core.configuration().voters == (self._config.raft.member_id,)
+        if is_alone and not self.guard.is_held:
+            self._core.campaign()
 
     def submit(self, item: Item) -> None:
         """Queues a request; its `done` is told once. Raises Busy."""
@@ -280,6 +285,8 @@ class RaftHost:
             if message.sender in self._former:
                 # Members that were given up for lost could elect a leader of their own.
                 return
+            if not self.guard.admits(message, self._last_index):
+                return
             kind, now_ms = message.kind, self._clock.monotonic_ms()
             if kind == "heartbeat" and message.term >= self._core.term:
                 self._lease.promise(now_ms)
@@ -291,12 +298,17 @@ class RaftHost:
                 self._core.step(data)
         except RaftMessageError as error:
             _LOG.warning("raft message refused", error=str(error))
+        except MemberOutdatedError as error:
+            self.guard.outdated = str(error)
+
+    def _last_index(self) -> int:
+        return self._core.status().last_index
 
     def _propose(self, item: Proposal) -> Applied | None:
         try:
             index, term = self._core.propose(b"", item.data)
         except RaftError as error:
-            self._outcomes.append((item.done, self._refusal(error)))
+            self._outcomes.append((item.done, refusal_of(error, self._address_of)))
             return None
         self._outcomes.extend(self._entries.add(index, term, item.deadline_ms, item.done))
         return Applied(index, term, item.data)
@@ -314,7 +326,7 @@ class RaftHost:
         try:
             index, term = self._core.propose_configuration_change(list(item.steps))
         except RaftError as error:
-            self._outcomes.append((item.done, self._refusal(error)))
+            self._outcomes.append((item.done, refusal_of(error, self._address_of)))
         else:
             self._outcomes.extend(self._entries.add(index, term, item.deadline_ms, item.done))
 
@@ -322,24 +334,9 @@ class RaftHost:
         try:
             self._core.transfer_leader(item.member_id)
         except RaftError as error:
-            self._outcomes.append((item.done, self._refusal(error)))
+            self._outcomes.append((item.done, refusal_of(error, self._address_of)))
         else:
             self._outcomes.append((item.done, b""))
-
-    def _refusal(self, error: RaftError) -> HoldfastError:
-        match error:
-            case NotLeaderError():
-                leader = error.leader
-                return NotLeader(None if leader is None else self._address_of(leader))
-            case ProposalDroppedError() | ConfigurationChangePendingError():
-                return Busy(
-                    f"the metadata leader cannot accept the request now ({error}): try again"
-                )
-            case LeaderNotReadyError():
-                return Unavailable(f"the metadata leader is not ready ({error}): try again")
-            case ConfigurationChangeError():
-                return FailedPrecondition(f"invalid membership change: {error}")
-        return InvalidArgument(f"the metadata cluster rejected the request: {error}")
 
     # ------------------------------------------------------------------------ time and reads
 
@@ -348,7 +345,7 @@ class RaftHost:
         due = (now_ms - self._ticked_at_ms) // self._config.tick_ms
         if due <= 0:
             return
-        for _ in range(min(due, _TICKS_PER_TURN_MAX)):
+        for _ in range(0 if self.guard.is_held else min(due, _TICKS_PER_TURN_MAX)):
             self._core.tick()
         # A member that was paused does not make up for the time: it would only campaign.
         self._ticked_at_ms += due * self._config.tick_ms

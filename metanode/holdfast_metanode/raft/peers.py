@@ -20,6 +20,7 @@ from holdfast_metanode.raft.transfer import Downloads
 from holdfast_native import RaftMessage
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.members_pb2 import MemberReport
 from holdfast_proto.meta_pb2_grpc import RaftStub
 
 _LOG = structlog.get_logger("raft")
@@ -83,7 +84,10 @@ class PeerAddresses:
 
 
 class PeerNetwork:
-    """`Network` of a running member. `report` queues an item for the host."""
+    """`Network` of a running member. `report` queues an item for the host.
+
+    `greeting` returns what the first batch of a stream tells a member.
+    """
 
     def __init__(
         self,
@@ -93,7 +97,9 @@ class PeerNetwork:
         cluster_id: Callable[[], bytes],
         report: Callable[[Item], None],
         stall_s: float = 60.0,
+        greeting: Callable[[int], MemberReport | None] = lambda _: None,
     ) -> None:
+        self._greeting = greeting
         self._member_id = member_id
         self._peer_addresses = peer_addresses
         self.channels = channels
@@ -135,14 +141,15 @@ class PeerNetwork:
 
     # ------------------------------------------------------------------------ for peers
 
-    def batch_of(self, messages: list[bytes]) -> meta.RaftBatch:
-        """Messages with their envelope."""
+    def batch_of(self, messages: list[bytes], first_to: int = 0) -> meta.RaftBatch:
+        """Messages with their envelope. The first batch of a stream names its recipient."""
         self._known_id = self._known_id or self._cluster_id()  # it never changes once it is set
         return meta.RaftBatch(
             **{"from": self._member_id},
             cluster_id=self._known_id,
             messages=messages,
             version=VERSION,
+            greeting=self._greeting(first_to) if first_to else None,
         )
 
     def addresses_of(self, member_id: int) -> tuple[str, ...]:
@@ -165,6 +172,7 @@ class _Peer:
         self._queue: deque[bytes] = deque(maxlen=_QUEUED_MAX)
         self._filled = asyncio.Event()
         self._transport: asyncio.WriteTransport | None = None
+        self._has_greeted = False
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def put(self, batch: list[bytes]) -> None:
@@ -178,8 +186,11 @@ class _Peer:
         while self._queue and transport is not None and not transport.is_closing():
             if transport.get_write_buffer_size() > _UNSENT_BYTES_MAX:
                 return
-            batch = self._network.batch_of(self._take())
-            transport.write(frames.frame(frames.Kind.RAFT, batch.SerializeToString()))
+            transport.write(frames.frame(frames.Kind.RAFT, self._next_batch().SerializeToString()))
+
+    def _next_batch(self) -> meta.RaftBatch:
+        first_to, self._has_greeted = 0 if self._has_greeted else self._member_id, True
+        return self._network.batch_of(self._take(), first_to)
 
     async def close(self) -> None:
         self._task.cancel()
@@ -211,6 +222,7 @@ class _Peer:
         places = self._network.addresses_of(self._member_id)
         if not places:
             return
+        self._has_greeted = False
         # Two tries at each: after a stream that broke, the first is at the likeliest place again.
         address = places[failures // 2 % len(places)]
         limit_s = None if address == places[0] else _SECOND_PLACE_S
@@ -251,7 +263,7 @@ class _Peer:
                 if ended.done():
                     await call  # raises what ended it
                     return
-                await call.write(self._network.batch_of(self._take()))
+                await call.write(self._next_batch())
         finally:
             ended.remove_done_callback(self._wake)
             ended.cancel()

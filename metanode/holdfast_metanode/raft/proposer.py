@@ -60,7 +60,8 @@ class Proposer:
         self._clock = clock
         self._deadline_ms = deadline_ms
         self._level_seen = 1
-        self._has_resumed = False
+        self._resumed_as_of = -1
+        """The `cluster_changes` at which the cluster was last known not to wait for data nodes."""
 
     async def read_point(self) -> None:
         """Once this returns, the local state holds everything acknowledged before the call."""
@@ -75,10 +76,11 @@ class Proposer:
         The command carries the audit record of the call that proposes it, if that is audited.
         Raises also what the operation itself was refused with.
         """
-        if not self._has_resumed and not command.recovery.HasField("resume"):
+        changes = self._machine.cluster_changes
+        if self._resumed_as_of != changes and not command.recovery.HasField("resume"):
             with self._machine.view() as view:
                 check_resumed(view.reader)
-            self._has_resumed = True  # Only a stopped member is ever restored.
+            self._resumed_as_of = changes
         command.version = level_of(command)
         if command.version > self._level_seen:
             await self._check_level(command)

@@ -11,8 +11,8 @@ from holdfast_metanode.store.interface import Store
 from holdfast_native import RaftConfiguration, RaftRecovered
 
 _REMEDY = (
-    "remove this member from the cluster and let it join again with an empty data folder and a "
-    "new id"
+    "move the data folder aside and start the member again, which then fetches the state from the "
+    "others; the only member of a cluster needs `holdfast backup restore`"
 )
 
 

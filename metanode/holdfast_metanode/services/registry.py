@@ -10,6 +10,7 @@ from holdfast_metanode.services.calls.admission import schedule_calls
 from holdfast_metanode.services.calls.dispatcher import Route
 from holdfast_metanode.services.calls.key_uses import MemberKeysService
 from holdfast_metanode.services.nodes.clocks import ClocksService
+from holdfast_metanode.services.nodes.members import MembersService
 from holdfast_metanode.services.nodes.membership import MembershipService
 from holdfast_metanode.services.nodes.raft import RaftService
 from holdfast_metanode.services.operators.admin import AdminService
@@ -33,6 +34,7 @@ from holdfast_proto import (
     clock_pb2,
     gateway_pb2,
     identity_pb2,
+    members_pb2,
     namespace_pb2,
     recovery_pb2,
     sites_pb2,
@@ -46,6 +48,7 @@ _SERVICERS: dict[str, Callable[[MemberContext], object]] = {
     "Admin": AdminService,
     "Membership": MembershipService,
     "Raft": RaftService,
+    "Members": MembersService,
     "Backups": BackupsService,
     "Clocks": ClocksService,
     "Namespace": NamespaceService,
@@ -67,6 +70,7 @@ _DESCRIPTORS = {
     **clock_pb2.DESCRIPTOR.services_by_name,
     **recovery_pb2.DESCRIPTOR.services_by_name,
     **identity_pb2.DESCRIPTOR.services_by_name,
+    **members_pb2.DESCRIPTOR.services_by_name,
     **meta.DESCRIPTOR.services_by_name,
     **sites_pb2.DESCRIPTOR.services_by_name,
     **namespace_pb2.DESCRIPTOR.services_by_name,

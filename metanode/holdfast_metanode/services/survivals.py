@@ -8,6 +8,7 @@ from holdfast_kvstore.cluster.cluster_map import ClusterMap
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.survival import survival_of
 from holdfast_metanode.state.hot_records import decoded_spaces
+from holdfast_metanode.state.namespace.former_pools import former_spaces
 from holdfast_metanode.state.view import StateView
 from holdfast_proto import meta_pb2 as meta
 
@@ -34,17 +35,19 @@ class Survivals:
     """Of every redundancy in use; computed anew when map, spaces or who rebuilds have changed."""
 
     def __init__(self) -> None:
-        self._version = (-1, frozenset[int]())
+        self._version = (-1, frozenset[int](), frozenset[int]())
         self._found: list[meta.Survival] = []
         self._redundancies = decoded_spaces(lambda spec: spec.redundancy)
 
     def of(self, view: StateView, nodes: Iterable[meta.NodeInfo]) -> list[meta.Survival]:
         """In the order of their names. Raises Unavailable before the cluster was bootstrapped."""
         lacking = frozenset(node.id for node in nodes if node.load.chunks_to_rebuild)
-        version = (view.counters().view_version, lacking)
+        former = former_spaces(view.reader)
+        version = (view.counters().view_version, lacking, former)
         if version != self._version:
             cluster_map = view.map()
-            used = set(self._redundancies.read(view.reader).values())
+            spaces = self._redundancies.read(view.reader)
+            used = {redundancy for number, redundancy in spaces.items() if number not in former}
             self._found = [
                 survival_info(cluster_map, each, lacking) for each in sorted(used, key=str)
             ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from holdfast_kvstore.cluster.map_codec import encode_map
-from holdfast_metanode.state import levels, recovery, tables
+from holdfast_metanode.state import history, levels, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.view import MapCache
 from holdfast_metanode.store.interface import APPLIED, Store
@@ -37,17 +37,7 @@ def continue_alone(store: Store, member_id: int, term: int, now_ms: int) -> None
         for other in sorted(others - {member_id}):
             change.retire_member(other)
         writer.delete(tables.u64_key(tables.FORMER_MEMBERS, member_id))
-        _enter_recovery(change, now_ms)
-        counters = change.counters()
-        counters.view_version += EPOCHS_SKIPPED
-        counters.tenant_last += TENANTS_SKIPPED
-        counters.space_last += SPACES_SKIPPED
-        counters.node_last += NODES_SKIPPED
-        change.put_counters(counters)
-        epoch = change.epoch() + EPOCHS_SKIPPED
-        skipped = replace(change.map(), epoch=epoch, level=levels.LEVEL_MAX)
-        writer.put(tables.MAP, encode_map(skipped))
-        writer.put(tables.EPOCH, epoch.to_bytes(8, "big"))
+        enter_recovery(change, now_ms, levels.LEVEL_MAX)
         moved = records.AppliedRecord(
             index=position.index + 1,
             term=term + TERMS_SKIPPED,
@@ -56,12 +46,25 @@ def continue_alone(store: Store, member_id: int, term: int, now_ms: int) -> None
         writer.put(APPLIED, moved.SerializeToString())
 
 
-def _enter_recovery(change: Change, now_ms: int) -> None:
-    cluster = change.cluster()
-    cluster.level = levels.LEVEL_MAX
+def enter_recovery(change: Change, now_ms: int, level: int, cause: str = "") -> None:
+    """Makes the cluster wait for its data nodes, and skips what a lost history may have issued."""
+    cluster, writer = change.cluster(), change.writer
+    cluster.level = level
     change.put_cluster(cluster)
+    if level >= levels.DISK_FAULTS:
+        history.start_history(writer)
     record = recovery.recovery_of(change.reader)
     if not record.awaits_nodes:  # Otherwise no data node has ever seen the present epoch.
         record.map_epoch, record.state_of_ms = change.epoch(), change.counters().now_ms
     record.restored_at_ms, record.is_recovering, record.awaits_nodes = now_ms, True, True
-    recovery.put_recovery(change.writer, record)
+    record.cause = cause
+    recovery.put_recovery(writer, record)
+    counters = change.counters()
+    counters.view_version += EPOCHS_SKIPPED
+    counters.tenant_last += TENANTS_SKIPPED
+    counters.space_last += SPACES_SKIPPED
+    counters.node_last += NODES_SKIPPED
+    change.put_counters(counters)
+    epoch = change.epoch() + EPOCHS_SKIPPED
+    writer.put(tables.MAP, encode_map(replace(change.map(), epoch=epoch, level=level)))
+    writer.put(tables.EPOCH, epoch.to_bytes(8, "big"))

@@ -21,6 +21,7 @@ def describe_flash(reader: Reader, incarnation: int, reply: JoinReply) -> None:
     others = [mark for mark in marks if mark.node != reply.id]
     reply.flash_mark = own.mark if own.incarnation == incarnation else 0
     reply.flash_was_replaced = incarnation in own.replaced
+    reply.flash_is_incomplete = own.is_incomplete or own.incarnation not in (0, incarnation)
     reply.others_were_replaced = reply.flash_was_replaced and any(it.replaced for it in others)
     # A restore forgets reports, and a node that is down cannot repeat its own.
     was_restored = bool(recovery_of(reader).generation)
@@ -31,7 +32,8 @@ def is_news(reader: Reader, mark: FlashMark) -> bool:
     """Returns whether a node's report differs from what is stored."""
     stored = _stored(reader, mark.node)
     known = stored.mark if stored.incarnation == mark.incarnation else 0
-    return mark.mark != known or (mark.had_corruption and not stored.had_corruption)
+    is_newly_corrupt = mark.had_corruption and not stored.had_corruption
+    return mark.mark != known or is_newly_corrupt or mark.is_incomplete != stored.is_incomplete
 
 
 def _stored(reader: Reader, node: int) -> FlashMark:

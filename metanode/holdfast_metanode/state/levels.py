@@ -23,6 +23,9 @@ VOLUMES = 8
 RECOVERY = 9
 """Backups and recovery mode; accounts of tenants; keys with rules; the audit archive;
 compacted topics; the fitted size classes; roles."""
+DISK_FAULTS = 10
+"""The history of terms, and recovery mode after a rollback; maintenance; approved orphans; copies
+of slices that backups do not hold, and pools that a restore adopts."""
 
-LEVEL_MAX = RECOVERY
+LEVEL_MAX = DISK_FAULTS
 """Highest level that this build supports; commands carry the level that they need."""

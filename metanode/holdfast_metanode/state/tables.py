@@ -20,6 +20,8 @@ RECOVERY = b"mrecovery"
 BACKUPS = b"mbackups"
 SCAN = b"mscan"
 CENSUS = b"mcensus"
+HISTORY = b"mhistory"
+MAINTENANCE = b"mmaintenance"
 
 TENANTS = b"t"
 TENANT_NAMES = b"T"

@@ -57,7 +57,7 @@ mod _native {
     #[pymodule_export]
     use crate::keys::{block_ids, crc32c};
     #[pymodule_export]
-    use crate::node::Node;
+    use crate::node::{Node, flash_owner};
     #[pymodule_export]
     use crate::operation::{KeyStatus, Operation, OperationKind};
     #[pymodule_export]

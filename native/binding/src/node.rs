@@ -13,7 +13,7 @@ use holdfast_node::{
 use holdfast_wire::SyncState;
 use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyMapping};
+use pyo3::types::{PyBytes, PyDict, PyMapping};
 
 use crate::cipher::{EncryptionKey, keys_of};
 use crate::durable_survey::{survey_request, use_ticket};
@@ -357,6 +357,10 @@ impl Node {
         (needs.groups, needs.damaged, needs.has_many_tombstones)
     }
 
+    fn take_missed_writes(&self) -> HashMap<u64, u64> {
+        self.0.take_missed_writes()
+    }
+
     fn take_denials(&self) -> Vec<DenialTuple> {
         let denials = self.0.take_denials().into_iter();
         denials.map(denial_tuple).collect()
@@ -449,4 +453,11 @@ pub(crate) fn surveyed_spaces(
         surveyed.extend((is_durable == durable).then_some((space, known)));
     }
     Ok(surveyed)
+}
+
+/// The ids of the cluster and the node whose flash store starts with these bytes.
+#[pyfunction]
+pub fn flash_owner<'py>(py: Python<'py>, head: &[u8]) -> Option<(Bound<'py, PyBytes>, u64)> {
+    let (cluster, node) = holdfast_node::owner_of(head)?;
+    Some((PyBytes::new(py, &cluster), node))
 }

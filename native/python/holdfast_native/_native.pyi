@@ -1010,6 +1010,8 @@ def block_ids(cluster: bytes, tenant: int, space: int, keys: _Keys) -> bytes:
     """16 bytes of id a key, concatenated."""
 
 def crc32c(data: Buffer) -> int: ...
+def flash_owner(head: bytes) -> tuple[bytes, int] | None:
+    """Returns the ids of the cluster and the node whose flash store starts with these bytes."""
 
 # --------------------------------------------------------------------------- record batches
 
@@ -1248,6 +1250,8 @@ class Node:
     def take_repair_needs(self, group_count: int) -> tuple[list[int], int, bool]:
         """Since the last call: (groups that may be out of date; durable blocks that were dropped as
         unreadable; whether tombstones take more than half of their room)."""
+    def take_missed_writes(self) -> dict[int, int]:
+        """Since the last call, by node id: the acknowledged writes that other owners have missed."""
     def take_denials(self) -> list[tuple[int, bool, str, str, str, int]]:
         """Up to 256 different denials since the last call: (tenant number or 0, whether the ticket
         was valid, IP address or "", kind of request, reason, count)."""

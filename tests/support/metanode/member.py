@@ -6,6 +6,7 @@ import errno
 from collections.abc import Callable, Iterator, Sequence
 
 from holdfast_metanode.commands.machine import StateMachine
+from holdfast_metanode.raft.guard import LogGuard, PeerRecord
 from holdfast_metanode.raft.host import HostConfig, RaftHost
 from holdfast_metanode.raft.interfaces import TurnReport
 from holdfast_metanode.raft.requests import Received
@@ -38,10 +39,12 @@ class Member:
         self._others = others
         log, machine = RaftMemoryLog(), StateMachine(store)
         limits = SnapshotLimits(compact_entries, 1 << 20, keep_entries=10, transfer_ms=500)
+        recovered = recover(log, machine, store, initial_voters)
         self.host = RaftHost(
             HostConfig(RaftConfig(member_id), TICK_MS, 1_000, limits),
-            recover(log, machine, store, initial_voters),
+            recovered,
             log=log,
+            guard=LogGuard(member_id, recovered, machine, self, PeerRecord()),
             machine=machine,
             store=store,
             clock=self,
@@ -52,6 +55,7 @@ class Member:
             address_of=lambda _member: None,
             tell=TurnReport.tell,
         )
+        self.host.begin()
         others[member_id] = self
 
     def turn(self) -> None:

@@ -117,7 +117,10 @@ def restore(
             "directories again."
         )
         if manifest.expires_at_ms < time.time() * 1000:
-            say("The backup has expired, so the data of files that were deleted since may be gone.")
+            say(
+                "The backup has expired, so the data of files that were deleted or overwritten "
+                "since may be gone. Files that were re-encoded are readable after the first scan."
+            )
         if not force:
             typer.confirm(f"Restore member {member.member.id} from it?", abort=True)
         replaced = restore_member(member, manifest, opened)

@@ -33,6 +33,25 @@ def list_members(context: typer.Context, as_json: AsJson = False) -> None:
         _show(members)
 
 
+@app.command("bootstrap")
+def bootstrap(
+    context: typer.Context,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Form a new, empty cluster although some initial metadata nodes are not running.
+
+    A new cluster forms by itself once all of them run. Never use this after a disk was lost: the
+    nodes that are down may have the data.
+
+    Example: [bold]holdfast member bootstrap[/]
+    """
+    if not yes:
+        typer.confirm("Form a new, empty cluster, because no node has any data?", abort=True)
+    with connection_of(context).admin() as admin:
+        admin.bootstrap()
+    say("the cluster forms as soon as a majority of the initial members runs")
+
+
 @app.command("add")
 def add(
     context: typer.Context,

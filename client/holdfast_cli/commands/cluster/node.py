@@ -6,15 +6,17 @@ from typing import Annotated
 
 import typer
 
+from holdfast.errors import InvalidArgument
 from holdfast_cli.commands.cluster.drain import wait_until_empty
 from holdfast_cli.connection import connection_of
 from holdfast_cli.options import AsJson
-from holdfast_cli.output.console import inform, print_json, say, table
+from holdfast_cli.output.console import human_time, inform, print_json, say, table
 from holdfast_cli.output.durable_capacity import durable_warnings
 from holdfast_cli.output.nodes import node_table, node_values
-from holdfast_kvstore.settings.option_parsers import time_option
+from holdfast_kvstore.settings.option_parsers import duration, time_option
 
 app = typer.Typer(help="Manage data nodes (operators).", no_args_is_help=True)
+_SECONDS_MAX = 2**32 - 1
 Node = Annotated[int, typer.Argument(help="The node's id, as `node list` shows it.", min=1)]
 
 
@@ -69,6 +71,37 @@ def undrain(context: typer.Context, node: Node) -> None:
     with connection_of(context).admin() as admin:
         admin.undrain_node(node)
     say(f"cancelled the drain of node {node}")
+
+
+@app.command("maintenance")
+def maintenance(
+    context: typer.Context,
+    host: Annotated[str, typer.Argument(help="The host, as `node list` shows it.")],
+    away_s: Annotated[
+        float | None,
+        typer.Option(
+            "--for", parser=duration(1), metavar="TIME", help="How long it may be away, such as 2h."
+        ),
+    ] = None,
+    end: Annotated[bool, typer.Option("--end", help="End its maintenance now.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Accept that data is unreadable meanwhile.")
+    ] = False,
+) -> None:
+    """Let a host reboot without a rebuild: its data nodes are not marked out for a while.
+
+    It is refused if data would be unreadable without the host. The maintenance ends by itself.
+
+    Example: [bold]holdfast node maintenance store-3 --for 2h[/]
+    """
+    if end == (away_s is not None):
+        raise InvalidArgument("pass either --for with a time, such as 2h, or --end")
+    with connection_of(context).admin() as admin:
+        windows = admin.set_maintenance(host, int(min(away_s or 0, _SECONDS_MAX)), force=force)
+    if host in windows:
+        say(f"host {host} is in maintenance until {human_time(windows[host])}")
+    else:
+        say(f"host {host} is not in maintenance any more")
 
 
 @app.command("remove")

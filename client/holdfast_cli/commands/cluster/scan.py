@@ -18,19 +18,30 @@ def scan(
     last: Annotated[
         bool, typer.Option("--last", help="Show the last scan instead of running a new one.")
     ] = False,
+    delete_orphans: Annotated[
+        bool,
+        typer.Option(
+            "--delete-orphans",
+            help="Let scans delete the orphaned chunks that exist now, however many they are.",
+        ),
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
     """Compare the metadata with the stored chunks, and name the files that are lost (operators).
 
-    The exit status is 6 if a file is lost, or if chunks cannot be read now.
+    The exit status is 6 if a file is lost, if chunks cannot be read now, or if there are more
+    orphaned chunks than interrupted writes explain.
 
     Example: [bold]holdfast scan --last --json | jq .lost[/]
     """
     with connection_of(context).admin() as admin:
+        if delete_orphans:
+            admin.approve_orphans()
         report = admin.scan(accepts_last=last)
     if as_json:
         print_json({**message_values(report.summary), "lost": [*map(message_values, report.lost)]})
     else:
         show_scan(report.summary, report.lost)
-    if report.lost or report.summary.lost_files or report.summary.unavailable_chunks:
+    found = report.summary
+    if report.lost or found.lost_files or found.unavailable_chunks or found.unexplained_chunks:
         raise typer.Exit(ExitCode.UNHEALTHY)

@@ -39,6 +39,7 @@ from holdfast_cli.output.nodes import (
     gateway_rows,
     gateway_values,
     is_responsive,
+    maintenance_lines,
     member_rows,
     member_values,
     node_table,
@@ -179,6 +180,7 @@ def _summary(found: pb.StatusReply) -> list[str]:
     if not found.leader_id:
         lines.append("no leader: a majority of the metadata nodes must be running")
     lines += [f"{problem.found}: {problem.advice}" for problem in found.problems]
+    lines += maintenance_lines(found)
     return [*lines, *recovery_lines(found), *data_lines(found), *fault_tolerance_lines(found)]
 
 

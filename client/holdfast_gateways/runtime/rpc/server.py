@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from threading import Event
 
 import grpc
@@ -83,6 +83,10 @@ class RpcGateway(Gateway):
         self._server.start()
         self.running.callback(self._stop_server)
         return f"{address.rpartition(':')[0]}:{port}"
+
+    def responds(self, timeout_s: float) -> bool:
+        """See `Gateway.responds`. Refusals keep some threads free, however busy the gateway is."""
+        return bool(wait([self._threads.submit(bool)], timeout_s).done)
 
     def sweep(self) -> None:
         """Also cancels the calls whose callers have stalled."""

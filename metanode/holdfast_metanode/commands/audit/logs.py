@@ -73,7 +73,11 @@ def _has_room(
     return head.used_bytes < _REFUSALS_BACKLOG_FACTOR * bounds.backlog_bytes
 
 
-@declare("change_audit", level=levels.RECOVERY)
+def _level_of_step(command: audit.AuditCommand) -> int:
+    return levels.DISK_FAULTS if command.HasField("move") else levels.RECOVERY
+
+
+@declare("change_audit", level=_level_of_step)
 def change_audit(change: Change, command: audit.AuditCommand) -> records.Result:
     """Moves records to the archive and expires them there, and changes a tenant's audit settings.
 
@@ -85,6 +89,8 @@ def change_audit(change: Change, command: audit.AuditCommand) -> records.Result:
             _lease(change, slices, command.lease)
         case "archive":
             _archive(change, slices, command.archive.log, command.archive.segment)
+        case "move":
+            _move(change, slices, command.move.log, command.move.segment)
         case "expire":
             _expire(change, slices, command.expire)
         case "capacity":
@@ -122,6 +128,17 @@ def _archive(change: Change, slices: Slices, log: bytes, segment: audit.AuditSeg
     logs.remove_rows(log, rows)
     _count(change, logs.head(log), log, segment, 1)
     logs.save()
+
+
+def _move(change: Change, slices: Slices, log: bytes, moved: audit.AuditSegment) -> None:
+    key = archive.segment_key(log, moved)
+    segment = audit.AuditSegment.FromString(change.writer.get(key) or b"")
+    if segment.key != moved.key:
+        raise Expired("the segment has expired meanwhile")
+    slices.extents_of([ns.SlicePiece(slice=moved.slice, length=segment.length)], _OWNER, 0)
+    before, segment.slice = _extent(segment), moved.slice
+    slices.exchange(before, _extent(segment))
+    change.writer.put(key, segment.SerializeToString())
 
 
 def _expire(change: Change, slices: Slices, log: bytes) -> None:

@@ -13,7 +13,7 @@ from holdfast_kvstore.objects.slices import FITTED_LEVEL
 from holdfast_kvstore.security.tickets import public_key_bytes
 from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.spaces.fitted import add_all_fitted_spaces
-from holdfast_metanode.state import levels
+from holdfast_metanode.state import history, levels
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
 
@@ -74,6 +74,8 @@ def raise_level(change: Change, operation: records.RaiseLevel) -> records.Result
     change.put_cluster(cluster)
     if operation.level >= FITTED_LEVEL:
         add_all_fitted_spaces(change)
+    if operation.level >= levels.DISK_FAULTS:
+        history.start_history(change.writer)
     after = replace(before, epoch=before.epoch + 1, level=operation.level)
     change.put_map(after)
     return records.Result(map=records.MapResult(epoch=after.epoch))

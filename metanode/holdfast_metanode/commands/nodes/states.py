@@ -7,10 +7,11 @@ from dataclasses import replace
 from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, StaleEpoch
 from holdfast_metanode.commands.operation import declare
-from holdfast_metanode.state import levels
+from holdfast_metanode.state import levels, maintenance
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.topology.moving import settle, with_node
 from holdfast_proto import command_pb2 as records
+from holdfast_proto.meta_pb2 import MaintenanceRequest
 
 _FROM = {
     NodeState.UP: (NodeState.DOWN,),
@@ -86,6 +87,17 @@ def undrain_node(change: Change, operation: records.UndrainNode) -> records.Resu
     after = with_node(before, replace(node, state=NodeState.UP))
     change.put_map(after)
     return records.Result(node=records.NodeResult(id=node.id, epoch=after.epoch))
+
+
+@declare("set_maintenance", level=levels.DISK_FAULTS)
+def set_maintenance(change: Change, request: MaintenanceRequest) -> records.Result:
+    """Begins, moves or ends the maintenance of a host. The leader has checked the request."""
+    windows = maintenance.windows_of(change.reader, change.now_ms)
+    windows.pop(request.host, None)
+    if request.duration_s:
+        windows[request.host] = change.now_ms + request.duration_s * 1000
+    maintenance.put_windows(change.writer, windows)
+    return records.Result()
 
 
 @declare("set_weight", level=levels.INITIAL)

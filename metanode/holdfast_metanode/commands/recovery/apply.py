@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from holdfast_kvstore.errors import FailedPrecondition, NotFound, QuotaExceeded
 from holdfast_metanode.commands.operation import declare
+from holdfast_metanode.commands.recovery import pools
 from holdfast_metanode.commands.recovery.resume import resume
 from holdfast_metanode.commands.tenants.access_keys import retire
-from holdfast_metanode.state import access, backups, flash_marks, levels, recovery, tables
+from holdfast_metanode.state import access, alone, backups, flash_marks, levels, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_proto import command_pb2 as records
-from holdfast_proto.recovery_pb2 import BackupRecord, RecoveryCommand
+from holdfast_proto.recovery_pb2 import BackupRecord, RecoveryCommand, Rollback
 
 _BACKUPS_MAX = 256
+_STEPS_OF_LEVEL_10 = ("begin_recovery", "approve_orphans", "relocate", "end_search")
 
 
-@declare("recovery", level=levels.RECOVERY)
+def _level(command: RecoveryCommand) -> int:
+    is_new = command.WhichOneof("step") in _STEPS_OF_LEVEL_10
+    return levels.DISK_FAULTS if is_new else levels.RECOVERY
+
+
+@declare("recovery", level=_level)
 def apply(change: Change, command: RecoveryCommand) -> records.Result:
     """Raises NotFound, QuotaExceeded or FailedPrecondition."""
     match command.WhichOneof("step"):
@@ -22,6 +31,14 @@ def apply(change: Change, command: RecoveryCommand) -> records.Result:
             resume(change, command.resume)
         case "finish":
             _finish(change)
+        case "begin_recovery":
+            _begin_recovery(change, command.begin_recovery)
+        case "approve_orphans":
+            _approve_orphans(change)
+        case "relocate":
+            pools.relocate(change, command.relocate.items)
+        case "end_search":
+            pools.end_search(change)
         case "revoke_keys":
             _revoke_keys(change)
         case "note_scan" if command.note_scan.lost_files:
@@ -66,8 +83,28 @@ def _finish(change: Change) -> None:
     if not record.is_recovering:
         raise FailedPrecondition("the cluster is not in recovery mode")
     record.is_recovering = False
+    if change.cluster().level >= levels.DISK_FAULTS:
+        record.approved_epoch = change.epoch()
     recovery.put_recovery(change.writer, record)
     change.touch_view()
+
+
+def _begin_recovery(change: Change, rollback: Rollback) -> None:
+    record = recovery.recovery_of(change.reader)
+    if record.generation == rollback.generation and not record.awaits_nodes:
+        alone.enter_recovery(change, change.now_ms, change.cluster().level, rollback.cause)
+
+
+def _approve_orphans(change: Change) -> None:
+    """A new epoch sets the chunks that exist now apart from later ones."""
+    record = recovery.recovery_of(change.reader)
+    if record.is_recovering:
+        raise FailedPrecondition(
+            "nothing is deleted in recovery mode: end it with `holdfast backup finish`"
+        )
+    record.approved_epoch = change.epoch() + 1
+    recovery.put_recovery(change.writer, record)
+    change.put_map(replace(change.map(), epoch=record.approved_epoch))
 
 
 def _revoke_keys(change: Change) -> None:

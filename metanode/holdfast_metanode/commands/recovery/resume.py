@@ -8,8 +8,9 @@ import numpy as np
 
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
 from holdfast_kvstore.cluster.map_codec import decode_map
+from holdfast_metanode.commands.recovery.pools import adopt_pools
 from holdfast_metanode.commands.sites.returns import skip_versions
-from holdfast_metanode.state import alone, backups, recovery, tables
+from holdfast_metanode.state import alone, backups, levels, recovery, tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.change_log import skip_positions
@@ -51,6 +52,9 @@ def resume(change: Change, known: NodeKnowledge) -> None:
     change.writer.put(tables.EPOCH, (epoch - 1).to_bytes(8, "big"))
     change.put_map(replace(placed, epoch=epoch))
     _skip_identifiers(change, restores, record.state_of_ms)
+    if change.cluster().level >= levels.DISK_FAULTS:
+        record.is_searching = True
+        record.adopted_pools.extend(adopt_pools(change, known.pools))
     record.generation += restores
     record.awaits_nodes = False
     recovery.put_recovery(change.writer, record)

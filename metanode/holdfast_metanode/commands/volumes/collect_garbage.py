@@ -80,9 +80,9 @@ def _first(reader: Reader, queue: bytes) -> int:
 
 
 def _forget_slices(change: Change, slices: Slices, command: records.CollectGarbage) -> None:
-    tenants = set()
+    tenants, is_early = set(), change.cluster().level >= levels.DISK_FAULTS
     for slice_id in command.deleted_slices:
-        if (record := slices.forget(slice_id)) is not None:
+        if (record := slices.forget(slice_id, uncounts_early=is_early)) is not None:
             catalog.count_in_pool(change.writer, record.tenant_number, record.redundancy, slices=-1)
             tenants.add(record.tenant_number)
     for tenant_number in sorted(tenants):

@@ -42,21 +42,27 @@ def open_pool(
     pool, tenant = records.PoolRecord(), change.tenant_of_number(tenant_number)
     is_small = 0 < chunk_bytes_max < redundancy.chunk_bytes(STANDARD_CHUNK_BYTES[-1])
     for chunk_bytes in STANDARD_CHUNK_BYTES[:-1] if is_small else STANDARD_CHUNK_BYTES:
-        scheme = chunk_redundancy(redundancy, chunk_bytes)
-        space = records.CreateSpace(
-            tenant_number=tenant_number,
-            name=f"volumes/{chunk_bytes}",
-            block_bytes=chunk_bytes,
-            redundancy=str(scheme),
-            storage_class=DURABLE,
-            write_quorum=_write_quorum(scheme),
-            force=True,
-        )
-        add_space(change, tenant, space, hidden=True)
+        add_space(change, tenant, space_terms(tenant_number, redundancy, chunk_bytes), hidden=True)
         pool.spaces.append(change.counters().space_last)
     add_fitted_spaces(change, tenant_number, pool.spaces)
     change.writer.put(catalog.pool_key(tenant_number, text), pool.SerializeToString())
     return pool
+
+
+def space_terms(
+    tenant_number: int, redundancy: Redundancy, chunk_bytes: int
+) -> records.CreateSpace:
+    """Returns the terms of the space of one size class in a pool."""
+    scheme = chunk_redundancy(redundancy, chunk_bytes)
+    return records.CreateSpace(
+        tenant_number=tenant_number,
+        name=f"volumes/{chunk_bytes}",
+        block_bytes=chunk_bytes,
+        redundancy=str(scheme),
+        storage_class=DURABLE,
+        write_quorum=_write_quorum(scheme),
+        force=True,
+    )
 
 
 def remove_unused_pools(change: Change, tenant_number: int, *, with_garbage: bool = False) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 
 from holdfast_kvstore.cluster.redundancy import Redundancy
@@ -12,7 +12,7 @@ from holdfast_metanode.commands.operation import declare
 from holdfast_metanode.commands.volumes import pools
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.access import Caller
-from holdfast_metanode.state.accounting.ledger import Account
+from holdfast_metanode.state.accounting.ledger import Account, account_of
 from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
@@ -52,6 +52,8 @@ def change_redundancy(
     if new.failures < Redundancy.parse(old).failures:
         caller.require_tenant_key("lowering the redundancy")
     pools.check_cluster(change.map(), new, force=request.force)
+    if command.HasField("room_bytes") and not request.force:
+        _check_room(change, owner, new, command.room_bytes)
     with change.savepoint():
         pool = pools.open_pool(change, tenant_number, str(new), command.chunk_bytes_max, force=True)
         if len(pool.spaces) < len(catalog.pool_spaces(writer, tenant_number, old)):
@@ -73,6 +75,28 @@ def change_redundancy(
     catalog.count_in_pool(writer, tenant_number, old, volumes=-1 - len(snapshots))
     catalog.count_in_pool(writer, tenant_number, owner.redundancy, volumes=1 + len(snapshots))
     change.audit_note = f"{change.audit_note} redundancy={old}->{new}".lstrip()
+
+
+def _check_room(change: Change, owner: SliceOwner, new: Redundancy, room_bytes: int) -> None:
+    """Raises FailedPrecondition if the result cannot fit, even without the old copies."""
+    running = find_reencoding(change.reader, owner.tenant_number, owner.id) or pb.ReencodingRecord()
+    old = Redundancy.parse(running.source or owner.redundancy)
+    # The sizes of sparse, copied and inline files overstate their flash.
+    stored_bytes = account_of(change.reader, owner.tenant_number).stored_bytes
+    data_bytes = min(owner.used_bytes, stored_bytes * old.data // old.owners)
+    added = data_bytes * new.owners // new.data - data_bytes * old.owners // old.data
+    if added > room_bytes:
+        raise FailedPrecondition(
+            f"{owner.name!r} does not fit as {new}: it would take about {added >> 20} MiB more "
+            f"flash, and the data nodes can spare {room_bytes >> 20} MiB; add data nodes, delete "
+            "data, or begin anyway with force (--force), which pauses when room runs out"
+        )
+
+
+def restart_change(writer: Writer, owner: SliceOwner, source: str) -> None:
+    """Lists an owner's slices again, because some have turned out to lie in the pool `source`."""
+    record = find_reencoding(writer, owner.tenant_number, owner.id) or pb.ReencodingRecord()
+    _start(writer, owner, record, record.source or source)
 
 
 def inherit_change(writer: Writer, source: ns.VolumeRecord, clone: ns.VolumeRecord) -> None:
@@ -107,7 +131,11 @@ def _snapshots_of(writer: Writer, owner: SliceOwner) -> list[ns.VolumeRecord]:
     return list(catalog.scan_volumes(writer, owner.tenant_number, owner.name)) if is_volume else []
 
 
-@declare("reencode_slices", level=levels.RECOVERY)
+def _level(step: pb.ReencodeSlices) -> int:
+    return levels.DISK_FAULTS if step.releases_pools else levels.RECOVERY
+
+
+@declare("reencode_slices", level=_level)
 def reencode_slices(change: Change, step: pb.ReencodeSlices) -> records.Result:
     """Queues slices, begins copies and completes them. Any step may finish the change.
 
@@ -127,7 +155,7 @@ def reencode_slices(change: Change, step: pb.ReencodeSlices) -> records.Result:
     done_bytes = sum(_complete(writer, slices, owner, slice_id) for slice_id in step.copied)
     if (record := find_reencoding(writer, *name)) is None:
         return outcome
-    if keeps_pools_needlessly(record, change.now_ms):
+    if keeps_pools_needlessly(record, change.now_ms) or (step.releases_pools and not record.source):
         _keep_pools(writer, owner.tenant_number, record, ())
         pools.remove_unused_pools(change, owner.tenant_number)
     record.pending_bytes -= done_bytes
@@ -149,7 +177,7 @@ def _begin(
 ) -> list[bytes]:
     """Charges the new copies to the tenant. Raises QuotaExceeded if it has no room for any."""
     allowance, added_bytes, refusal = change.allowance(owner.tenant_number), 0, None
-    begun = []
+    begun, notes_birth = [], change.cluster().level >= levels.DISK_FAULTS
     for slice_id in wanted:
         if (record := find_slice(change.reader, slice_id)) is None or not record.references:
             continue
@@ -160,7 +188,8 @@ def _begin(
             except QuotaExceeded as error:
                 refusal = error
                 continue
-            if (new_slices := slices.add_copy(slice_id, owner.redundancy)) is None:
+            new_slices = slices.add_copy(slice_id, owner.redundancy, notes_birth=notes_birth)
+            if new_slices is None:
                 continue
             catalog.count_in_pool(
                 change.writer, owner.tenant_number, owner.redundancy, slices=new_slices
@@ -186,14 +215,20 @@ def _finish(change: Change, owner: SliceOwner, record: pb.ReencodingRecord) -> N
     # The other sites of a shared volume have caches for only so many size classes.
     is_shared = isinstance(owner, ns.VolumeRecord) and owner.home
     classes = len(owner.spaces) if is_shared else STANDARD_CLASSES
-    spaces = catalog.pool_spaces(writer, tenant_number, owner.redundancy)[:classes]
+    set_spaces(
+        writer, owner, catalog.pool_spaces(writer, tenant_number, owner.redundancy)[:classes]
+    )
+    record.source, record.problem, record.finished_at_ms = "", "", change.now_ms
+
+
+def set_spaces(writer: Writer, owner: SliceOwner, spaces: Sequence[int]) -> None:
+    """Stores the spaces that clients try first, for a topic, or a volume and its snapshots."""
     for each in (owner, *_snapshots_of(writer, owner)):
         each.spaces[:] = spaces
         if isinstance(each, ns.VolumeRecord):
             catalog.put_volume(writer, each)
         else:
             topics.put_topic(writer, each)
-    record.source, record.problem, record.finished_at_ms = "", "", change.now_ms
 
 
 def keeps_pools_needlessly(record: pb.ReencodingRecord, now_ms: int) -> bool:

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 
+from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import Expired, QuotaExceeded, StorageFull, Unavailable
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES, chunk_key
 from holdfast_kvstore.runtime.backoff import Backoff
@@ -24,7 +26,16 @@ from holdfast_metanode.cluster.chunks import (
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.commands.files.context import STORE_FULL
 from holdfast_metanode.commands.volumes.reencode import keeps_pools_needlessly
+from holdfast_metanode.controller.reencoding.room import (
+    FILL_PERCENT,
+    PAUSED,
+    SHRINKING_FILL_PERCENT,
+    UnreportedCopies,
+    room_bytes,
+)
 from holdfast_metanode.state import tables
+from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
+from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.namespace import catalog
 from holdfast_metanode.state.namespace.slice_copies import (
     SliceOwner,
@@ -40,6 +51,7 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_native import NativeError
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import reencoding_pb2 as pb
+from holdfast_proto.recovery_pb2 import BackupRecord
 
 _SLICES_PER_STEP = 1024
 _STEP_BYTES = 16 << 20
@@ -88,6 +100,7 @@ class Reencoder:
         self._member = member
         self._counts = counts
         self._passes: dict[_Name, _Pass] = {}
+        self._unreported = UnreportedCopies(member)
         self._checked = b""
         """How far the stored records were searched for outdated ones."""
 
@@ -170,7 +183,16 @@ class Reencoder:
     ) -> None:
         """Slices that fail stay in the queue, and the next pass tries them again."""
         with self._member.machine.view() as view:
-            wanted, done = _next_slices(view.reader, owner, now.after)
+            if self._member.detector.awaited(view.map(), self._member.clock.monotonic_ms()):
+                return  # The room on those nodes is not known yet.
+            unreported = self._unreported.total(view.map())
+            room = self._room_bytes(view.map(), owner, record) - unreported
+            wanted, done, stored_bytes = _next_slices(view.reader, owner, now.after, room)
+            backups = [it for it in kept_backups(view.reader) if it.held_bytes]
+        if stored_bytes > max(0, room) and not (wanted or done):
+            if unreported:
+                return
+            raise StorageFull(_no_room(backups))
         if not wanted and not done:
             if record.problem != now.problem or not record.pending_bytes:
                 await self._propose(step, problem=now.problem)
@@ -181,11 +203,18 @@ class Reencoder:
             results = (await self._propose(step, begun=wanted)).batch.results
             begun = [slice_id for result in results for slice_id in result.slices]
             copied, problem = await self._copy(owner, begun)
+            self._unreported.add(stored_bytes)
             if problem or len(begun) < len(wanted):
                 now.problem = problem or _NOT_BEGUN
             done += copied
         if done or now.problem != record.problem:
             await self._propose(step, copied=done, problem=now.problem or record.problem)
+
+    def _room_bytes(self, map_: ClusterMap, owner: SliceOwner, record: pb.ReencodingRecord) -> int:
+        new, old = (Redundancy.parse(it or owner.redundancy) for it in ("", record.source))
+        is_shrinking = new.owners * old.data < old.owners * new.data
+        percent = SHRINKING_FILL_PERCENT if is_shrinking else FILL_PERCENT
+        return room_bytes(map_, self._member.detector.loads(), new, percent)
 
     async def _copy(self, owner: SliceOwner, begun: Sequence[bytes]) -> tuple[list[bytes], str]:
         """Returns the slices whose chunks are now all in the owner's pool, and what went wrong."""
@@ -205,21 +234,33 @@ class Reencoder:
         return copied, problem
 
 
+def _no_room(holding: Sequence[BackupRecord]) -> str:
+    backups = "; backups hold old copies, so release them (`holdfast backup list`)" * bool(holding)
+    return f"{PAUSED}: wait until old copies are deleted, add data nodes, or delete data{backups}"
+
+
 def _next_slices(
-    reader: Reader, owner: SliceOwner, after: bytes
-) -> tuple[list[bytes], list[bytes]]:
-    """Returns the next queued slices: those that must be copied, and those that need not."""
+    reader: Reader, owner: SliceOwner, after: bytes, room: int
+) -> tuple[list[bytes], list[bytes], int]:
+    """Returns the next queued slices: those that must be copied and fit, and those that need not.
+
+    The number is the flash that the copies take, or else that of the first one that does not fit.
+    """
     prefix = owner_key(tables.REENCODING_QUEUE, owner.tenant_number, owner.id)
-    wanted, done, nbytes = [], [], 0
+    wanted, done, nbytes, stored_bytes = list[bytes](), list[bytes](), 0, 0
     for key, _ in islice(reader.scan(prefix, after + b"\0"), _SLICES_PER_STEP):
         record = find_slice(reader, slice_id := key[len(prefix) :])
         if record is None or not record.references or copies_of(record).get(owner.redundancy):
             done.append(slice_id)
             continue
+        needed = record.chunks * stored_chunk_bytes(owner.redundancy, record.size_class)
+        if stored_bytes + needed > room:
+            return wanted, done, stored_bytes or needed
         wanted.append(slice_id)
+        stored_bytes += needed
         if (nbytes := nbytes + data_bytes(record)) >= _STEP_BYTES:
             break
-    return wanted, done
+    return wanted, done, stored_bytes
 
 
 def _copy_chunks(

@@ -9,21 +9,28 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import defaultdict
+from collections.abc import Mapping
 from itertools import islice
 
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.controller.reencoding.room import PAUSED, room_bytes
 from holdfast_metanode.state import tables
-from holdfast_metanode.state.namespace.slice_copies import copies_of, find_reencoding
+from holdfast_metanode.state.accounting.ledger import account_of
+from holdfast_metanode.state.namespace.slice_copies import SliceOwner, copies_of, find_reencoding
 from holdfast_metanode.state.namespace.slice_users import owners_of, row_prefixes, slices_after
 from holdfast_metanode.state.namespace.slices import find_slice
+from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
-from holdfast_proto.reencoding_pb2 import ReleaseCopies
+from holdfast_proto.meta_pb2 import NodeLoad
+from holdfast_proto.reencoding_pb2 import ReencodingRecord, ReleaseCopies
 
 _SLICES_PER_ROUND = 1 << 18
 """Bounds the memory. Each round may read all rows of one tenant."""
 _SLICES_PER_PAGE = 500
 _CHANGING = "changing"
-"""Stands for the pool of an owner whose change runs. Its slices keep all their copies."""
+"""Stands for the pool of an owner whose change runs. Its slices keep all their copies, for clients
+of 0.2.0, unless the change needs their room."""
 
 
 class Releaser:
@@ -42,7 +49,9 @@ class Releaser:
         if not candidates:
             return None
         # The candidates were read first, so any user that these rows lack has raised `links`.
-        users = await asyncio.to_thread(self._rows_by_pool, tenant_number)
+        users = await asyncio.to_thread(
+            self._rows_by_pool, tenant_number, self._member.detector.loads()
+        )
         needed: dict[bytes, set[str]] = defaultdict(set)
         searched: set[str] = set()
         for slice_id, (_, copies) in candidates.items():
@@ -62,7 +71,7 @@ class Releaser:
         items = [
             ReleaseCopies.Item(slice=slice_id, links=candidates[slice_id][0], kept=sorted(kept))
             for slice_id, kept in needed.items()
-            if kept and kept < set(candidates[slice_id][1])
+            if _may_release(candidates[slice_id][1], kept)
         ]
         grace_ms = self._member.config.volumes.gc_grace_s * 1000
         for first in range(0, len(items), _SLICES_PER_PAGE):
@@ -72,10 +81,10 @@ class Releaser:
         rest_s = 0 if items else 10 * (time.monotonic() - began_s)
         return min(max(0.5, rest_s), self._member.config.scan.interval_s)
 
-    async def _candidates(self) -> tuple[int, dict[bytes, tuple[int, tuple[str, ...]]]]:
-        """Returns a tenant, and the `links` and the pools of its next slices that have copies."""
+    async def _candidates(self) -> tuple[int, dict[bytes, tuple[int, dict[str, bool]]]]:
+        """Returns a tenant, and the `links` and `copies_of` of its next slices that have copies."""
         table, tenant = tables.COPIED_SLICES, b""
-        found: dict[bytes, tuple[int, tuple[str, ...]]] = {}
+        found: dict[bytes, tuple[int, dict[str, bool]]] = {}
         while len(found) < _SLICES_PER_ROUND:
             with self._member.machine.view() as view:
                 page = list(islice(view.reader.scan(table, self._start), _SLICES_PER_PAGE))
@@ -84,7 +93,7 @@ class Releaser:
                     if (tenant := tenant or name[:4]) != name[:4]:
                         return int.from_bytes(tenant), found
                     if (record := find_slice(view.reader, name[4:])) and record.references:
-                        found[name[4:]] = record.links, tuple(copies_of(record))
+                        found[name[4:]] = record.links, copies_of(record)
             if len(page) < _SLICES_PER_PAGE:
                 self._start = b""
                 break
@@ -96,11 +105,31 @@ class Releaser:
         await asyncio.sleep(worked_s * (100 / self._member.config.scan.busy_percent - 1))
         self._working_since_s = time.monotonic()
 
-    def _rows_by_pool(self, tenant_number: int) -> dict[str, set[bytes]]:
+    def _rows_by_pool(
+        self, tenant_number: int, loads: Mapping[int, NodeLoad]
+    ) -> dict[str, set[bytes]]:
         found: dict[str, set[bytes]] = defaultdict(set)
         with self._member.machine.view() as view:
             for owner in owners_of(view.reader, tenant_number):
                 change = find_reencoding(view.reader, tenant_number, owner.id)
-                pool = _CHANGING if change is not None and change.source else owner.redundancy
-                found[pool] |= row_prefixes(view.reader, owner)
+                keeps_all = change and change.source and not _lacks_room(view, loads, owner, change)
+                found[_CHANGING if keeps_all else owner.redundancy] |= row_prefixes(
+                    view.reader, owner
+                )
         return found
+
+
+def _may_release(copies: dict[str, bool], kept: set[str]) -> bool:
+    return 0 < len(kept) < len(copies) and all(map(copies.get, kept))
+
+
+def _lacks_room(
+    view: StateView, loads: Mapping[int, NodeLoad], owner: SliceOwner, change: ReencodingRecord
+) -> bool:
+    """Returns whether the rest of a change does not fit beside the old copies."""
+    new = Redundancy.parse(owner.redundancy)
+    needed = change.pending_bytes * new.owners // new.data
+    limit = view.tenant_of_number(owner.tenant_number).storage_limit_bytes
+    is_limited = 0 < limit < account_of(view.reader, owner.tenant_number).stored_bytes + needed
+    is_paused = change.problem.startswith(PAUSED)
+    return is_limited or is_paused or needed > room_bytes(view.map(), loads, new)

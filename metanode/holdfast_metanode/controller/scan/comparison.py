@@ -92,7 +92,8 @@ class Comparison:
             for blocks in self._census(groups):
                 at, is_required = _find(required, blocks["head"])
                 parts[at[is_required]] = blocks["parts"][is_required]
-                is_whole[at[is_required & (blocks["parts"] >= self._owners(blocks))]] = True
+                has_all = blocks["parts"] >= owners_of(self._found.spaces, blocks)
+                is_whole[at[is_required & has_all]] = True
                 self._note_orphans(blocks[~_find(known, blocks["head"])[1]])
             if not is_whole.all():
                 self._note_short(required[~is_whole], parts[~is_whole])
@@ -174,11 +175,6 @@ class Comparison:
         absent = self._found.summary.absent_nodes
         absent[:] = sorted({*absent, *census.absent})
 
-    def _owners(self, blocks: Counted) -> npt.NDArray[np.int64]:
-        numbers, at = np.unique(blocks["space"], return_inverse=True)
-        owners = [self._found.spaces[number].redundancy.owners for number in numbers.tolist()]
-        return np.array(owners, np.int64)[at]
-
     def _note_orphans(self, blocks: Counted) -> None:
         found = self._found
         found.summary.orphaned_bytes += stored_bytes(found.spaces, blocks)
@@ -205,6 +201,12 @@ class Comparison:
                     suspects[name] |= 1 << int.from_bytes(key[SLICE_ID_BYTES:])
                 else:
                     summary.unavailable_chunks += 1
+
+
+def owners_of(spaces: dict[int, SpaceSpec], blocks: Counted) -> npt.NDArray[np.int64]:
+    """Returns how many copies or shards each block should have."""
+    numbers, at = np.unique(blocks["space"], return_inverse=True)
+    return np.array([spaces[it].redundancy.owners for it in numbers.tolist()], np.int64)[at]
 
 
 def stored_bytes(spaces: dict[int, SpaceSpec], blocks: Counted) -> int:

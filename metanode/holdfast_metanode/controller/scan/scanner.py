@@ -1,9 +1,6 @@
-"""Schedules the leader's scans, confirms what they find, and deletes orphaned chunks.
+"""Schedules the leader's scans, and confirms and reports what they find.
 
 A chunk is *lost* once all nodes of its group have responded, and a read confirms that it is gone.
-It is an *orphan* if no slice record accounts for it. An orphan is deleted only if two scans, a
-grace period apart, found it with the same stamp, the store is intact, and the cluster is not in
-recovery mode.
 """
 
 from __future__ import annotations
@@ -13,36 +10,33 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable
+from functools import partial
 from typing import TypeVar
 
-import numpy as np
-import structlog
-
-from holdfast_kvstore.errors import HoldfastError, Unavailable
+from holdfast_kvstore.errors import Unavailable
 from holdfast_kvstore.objects.slices import SLICE_CHUNKS_MAX, SLICE_ID_BYTES, chunk_key
 from holdfast_kvstore.runtime.backoff import Backoff
 from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess, space_access
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.rollback import begin_recovery
 from holdfast_metanode.cluster.scan_results import ScanResult, stored_summary
 from holdfast_metanode.controller.scan.comparison import (
-    COUNTED,
     Comparison,
-    Counted,
     Differences,
-    stored_bytes,
 )
 from holdfast_metanode.controller.scan.lost_files import LostFiles
+from holdfast_metanode.controller.scan.orphans import Orphans, count_newer
 from holdfast_metanode.controller.scan.pages import Pages
+from holdfast_metanode.controller.scan.search import Search
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.namespace.slice_copies import copies_of, retired_key
 from holdfast_metanode.state.namespace.slices import find_record
 from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.state.view import StateView
-from holdfast_native import KeyStatus, NativeError
+from holdfast_native import KeyStatus
 from holdfast_proto import command_pb2 as records
-from holdfast_proto.recovery_pb2 import RecoveryCommand, ScanSummary
+from holdfast_proto.recovery_pb2 import RecoveryCommand, Relocations, ScanSummary
 
-_LOG = structlog.get_logger("controller")
 _LOOK_S = 0.25
 _SLICE_S = 0.02
 """A background scan works for so long between two pauses."""
@@ -58,9 +52,7 @@ class Scanner:
         self._pages = Pages(member.machine, self._pause)
         self._stopping = threading.Event()
         self._working_since_s = 0.0
-        self._orphans: Counted = np.zeros(0, COUNTED)
-        """Those that may be deleted from `_orphans_due_s` on."""
-        self._orphans_due_s = 0.0
+        self._orphans = Orphans(member, self._open, self._pause)
         self._seen: tuple[int, ...] | None = None
         """The last `_cluster_state`."""
         self._due_s, self._retries = 0.0, 0
@@ -74,6 +66,7 @@ class Scanner:
         settings = self._member.config.scan
         if state is None:
             self._seen = scans.last = None
+            self._orphans.forget()
         elif state != self._seen or scans.is_outdated:
             settled_s = now_s + settings.delay_ms / 1000
             self._due_s = settled_s if self._seen is None else min(self._due_s, settled_s)
@@ -89,10 +82,8 @@ class Scanner:
             self._retries += 1
         now_s = time.monotonic()
         self._due_s = now_s + rest_s
-        if len(self._orphans):
-            self._due_s = min(
-                self._due_s, max(self._orphans_due_s, now_s + settings.delay_ms / 1000)
-            )
+        if (due_s := self._orphans.due_s) is not None:
+            self._due_s = min(self._due_s, max(due_s, now_s + settings.delay_ms / 1000))
 
     def _cluster_state(self) -> tuple[int, ...] | None:
         """Returns numbers that change when data may have been lost; None if no scan may run."""
@@ -112,7 +103,9 @@ class Scanner:
         scans.begun += 1
         try:
             result = await self._find(scans.begun)
-        except (HoldfastError, NativeError, OSError) as error:
+        except asyncio.CancelledError:
+            raise
+        except BaseException as error:  # A panic of native code is not an Exception.
             self._member.jobs.note_error("scan", error)
             scans.failure = scans.begun, getattr(error, "message", str(error))
             problems.report("scan", f"the scan failed: {scans.failure[1]}", "it will be retried")
@@ -128,13 +121,16 @@ class Scanner:
 
     async def _find(self, number: int) -> ScanResult:
         member, started_at_ms = self._member, self._member.clock.unix_ms()
-        may_delete = time.monotonic() >= self._orphans_due_s and member.clock.may_delete
-        await member.proposer.read_point()
-        found = await self._in_thread(lambda: Comparison(member, self._pages).run())
+        may_delete = self._orphans.is_due and member.clock.may_delete
+        found, is_search_over = await self._compare()
         result = ScanResult(number, found.summary)
         if lost := await self._in_thread(lambda: self._confirm(found)):
             await self._in_thread(LostFiles(self._pages, lost, result).run)
-        await self._in_thread(lambda: self._settle_orphans(found, may_delete=may_delete))
+        await self._settle_orphans(found, may_delete=may_delete and is_search_over)
+        with member.machine.view() as view:
+            recovery = recovery_of(view.reader)
+        if recovery.is_searching and is_search_over and not recovery.is_recovering:
+            await self._propose(RecoveryCommand(end_search=True))
         found.summary.started_at_ms, found.summary.ended_at_ms = (
             started_at_ms,
             member.clock.unix_ms(),
@@ -152,9 +148,49 @@ class Scanner:
             result.lost, found.summary.lost_files = before.lost, before.summary.lost_files
             found.summary.lost_chunks = before.summary.lost_chunks
         if stored.lost_files != found.summary.lost_files and member.has_level(levels.RECOVERY):
-            step = RecoveryCommand(note_scan=found.summary)
-            await member.proposer.propose(records.Command(recovery=step))
+            await self._propose(RecoveryCommand(note_scan=found.summary))
         return result
+
+    async def _propose(self, step: RecoveryCommand) -> None:
+        await self._member.proposer.propose(records.Command(recovery=step))
+
+    async def _compare(self) -> tuple[Differences, bool]:
+        """After a restore, it first relocates lost slices that lie in other pools.
+
+        Also returns whether no orphan can be the copy of a lost slice.
+        """
+        member, moved_before = self._member, set[bytes]()
+        while True:
+            await member.proposer.read_point()
+            found = await self._in_thread(lambda: Comparison(member, self._pages).run())
+            with member.machine.view() as view:
+                if not recovery_of(view.reader).is_searching:
+                    return found, True
+            search = Search(member, found, self._open, self._pause)
+            await self._in_thread(search.run)
+            if not (moved := {item.slice for item in search.items}) - moved_before:
+                return found, not (search.is_in_doubt or moved or found.summary.unavailable_chunks)
+            moved_before |= moved
+            for first in range(0, len(search.items), _KEYS_PER_CALL):
+                items = search.items[first : first + _KEYS_PER_CALL]
+                await self._propose(RecoveryCommand(relocate=Relocations(items=items)))
+
+    async def _settle_orphans(self, found: Differences, *, may_delete: bool) -> None:
+        member = self._member
+        await member.proposer.read_point()  # The epoch may have risen during the census.
+        with member.machine.view() as view:
+            epoch, recovery = view.epoch(), recovery_of(view.reader)
+        if recovery.is_recovering:
+            self._orphans.forget()
+        elif newer := count_newer(found, epoch):
+            self._orphans.forget()
+            found.summary.unexplained_chunks = len(found.orphans)
+            if member.has_level(levels.DISK_FAULTS):
+                cause = f"the data nodes have {newer} chunks that are newer than the metadata"
+                await begin_recovery(member, recovery.generation, cause)
+        else:
+            settle = partial(self._orphans.settle, found, recovery.approved_epoch, may_delete)
+            await self._in_thread(settle)
 
     def _unknown_space_bytes(self, view: StateView) -> int:
         heard = (self._member.detector.heard_from(node.id) for node in view.map().nodes)
@@ -227,36 +263,6 @@ class Scanner:
                 else:
                     found.summary.unavailable_chunks += 1
 
-    def _settle_orphans(self, found: Differences, *, may_delete: bool) -> None:
-        with self._member.machine.view() as view:
-            is_recovering = recovery_of(view.reader).is_recovering
-        # A stamp of a later epoch than any that this state knows means that the state is too old.
-        epochs = np.ascontiguousarray(found.orphans["stamp"]).view("<u4, V6")["f0"]
-        orphans = found.orphans[(epochs <= found.summary.epoch) & (not is_recovering)]
-        is_old = np.isin(_versions(orphans), _versions(self._orphans))
-        if is_old.any() and not may_delete:
-            self._orphans = orphans[is_old]
-            return
-        if is_old.any():
-            self._member.store.verify()  # A damaged page must not make chunks seem orphaned.
-        self._orphans = orphans[~is_old]
-        self._orphans_due_s = time.monotonic() + self._member.config.volumes.gc_grace_s
-        for number in np.unique(orphans["space"][is_old]).tolist():
-            blocks = orphans[is_old & (orphans["space"] == number)]
-            for first in range(0, len(blocks), _KEYS_PER_CALL):
-                self._delete(found, number, blocks[first : first + _KEYS_PER_CALL])
-        if found.summary.deleted_bytes:
-            _LOG.info("deleted orphaned chunks", bytes=found.summary.deleted_bytes)
-
-    def _delete(self, found: Differences, number: int, blocks: Counted) -> None:
-        self._pause()
-        chunks, space = self._open(found, number)
-        ids = np.stack([blocks["head"], blocks["tail"]], axis=1).tobytes()
-        with chunks:
-            statuses = chunks.delete_seen(space, ids, blocks["stamp"].tobytes())
-        is_gone = np.frombuffer(statuses, np.uint8) == KeyStatus.HIT
-        found.summary.deleted_bytes += stored_bytes(found.spaces, blocks[is_gone])
-
     def _report(self) -> None:
         problems = self._member.problems
         with self._member.machine.view() as view:
@@ -269,6 +275,17 @@ class Scanner:
             problems.report("lost_data", f"{files} lost", advice, is_urgent=True)
         else:
             problems.clear("lost_data")
+        if self._scans.last is not None and found.unexplained_chunks:
+            problems.report(
+                "unexplained_orphans",
+                f"{found.unexplained_chunks} chunks that no file refers to cannot come from "
+                "interrupted writes, so the metadata may have lost files; no orphan is deleted",
+                "check the files, then restore a newer backup or run "
+                "`holdfast scan --delete-orphans`",
+                is_urgent=True,
+            )
+        else:
+            problems.clear("unexplained_orphans")
         if found.lost_held_chunks:
             text = (
                 f"{found.lost_held_chunks} chunks of deleted files that backups refer to are lost"
@@ -289,9 +306,3 @@ class Scanner:
             problems.report("degraded_data", text, advice)
         else:
             problems.clear("degraded_data")
-
-
-def _versions(blocks: Counted) -> Counted:
-    """Returns the id, space and stamp of each block as one value."""
-    size = COUNTED.itemsize
-    return blocks.view(np.uint8).reshape(-1, size)[:, :-1].copy().view(f"S{size - 1}")[:, 0]

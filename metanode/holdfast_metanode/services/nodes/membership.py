@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from holdfast_kvstore.cluster.cluster_map import ClusterMap, NodeState
-from holdfast_kvstore.errors import FailedPrecondition, NotFound, WrongCluster
+from holdfast_kvstore.errors import FailedPrecondition, NotFound, Unavailable, WrongCluster
 from holdfast_kvstore.qos.shares import DemandTable
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.security.secret import CLOCK_HEADER, SIGNATURE_HEADER, signed_time_s
@@ -15,6 +15,7 @@ from holdfast_kvstore.settings.addresses import TLS_SCHEME
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.flash_marks import log_reported_marks
+from holdfast_metanode.cluster.rollback import check_witness, witness_of
 from holdfast_metanode.cluster.updates import NodeUpdates
 from holdfast_metanode.services.calls.refusals import count_reported
 from holdfast_metanode.services.operators.admin import whole_weight
@@ -24,6 +25,7 @@ from holdfast_metanode.state.view import StateView
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.audit_pb2 import AuditRecord
+from holdfast_proto.members_pb2 import Witness
 from holdfast_proto.meta_pb2_grpc import MembershipServicer
 from holdfast_proto.recovery_pb2 import NodeKnowledge, RecoveryRecord
 
@@ -44,16 +46,20 @@ class MembershipService(MembershipServicer):
     @audited("id")
     async def Join(self, request: meta.JoinRequest, context: Any) -> meta.JoinReply:
         member = self._member
-        member.require_leader()
+        self._hear_witness(request.witness)
         with member.machine.view() as view:
             cluster = view.cluster()
             if request.cluster_id == cluster.cluster_id:
                 self._hear_clock(view, request.id, context, request.boot_id)
+        await check_witness(member, request.witness, request.id)
+        with member.machine.view() as view:
             _check_reported(view)
         cluster_id, level = cluster.cluster_id, cluster.level
         if request.cluster_id and request.cluster_id != cluster_id:
             raise WrongCluster(request.cluster_id.hex(), cluster_id.hex())
         self._check_tls(request.tcp_address)
+        if request.is_id_from_flash:
+            self._check_not_running(request)
         # The reply is made from logged marks, and the join replaces this node's last heartbeat.
         await log_reported_marks(member)
         command = records.Command(
@@ -85,6 +91,23 @@ class MembershipService(MembershipServicer):
         with member.machine.view() as view:
             describe_flash(view.reader, request.incarnation, reply)
         return reply
+
+    def _hear_witness(self, witness: Witness) -> None:
+        """Raises NotLeader. A member that lacks what the node has seen must not become one."""
+        if not self._member.leads():
+            self._member.host.guard.hear_witness(witness)
+        self._member.require_leader()
+
+    def _check_not_running(self, request: meta.JoinRequest) -> None:
+        """Raises Unavailable if the drive may be a copy of that of a node which is running."""
+        with self._member.machine.view() as view:
+            node = next((it for it in view.map().nodes if it.id == request.id), None)
+        if node is None or node.tcp_address == request.tcp_address or not node.is_asked:
+            return
+        raise Unavailable(
+            f"the drive belongs to node {node.id}, which is running on host {node.host} at "
+            f"{node.tcp_address}: stop that node, or attach another drive"
+        )
 
     def _hear_clock(self, view: StateView, node_id: int, context: Any, boot_id: str = "") -> None:
         """A node of an earlier release tells its time only by its signature, in whole seconds."""
@@ -118,9 +141,11 @@ class MembershipService(MembershipServicer):
     @not_audited
     async def Heartbeat(self, request: meta.HeartbeatRequest, context: Any) -> meta.HeartbeatReply:
         member = self._member
-        member.require_leader()
+        self._hear_witness(request.witness)
         with member.machine.view() as view:
             self._hear_clock(view, request.id, context)
+        await check_witness(member, request.witness, request.id)
+        with member.machine.view() as view:
             _check_reported(view)
             cluster_map = view.map()
             count_reported(member.refusals, view, request.refusals, AuditRecord(node=request.id))
@@ -146,6 +171,17 @@ class MembershipService(MembershipServicer):
             lease_ms=lease_ms,
             has_usage=has_usage,
             demands=self._sum_demand(request, cluster_map),
+            witness=witness_of(member),
+            missed=self._count_missed(request, cluster_map),
+        )
+
+    def _count_missed(
+        self, request: meta.HeartbeatRequest, cluster_map: ClusterMap
+    ) -> meta.MissedWrites:
+        nodes = {node.id for node in cluster_map.nodes} if request.missed_writes else ()
+        term = self._member.host.role_status.term
+        return self._member.missed_writes.note_heartbeat(
+            term, request.id, request.repaired, request.missed_writes, nodes
         )
 
     def _sum_demand(

@@ -18,11 +18,12 @@ from holdfast_kvstore.errors import (
     WrongCluster,
     WrongNode,
 )
+from holdfast_kvstore.reasons import Reason
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.comparison import report_state
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.demand_exchange import sum_demand
-from holdfast_metanode.cluster.membership import add_member
+from holdfast_metanode.cluster.membership import add_member, rejoin_index
 from holdfast_metanode.raft.requests import CheckpointRead, CheckpointWanted, Received
 from holdfast_metanode.raft.transfer import descriptor_of
 from holdfast_metanode.services.operators.node_info import member_statuses
@@ -52,6 +53,8 @@ class RaftService(RaftServicer):
             if own and batch.cluster_id and batch.cluster_id != own:
                 raise WrongCluster(batch.cluster_id.hex(), own.hex())
             self._check_recipient(batch)
+            if batch.HasField("greeting"):
+                self._member.host.guard.hear(batch.greeting)
             self._member.peer_versions[getattr(batch, "from")] = batch.version
             self._member.host.submit(Received(batch.messages))
             if own and batch.cluster_id and batch.messages:
@@ -98,7 +101,10 @@ class RaftService(RaftServicer):
         newest = member.store.newest_checkpoint()
         if newest is None or newest.index < request.index_min:
             member.host.submit(CheckpointWanted(request.index_min))
-            raise Unavailable(f"there is no checkpoint from {request.index_min} on yet: try again")
+            raise Unavailable(
+                f"there is no checkpoint from {request.index_min} on yet: try again",
+                reason=Reason.NO_CHECKPOINT,
+            )
         return recovery_pb2.CheckpointOffer(offered=descriptor_of(newest, member.config.member.id))
 
     @not_audited
@@ -147,5 +153,7 @@ class RaftService(RaftServicer):
         self._member.require_leader()
         await add_member(self._member, request)
         return meta.JoinMemberReply(
-            cluster_id=self._cluster_id(), members=member_statuses(self._member)
+            cluster_id=self._cluster_id(),
+            members=member_statuses(self._member),
+            rejoin_index=rejoin_index(self._member, request.id),
         )

@@ -16,11 +16,12 @@ from holdfast_metanode.auth import api_keys
 from holdfast_metanode.auth.ticket_issuer import NEWEST_SIGNS_AFTER_S
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.membership import add_member, remove_member, transfer_leader
+from holdfast_metanode.controller.health import report_rollback
 from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
+from holdfast_metanode.services.operators.absences import check_enough_remain, check_maintenance
 from holdfast_metanode.services.operators.activity import read_activity
 from holdfast_metanode.services.operators.node_info import (
     check_drain,
-    check_durable_rest,
     daemon_jobs,
     member_statuses,
     node_info,
@@ -28,6 +29,7 @@ from holdfast_metanode.services.operators.node_info import (
 )
 from holdfast_metanode.services.survivals import Survivals
 from holdfast_metanode.services.usage import add_space_usage, add_usage, described
+from holdfast_metanode.state import maintenance
 from holdfast_metanode.state.backups import kept_backups
 from holdfast_metanode.state.durable_demand import DurableDemand, DurableDemandCache
 from holdfast_metanode.state.levels import LEVEL_MAX
@@ -55,6 +57,7 @@ class AdminService(AdminServicer):
         # Answers without a leader too: that is when it is needed most.
         member = self._member
         role_status = member.host.role_status
+        report_rollback(member)
         with member.machine.view() as view:
             counters, registered = view.counters(), view.members()
             bootstrapped = view.bootstrapped()
@@ -242,8 +245,8 @@ class AdminService(AdminServicer):
     async def _check_spared(self, node_id: int) -> None:
         """Raises FailedPrecondition where durable blocks cannot do without this node."""
         await self._member.proposer.read_point()  # a new leader must see drains under way
-        cluster_map, demand = self._layout()
-        check_durable_rest(cluster_map, node_id, demand.owners_max)
+        await check_enough_remain(self._member, node_id)
+        cluster_map = self._layout()[0]
         if cluster_map.durable and cluster_map.node(node_id).owns:
             loads = await reported_loads(self._member)
             # Placement may take seconds for thousands of nodes.
@@ -277,6 +280,19 @@ class AdminService(AdminServicer):
         async with self._taking_out:
             await self._check_spared(request.node)
             return await self._change_node(command, request)
+
+    @audited("host")
+    async def SetMaintenance(
+        self, request: meta.MaintenanceRequest, context: Any
+    ) -> meta.MaintenanceTable:
+        member = self._member
+        async with self._taking_out:
+            await reported_loads(member)
+            await member.proposer.read_point()
+            check_maintenance(member, request)
+            await self._propose(records.Command(set_maintenance=request), request)
+        with member.machine.view() as view:
+            return maintenance.table_of(maintenance.windows_of(view.reader, member.clock.unix_ms()))
 
     async def _change_node(
         self, command: records.Command, request: meta.NodeRequest

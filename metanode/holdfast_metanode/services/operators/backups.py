@@ -10,6 +10,7 @@ from typing import Any
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, NotFound
 from holdfast_metanode.audit.rules import audited, not_audited
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.disk_room import check_backup_fits
 from holdfast_metanode.cluster.restore import export_state
 from holdfast_metanode.services.operators.weak_data import find_weak_data
 from holdfast_metanode.state.backups import kept_backups
@@ -45,6 +46,7 @@ class BackupsService(BackupsServicer):
         async with self._beginning:
             if self._copy is not None and not self._copy[1].done():
                 raise FailedPrecondition(f"backup {self._copy[0]} is being taken: try again later")
+            check_backup_fits(self._member, self._folder.parent, copies=1)
             begin = pb.RecoveryCommand(begin_backup_keep_ms=request.keep_s * 1000)
             backup = (await self._propose(begin, request)).backup
             if self._copy is None or self._copy[0] != backup.id:
@@ -112,6 +114,13 @@ class BackupsService(BackupsServicer):
         self, request: pb.RevokeRestoredKeysRequest, context: Any
     ) -> pb.RecoveryRecord:
         await self._propose(pb.RecoveryCommand(revoke_keys=True), request)
+        return self._recovery()
+
+    @audited()
+    async def ApproveOrphans(
+        self, request: pb.ApproveOrphansRequest, context: Any
+    ) -> pb.RecoveryRecord:
+        await self._propose(pb.RecoveryCommand(approve_orphans=True), request)
         return self._recovery()
 
     @not_audited

@@ -8,6 +8,7 @@ from holdfast_kvstore.settings.addresses import TLS_SCHEME
 from holdfast_kvstore.version import VERSION
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.state.durable_demand import DurableDemand
+from holdfast_metanode.state.maintenance import windows_of
 from holdfast_metanode.state.topology.moving import groups_to_move
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.jobs_pb2 import DaemonJobs
@@ -21,6 +22,8 @@ def node_infos(
     if not cluster_map.nodes:
         return []
     first = cluster_map.loads()[0].tolist()
+    with member.machine.view() as view:
+        windows = windows_of(view.reader, member.clock.unix_ms())
     found = []
     for slot, node in enumerate(cluster_map.nodes):
         info = meta.NodeInfo(
@@ -37,6 +40,7 @@ def node_infos(
             groups=first[slot],
             groups_to_move=moving[slot],
             takes_durable=node.takes_durable,
+            maintenance_until_ms=windows.get(node.host, 0),
         )
         heard = member.detector.heard_from(node.id)
         if heard is not None:
@@ -44,9 +48,17 @@ def node_infos(
             info.load.CopyFrom(heard.load)
             for name in ("tenants", "spaces", "traffic", "tenant_traffic", "jobs"):
                 info.load.ClearField(name)
+            info.load.chunks_to_rebuild = lacking_chunks(member, node.id)
             info.durable_full = demand.is_full(heard.load)
         found.append(info)
     return found
+
+
+def lacking_chunks(member: MemberContext, node_id: int) -> int:
+    """Returns what a node has found missing, or what writers say that it has missed."""
+    heard = member.detector.heard_from(node_id)
+    missed = member.missed_writes.unrepaired(member.host.role_status.term, node_id)
+    return max(missed, heard.load.chunks_to_rebuild if heard else 0)
 
 
 def node_info(
@@ -103,24 +115,6 @@ def check_drain(cluster_map: ClusterMap, node_id: int) -> None:
         f"cannot drain node {node_id}: no other data node could take its blocks now ({found}); "
         "start one or add one, then try again"
     )
-
-
-def check_durable_rest(cluster_map: ClusterMap, node_id: int, owners: int) -> None:
-    """Raises FailedPrecondition where this node's place is needed: durable blocks have `owners`
-    owners, each of which must have somebody to hand its part to."""
-    rest = [
-        node
-        for node in cluster_map.nodes
-        if node.id != node_id
-        and node.takes_durable
-        and node.weight > 0
-        and node.state is NodeState.UP
-    ]
-    if len(rest) < owners:
-        raise FailedPrecondition(
-            f"the blocks of durable spaces need {owners} data nodes that have flash for them and "
-            f"are up; {len(rest)} are left without node {node_id}: add another one first"
-        )
 
 
 def _described(node: Node) -> str:

@@ -41,6 +41,7 @@ from holdfast_metanode.services.calls.recalls import Blockers, recall_and_wait
 from holdfast_metanode.services.calls.redaction import redact_results, redact_volume
 from holdfast_metanode.services.tenants.new_space import (
     durable_chunk_bytes_max,
+    reencoding_room_bytes,
     require_ticket_rights,
     wait_pool_placed,
 )
@@ -238,7 +239,8 @@ class NamespaceService(NamespaceServicer):
         self._check_store()
         what = f"the storage for {request.redundancy[:32]}"
         chunk_bytes_max = await durable_chunk_bytes_max(self._member, what)
-        volume = await self._manage("update_volume", request, chunk_bytes_max)
+        room_bytes = reencoding_room_bytes(self._member, request.redundancy)
+        volume = await self._manage("update_volume", request, chunk_bytes_max, room_bytes)
         await wait_pool_placed(self._member, volume, what)
         return volume
 
@@ -261,13 +263,20 @@ class NamespaceService(NamespaceServicer):
         return await self._manage("rollback_volume", request)
 
     async def _manage(
-        self, operation: str, request: ns.VolumeRequest, chunk_bytes_max: int = 0
+        self,
+        operation: str,
+        request: ns.VolumeRequest,
+        chunk_bytes_max: int = 0,
+        room_bytes: int | None = None,
     ) -> ns.VolumeRecord:
         _, caller = await authenticate_writer(self._member)
         request.DiscardUnknownFields()
         command = records.Command()
         arguments = records.VolumeCommand(
-            principal=caller.principal, request=request, chunk_bytes_max=chunk_bytes_max
+            principal=caller.principal,
+            request=request,
+            chunk_bytes_max=chunk_bytes_max,
+            room_bytes=room_bytes,
         )
         getattr(command, operation).CopyFrom(arguments)
         return redact_volume(caller, (await self._propose(command, caller, request)).volume)

@@ -6,11 +6,13 @@ import asyncio
 from dataclasses import replace
 
 from holdfast_kvstore.cluster.cluster_map import NodeState
+from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded, Unavailable
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.controller.reencoding.room import room_bytes
 from holdfast_metanode.services.capacity_checks import reported_loads
-from holdfast_metanode.state.levels import DURABLE
+from holdfast_metanode.state.levels import DISK_FAULTS, DURABLE
 from holdfast_metanode.state.namespace.catalog import pool_spaces
 from holdfast_metanode.state.namespace.slice_copies import SliceOwner
 from holdfast_metanode.state.topology.requirements import (
@@ -108,6 +110,14 @@ async def durable_chunk_bytes_max(member: MemberContext, what: str) -> int:
     loads = await reported_loads(member)
     require_ticket_rights(member, what)
     return min(filter(None, (load.durable_block_bytes_max for load in loads.values())), default=0)
+
+
+def reencoding_room_bytes(member: MemberContext, redundancy: str) -> int | None:
+    """Returns the flash that a change to `redundancy` may add, if a command can carry that."""
+    if not member.has_level(DISK_FAULTS):
+        return None
+    with member.machine.view() as view:
+        return room_bytes(view.map(), member.detector.loads(), Redundancy.parse(redundancy))
 
 
 async def wait_pool_placed(member: MemberContext, owner: SliceOwner, what: str) -> None:

@@ -23,7 +23,11 @@ from holdfast_metanode.services.calls.callers import (
 )
 from holdfast_metanode.services.calls.reading import read
 from holdfast_metanode.services.calls.refusals import count_event
-from holdfast_metanode.services.tenants.new_space import durable_chunk_bytes_max, wait_pool_placed
+from holdfast_metanode.services.tenants.new_space import (
+    durable_chunk_bytes_max,
+    reencoding_room_bytes,
+    wait_pool_placed,
+)
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.audit.files import fetch_records
 from holdfast_metanode.state.namespace.slice_copies import describe_reencoding
@@ -68,7 +72,8 @@ class StreamsService(StreamsServicer):
             raise StorageFull(STORE_FULL)
         what = f"the storage for {request.redundancy[:32]}"
         chunk_bytes_max = await durable_chunk_bytes_max(self._member, what)
-        topic = await self._manage("update_topic", request, chunk_bytes_max)
+        room_bytes = reencoding_room_bytes(self._member, request.redundancy)
+        topic = await self._manage("update_topic", request, chunk_bytes_max, room_bytes)
         await wait_pool_placed(self._member, topic, what)
         return topic
 
@@ -85,7 +90,11 @@ class StreamsService(StreamsServicer):
         return await self._manage("delete_offsets", request)
 
     async def _manage(
-        self, operation: str, request: pb.TopicRequest, chunk_bytes_max: int = 0
+        self,
+        operation: str,
+        request: pb.TopicRequest,
+        chunk_bytes_max: int = 0,
+        room_bytes: int | None = None,
     ) -> pb.TopicRecord:
         _, caller = await authenticate_writer(self._member)
         request.DiscardUnknownFields()
@@ -93,6 +102,7 @@ class StreamsService(StreamsServicer):
             principal=caller.principal,
             request=request,
             chunk_bytes_max=chunk_bytes_max,
+            room_bytes=room_bytes,
             grace_ms=self._grace_ms,
         )
         command = records.Command()

@@ -37,6 +37,20 @@ def set_copies(
     writer.put(key, b"") if others else writer.delete(key)
 
 
+def born_of(record: records.SliceRecord, redundancy: str) -> int:
+    """Returns the serial of the backup table from which on backups may refer to one copy."""
+    return next((it.born for it in record.births if it.redundancy == redundancy), record.born)
+
+
+def set_births(record: records.SliceRecord, births: dict[str, int]) -> None:
+    """Takes `born_of` for each copy. The slice is as old as its oldest one."""
+    record.born = min(births.values())
+    del record.births[:]
+    for redundancy, born in births.items():
+        if born != record.born:
+            record.births.add(redundancy=redundancy, born=born)
+
+
 def retired_key(slice_id: bytes, redundancy: str) -> bytes:
     """Returns the key in the slice table of a copy that was left to garbage collection.
 

@@ -28,11 +28,13 @@ from holdfast_metanode.state import backups, tables
 from holdfast_metanode.state.namespace.extent_pages import Pages, flattened, is_paged
 from holdfast_metanode.state.namespace.slice_copies import (
     SliceOwner,
+    born_of,
     copies_of,
     has_changes,
     is_settled,
     note_use,
     retired_key,
+    set_births,
     set_copies,
 )
 from holdfast_metanode.store.interface import Reader, Writer
@@ -192,7 +194,16 @@ class Slices:
             self._put(slice_id, record)
         else:
             self._hold(slice_id, record)
+            if record.held_by and record.births:
+                self._retire_unheld(slice_id, record)
             self._lease(slice_id, record)
+
+    def _retire_unheld(self, slice_id: bytes, record: records.SliceRecord) -> None:
+        """Retires the copies of a held slice that are younger than every backup."""
+        table, copies = backups.backup_table(self._writer), copies_of(record)
+        kept = [it for it in copies if backups.newest_holder(table, born_of(record, it))]
+        if len(kept) < len(copies) and any(map(copies.get, kept)):
+            self._retire(slice_id, record, kept)
 
     def note_uses(self, owner: SliceOwner, slice_ids: Iterable[bytes]) -> None:
         """Makes sure that the pool of `owner` gets and keeps slices that the owner refers to."""
@@ -203,23 +214,55 @@ class Slices:
                 note_use(self._writer, owner, slice_id, record)
                 self._put(slice_id, record)
 
-    def add_copy(self, slice_id: bytes, redundancy: str) -> int | None:
+    def add_copy(self, slice_id: bytes, redundancy: str, *, notes_birth: bool) -> int | None:
         """Adds a partial copy. Returns by how many the slices of its pool grow.
 
         Returns None, and changes nothing, while an earlier copy there is being collected.
         """
-        key = retired_key(slice_id, redundancy)
-        if (retired := find_record(self._writer, key)) is not None:
-            if retired.held_by:
-                self._unhold(key, retired)
-            elif retired.expires_at_ms <= self._now_ms:
-                return None
-            self._dequeue(key, retired)
-            self._writer.delete(tables.SLICES + key)
+        retired = find_record(self._writer, retired_key(slice_id, redundancy))
+        if not self._revive(slice_id, retired):
+            return None
         record = self._known(slice_id)
+        if notes_birth:
+            births = {name: born_of(record, name) for name in copies_of(record)}
+            set_births(record, births | {redundancy: retired.born if retired else self._serial})
         set_copies(self._writer, slice_id, record, copies_of(record) | {redundancy: False})
         self._put(slice_id, record)
         return int(retired is None)
+
+    def _revive(
+        self, slice_id: bytes, retired: records.SliceRecord | None, *, force: bool = False
+    ) -> bool:
+        """Removes the record of a retired copy. Returns False if its chunks may be deleted now."""
+        if retired is None:
+            return True
+        key = retired_key(slice_id, retired.redundancy)
+        if retired.held_by:
+            self._unhold(key, retired)
+        elif retired.expires_at_ms <= self._now_ms and not force:
+            return False
+        self._dequeue(key, retired)
+        self._writer.delete(tables.SLICES + key)
+        return True
+
+    def relocate(
+        self, slice_id: bytes, lost_in: str, found_in: str, is_recovering: bool
+    ) -> int | None:
+        """Replaces a lost copy by a whole one. Returns as `add_copy`."""
+        record = self._known(slice_id)
+        copies, retired = (
+            copies_of(record),
+            find_record(self._writer, retired_key(slice_id, found_in)),
+        )
+        if lost_in not in copies or not (record.references or record.held_by):
+            return None
+        if not self._revive(slice_id, retired, force=is_recovering):
+            return None
+        is_counted = found_in in copies or (retired is not None and not retired.is_uncounted)
+        del copies[lost_in], record.births[:]
+        set_copies(self._writer, slice_id, record, copies | {found_in: True})
+        self._put(slice_id, record)
+        return int(not is_counted)
 
     def complete_copy(self, slice_id: bytes, redundancy: str) -> bool:
         """Notes that a copy is whole. Returns False if the slice is in use and lacks that copy."""
@@ -246,12 +289,13 @@ class Slices:
                 redundancy=redundancy,
                 size_class=record.size_class,
                 chunks=record.chunks,
-                born=record.born,
+                born=born_of(record, redundancy),
                 is_partial=not copies.pop(redundancy),
             )
             if record.references:  # No backup refers to a slice that is due.
                 self._hold(retired_key(slice_id, redundancy), retired)
             self._lease(retired_key(slice_id, redundancy), retired)
+        set_births(record, {name: born_of(record, name) for name in copies})
         set_copies(self._writer, slice_id, record, copies)
         self._put(slice_id, record)
 
@@ -308,22 +352,24 @@ class Slices:
         backup.held_bytes += sign * record.chunks * CHUNK_BYTES[record.size_class]
         backups.put_backup_table(self._writer, table)
 
-    def forget(self, slice_id: bytes) -> records.SliceRecord | None:
-        """Removes a due slice whose chunks are gone, and returns its record.
+    def forget(self, slice_id: bytes, *, uncounts_early: bool) -> records.SliceRecord | None:
+        """Removes a due slice whose chunks are gone. Returns its record if its pool shrinks.
 
-        If it `may_return`, the first call only starts its quarantine, and returns None.
+        If it `may_return`, the first call only starts its quarantine. With `uncounts_early`, a
+        retired copy leaves its pool at that point, so that it does not keep an empty pool alive.
         """
         record = self._due(slice_id)
         if record is not None and record.copies:
             self._retire(slice_id, record, [record.redundancy])
         if record is not None and record.chunks and may_return(self._writer, slice_id):
             record.chunks = 0
+            record.is_uncounted = uncounts_early and len(slice_id) > SLICE_ID_BYTES
             self._enqueue(slice_id, record, self._now_ms + _QUARANTINE_MS)
-            return None
+            return record if record.is_uncounted else None
         if record is not None:
             self._dequeue(slice_id, record)
             self._writer.delete(tables.SLICES + slice_id)
-        return record
+        return None if record is None or record.is_uncounted else record
 
     def postpone(self, slice_id: bytes, delay_ms: int) -> None:
         """Moves a due slice back in the queue, so that it does not hold up the others."""

@@ -85,8 +85,7 @@ pub enum CoreError {
     #[error(
         "leader {leader} counts entries up to {acknowledged} as stored by member {member_id}, \
          whose log \
-         ends at {last_index}: its disk was wiped or replaced; remove the member and let it join \
-         under a new id"
+         ends at {last_index}: its disk was wiped or replaced"
     )]
     MemberOutdated {
         /// This member.

@@ -86,18 +86,15 @@ pub enum FlashError {
     },
     /// The disk holds something that is not a store.
     #[error(
-        "the disk does not contain a Holdfast flash store ({source}); to overwrite it, zero its \
-         first two pages"
+        "the disk does not contain a Holdfast flash store ({source}); check that this is the \
+         right disk, and see docs/operations/flash.md; the disk was not changed"
     )]
     NotAStore {
         /// What is wrong with the superblock.
         source: LayoutError,
     },
     /// The disk holds a store of another version of this program.
-    #[error(
-        "{source}; use the release that wrote it, or zero the first two pages to start with an \
-         empty store"
-    )]
+    #[error("{source}; use the release that wrote it; the store was not changed")]
     Version {
         /// Both versions.
         source: LayoutError,
@@ -105,7 +102,7 @@ pub enum FlashError {
     /// The disk holds the store of another cluster or node.
     #[error(
         "the flash store belongs to {what} {found}, not to {what} {expected}; attach the right \
-         disk, or zero its first two pages to discard its blocks"
+         disk; the store was not changed"
     )]
     Foreign {
         /// `cluster` or `node`.
@@ -129,8 +126,8 @@ pub enum FlashError {
     KeyWrong,
     /// A master key was given for a store that is not encrypted.
     #[error(
-        "the flash store was created without encryption: remove [encryption], or drain and \
-         remove the node and start it with empty flash; the store was not changed"
+        "the flash store was created without encryption: remove [encryption], or see \
+         docs/operations/encryption.md for how to migrate; the store was not changed"
     )]
     NotEncrypted,
     /// The store was created with another segment size.

@@ -39,7 +39,7 @@ pub use holdfast_cipher::Key;
 pub use holdfast_qos::Flow;
 pub use log::Log;
 pub use page_memory::PageMemory;
-pub use restart::{OpenReport, segment_bytes_of};
+pub use restart::{OpenReport, owner_of, segment_bytes_of};
 pub use stats::{Counters, FlashStats, KindStats};
 pub use store::FlashStore;
 pub use types::{

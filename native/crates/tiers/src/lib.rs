@@ -25,7 +25,7 @@ pub use config::FlashSettings;
 pub use durable::{DurableDone, NotDurable};
 pub use error::TierError;
 pub use fetch::{Cold, FetchDone, Fetched};
-pub use holdfast_flash::{DELETIONS_MAX, DeleteDone, Deletion, RecordChange};
+pub use holdfast_flash::{DELETIONS_MAX, DeleteDone, Deletion, RecordChange, owner_of};
 pub use reserved_block::ReservedBlock;
 pub use stats::TierStats;
 pub use store::TieredStore;

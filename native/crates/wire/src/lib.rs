@@ -37,8 +37,8 @@ pub use keys::{
 };
 pub use listing::{LIST_DELETED, ListAnswer, ListRequest, ListedBlock};
 pub use probe::{
-    ListedRecord, NodeTrust, PROBE_OUTDATED, ProbeAnswer, ProbeEntry, ProbeRequest, RecordsAnswer,
-    RecordsRequest, SyncState,
+    ListedRecord, NodeTrust, PROBE_MISSED, PROBE_OUTDATED, ProbeAnswer, ProbeEntry, ProbeRequest,
+    RecordsAnswer, RecordsRequest, SyncState,
 };
 pub use puts::{PutDone, PutEntry, PutGrant, PutRequest};
 pub use rdma::{Endpoint, OfferedGet, OfferedKey, RdmaRegion};

@@ -7,6 +7,9 @@ use crate::{AnswerStatus, KeysRequest, Record, RecordKey, Stamp, WireError};
 
 /// Argument of a `Probe` that tells the node that other nodes have newer records of these keys.
 pub const PROBE_OUTDATED: u32 = 1;
+/// Bit of a `Probe`'s argument by which a writer tells that another owner has missed its
+/// acknowledged write of these keys. The lower bits are that owner's id.
+pub const PROBE_MISSED: u32 = 1 << 31;
 
 wire_enum! {
     /// How far a node's records can be relied on, from least to most.
@@ -50,7 +53,7 @@ pub struct ProbeRequest<'a> {
     /// The node is to promise that it acknowledges no write of these keys with a lower stamp.
     /// [`Stamp::ZERO`] only reads.
     pub stamp: Stamp,
-    /// The keys; the argument is [`PROBE_OUTDATED`] or 0.
+    /// The keys; the argument is [`PROBE_OUTDATED`], has the bit [`PROBE_MISSED`], or is 0.
     pub keys: KeysRequest<'a>,
 }
 

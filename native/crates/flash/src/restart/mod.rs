@@ -23,7 +23,7 @@ use crate::{FlashConfig, FlashError, PageMemory};
 use disk_calls::{read_all, sync, write, write_all};
 use scan::{Scanned, scan};
 use superblocks::find_or_create;
-pub use superblocks::segment_bytes_of;
+pub use superblocks::{owner_of, segment_bytes_of};
 
 /// Heads that are read at a time.
 const HEADS_WINDOW: u32 = 256;

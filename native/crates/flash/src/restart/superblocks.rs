@@ -95,6 +95,14 @@ pub fn segment_bytes_of(disk: &mut dyn Disk) -> Option<u64> {
     found.next().map(|found| found.geometry.segment_bytes())
 }
 
+/// The ids of the cluster and the node whose store starts with `head`, by either superblock.
+#[must_use]
+pub fn owner_of(head: &[u8]) -> Option<([u8; 16], u64)> {
+    let mut pages = head.chunks_exact(PAGE_BYTES).take(2);
+    let found = pages.find_map(|page| Superblock::decode(page).ok())?;
+    Some((found.cluster, found.node))
+}
+
 /// Whether the store is this node's and fits the disk and the configuration.
 fn check(config: &FlashConfig, disk: &dyn Disk, found: &Superblock) -> Result<(), FlashError> {
     let foreign = |what, found, expected| FlashError::Foreign {

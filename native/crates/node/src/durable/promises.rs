@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 const PROMISES_MAX: usize = 1 << 21;
 /// Keys that are remembered as outdated until repair asks for them.
 const SUSPECTS_MAX: usize = 1 << 16;
+/// Nodes of which missed writes are counted until the daemon asks for them.
+const ABSENT_NODES_MAX: usize = 1 << 12;
 
 /// An open promise.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +40,8 @@ struct Table {
     spaces: HashMap<u32, SpacePromises>,
     /// Keys of which other nodes may have newer records.
     suspects: Vec<RecordKey>,
+    /// By node, how many acknowledged writes it has missed.
+    missed: HashMap<u64, u64>,
 }
 
 /// The promises of one node.
@@ -138,6 +142,18 @@ impl Promises {
     pub(crate) fn suspect(&self, space: u32, ids: &[BlockId]) {
         let keys = ids.iter().map(|id| RecordKey::new(space, id));
         self.0.lock().suspect(keys);
+    }
+
+    /// Notes a writer's report that another node has missed some writes.
+    pub(crate) fn note_missed(&self, node: u64, writes: usize) {
+        let missed = &mut self.0.lock().missed;
+        if missed.len() < ABSENT_NODES_MAX || missed.contains_key(&node) {
+            *missed.entry(node).or_default() += writes as u64;
+        }
+    }
+
+    pub(crate) fn take_missed(&self) -> HashMap<u64, u64> {
+        std::mem::take(&mut self.0.lock().missed)
     }
 
     /// Ends the promises whose writers' calls are over. Returns their keys, which may have been

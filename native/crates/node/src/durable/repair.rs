@@ -228,6 +228,11 @@ impl Node {
         }
     }
 
+    /// By node, the acknowledged writes that writers have reported it to miss since the last call.
+    pub fn take_missed_writes(&self) -> HashMap<u64, u64> {
+        self.shared.promises.take_missed()
+    }
+
     /// What has happened since the last call that asks for a survey of durable spaces. Damaged
     /// blocks count as missing from here on, until the next survey has ended.
     pub fn take_repair_needs(&self, group_count: u32) -> RepairNeeds {

@@ -134,7 +134,7 @@ impl Pass {
         local: Option<(usize, &Shared)>,
     ) -> Vec<(usize, ListedRecord)> {
         let own = local.map(|(own, _)| own);
-        let limit = (STEP_RECORDS / self.peers.len()).clamp(PAGE_RECORDS.0, PAGE_RECORDS.1);
+        let limit = (STEP_RECORDS / self.peers.len().max(1)).clamp(PAGE_RECORDS.0, PAGE_RECORDS.1);
         let wanted = RecordsRequest {
             from,
             limit: limit as u32,

@@ -1,5 +1,6 @@
 use holdfast_wire::{
-    AnswerStatus, KeysRequest, PROBE_OUTDATED, ProbeAnswer, ProbeEntry, ProbeRequest, Rights, Stamp,
+    AnswerStatus, KeysRequest, PROBE_MISSED, PROBE_OUTDATED, ProbeAnswer, ProbeEntry, ProbeRequest,
+    Rights, Stamp,
 };
 
 use crate::connection::Context;
@@ -22,8 +23,9 @@ pub(crate) fn probe(
     let ProbeRequest { stamp, keys } = ProbeRequest::decode(request.body)?;
     let shared = context.shared;
     let may_delete = session.may_delete(keys.space);
+    let reports_miss = keys.argument & PROBE_MISSED != 0;
     let right = match stamp {
-        Stamp::ZERO => Rights::READ,
+        Stamp::ZERO if !reports_miss => Rights::READ,
         _ if may_delete => Rights::DELETE,
         _ => Rights::PUT,
     };
@@ -33,12 +35,16 @@ pub(crate) fn probe(
         check_not_ahead(stamp, shared.clock.wall_s())?;
     }
     let ids = match stamp {
-        Stamp::ZERO => keys.ids.into(),
+        Stamp::ZERO if !reports_miss => keys.ids.into(),
         _ => session.written_ids(keys.space, keys.ids),
     };
     let keys = KeysRequest { ids: &ids, ..keys };
     if keys.argument == PROBE_OUTDATED {
         shared.promises.suspect(keys.space, keys.ids);
+    }
+    if reports_miss {
+        let absent = keys.argument & !PROBE_MISSED;
+        shared.promises.note_missed(absent.into(), keys.ids.len());
     }
     check_epochs(request.header.epoch, stamp, context)?;
     let mut answer = ProbeAnswer::new(shared.trust());

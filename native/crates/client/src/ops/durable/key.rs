@@ -159,6 +159,13 @@ impl DurableKey {
         self.owners().filter(|(_, asked)| asked.is_written).count()
     }
 
+    /// Owners that are up and have not acknowledged the write. One that is down repairs itself
+    /// when it returns.
+    pub(super) fn missed_owners(&self) -> impl Iterator<Item = u64> {
+        let missed = (self.owners()).filter(|(holder, asked)| holder.is_up && !asked.is_written);
+        missed.map(|(_, asked)| asked.node)
+    }
+
     /// Whether the owners of which `counts` holds are enough for a write to be acknowledged.
     pub(super) fn is_enough(
         &self,
@@ -180,8 +187,7 @@ impl DurableKey {
 
     pub(super) fn is_acknowledged(&self, kind: OperationKind, rules: Rules) -> bool {
         if self.is_garbage {
-            let is_missed = |(holder, asked): (&Holder, &Asked)| holder.is_up && !asked.is_written;
-            return self.written() > 0 && !self.owners().any(is_missed);
+            return self.written() > 0 && self.missed_owners().next().is_none();
         }
         self.is_enough((kind, rules), |_, asked| asked.is_written)
     }

@@ -127,7 +127,7 @@ impl DurableCoordinator {
                 running.conclude_probe(key, &mut outbox, now);
             }
             if running.durable_key(key).phase == Phase::Writing {
-                running.conclude_write(key, now);
+                running.conclude_write(key, &mut outbox, now);
             }
             if running.durable_key(key).phase == Phase::Reading {
                 reading.push(key);

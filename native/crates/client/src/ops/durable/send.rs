@@ -1,7 +1,7 @@
 //! Batches the requests of many durable keys.
 
 use holdfast_wire::limits::KEYS_PER_REQUEST_MAX;
-use holdfast_wire::{PROBE_OUTDATED, Stamp};
+use holdfast_wire::{PROBE_MISSED, PROBE_OUTDATED, Stamp};
 
 use crate::Numbered;
 use crate::connection::pool::ConnectionPool;
@@ -13,8 +13,8 @@ use crate::ops::routing::Target;
 #[derive(Default)]
 pub(super) struct Outbox {
     batches: Numbered<Target, Vec<u32>>,
-    /// The keys of which each node has an outdated record.
-    hints: Numbered<u64, Vec<u32>>,
+    /// The keys of each hint, by its recipient and its argument.
+    hints: Numbered<(u64, u32), Vec<u32>>,
 }
 
 impl Outbox {
@@ -34,8 +34,18 @@ impl Outbox {
             .push(key);
     }
 
+    /// Tells a node that its record of a key is outdated.
     pub(super) fn hint(&mut self, node: u64, key: u32) {
-        self.hints.entry(node).or_default().push(key);
+        let keys = self.hints.entry((node, PROBE_OUTDATED)).or_default();
+        keys.push(key);
+    }
+
+    /// Tells `node` that the owner `absent` has missed a write. The writer may not reach that one.
+    pub(super) fn report_missed(&mut self, node: u64, absent: u64, key: u32) {
+        if let Ok(absent @ ..PROBE_MISSED) = u32::try_from(absent) {
+            let keys = self.hints.entry((node, PROBE_MISSED | absent)).or_default();
+            keys.push(key);
+        }
     }
 
     /// Submits the hints, which no operation waits for, and returns the batches.
@@ -44,11 +54,11 @@ impl Outbox {
         running: &Running,
         pool: &mut ConnectionPool,
     ) -> Vec<(Target, Vec<u32>)> {
-        for (node, keys) in self.hints {
+        for ((node, argument), keys) in self.hints {
             let mut hint = Request::own(RequestKind::Probe, running.space, running.deadline);
             let keys = keys.iter().take(KEYS_PER_REQUEST_MAX as usize);
             hint.ids = keys.map(|key| running.ids[*key as usize]).collect();
-            hint.argument = PROBE_OUTDATED;
+            hint.argument = argument;
             pool.submit_own(node, hint);
         }
         self.batches.into_iter().collect()

@@ -114,7 +114,7 @@ impl Running {
     }
 
     /// Ends a key's write if its answers are all there, or are enough and the rest takes long.
-    pub(super) fn conclude_write(&mut self, key: u32, now: Instant) {
+    pub(super) fn conclude_write(&mut self, key: u32, outbox: &mut Outbox, now: Instant) {
         let (kind, rules) = (self.kind, self.durable_call().rules);
         let state = self.durable_key(key);
         let is_acknowledged = state.is_acknowledged(kind, rules);
@@ -123,6 +123,11 @@ impl Running {
         }
         if is_acknowledged {
             let status = state.success(kind);
+            if let Some(writer) = state.asked.iter().find(|asked| asked.is_written) {
+                for absent in state.missed_owners() {
+                    outbox.report_missed(writer.node, absent, key);
+                }
+            }
             state.begin_phase(Phase::Idle, now);
             self.decide(key, status);
         } else {

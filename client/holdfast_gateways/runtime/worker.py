@@ -1,0 +1,146 @@
+"""One of the processes that share a gateway's port, and its supervisor's handle of it."""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import signal
+import socket
+import struct
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from multiprocessing.connection import Connection
+from threading import Lock
+
+from holdfast_gateways.runtime.config import GatewayConfig
+from holdfast_gateways.runtime.gateway import Gateway
+from holdfast_gateways.runtime.metrics import MetricsEndpoint, Values
+from holdfast_kvstore.errors import HoldfastError, from_wire, to_wire
+
+Create = Callable[[GatewayConfig], Gateway]
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+_REPORT, _STOP = b"report", b"stop"
+_SCRAPE_S = 5.0
+_TRANSFER_S = 5
+_KILL_S = 5.0
+
+
+class Worker:
+    """Forks the process. It replies once it serves, and then to each `ask`.
+
+    Args:
+        create: Returns the gateway.
+        config: What `create` is given.
+        others: The workers that exist, whose channels the new process must not keep open.
+        is_first: Whether it announces the gateway and serves the metrics.
+    """
+
+    def __init__(
+        self, create: Create, config: GatewayConfig, others: Sequence[Worker], *, is_first: bool
+    ) -> None:
+        (self._channel, theirs), (self.scrapes, their_scrapes) = _pipe(), _pipe()
+        if not is_first:
+            config = replace(config, metrics=MetricsEndpoint(), is_listed=False)
+        self.process = multiprocessing.get_context("fork").Process(
+            target=_work, args=(create, config, theirs, their_scrapes, [*others, self])
+        )
+        self.process.start()
+        theirs.close()
+        their_scrapes.close()
+        self.name = ""
+        """The gateway's name, once the worker serves."""
+        self.values: Values = {}
+        """Its metrics, as of its last reply."""
+        self.silent_checks = 0
+        self._is_asked = True
+
+    def ask(self) -> None:
+        """Asks for the metrics, unless a reply is outstanding."""
+        if not self._is_asked:
+            self._is_asked = True
+            self._send(_REPORT)
+
+    def wait_for_reply(self, timeout_s: float) -> bool:
+        """Returns whether no reply is outstanding. Raises what kept the worker from starting."""
+        with suppress(EOFError, OSError):
+            if self._is_asked and self._channel.poll(timeout_s):
+                self.name, self.values, failure = self._channel.recv()
+                self._is_asked, self.silent_checks = False, 0
+                if failure is not None:
+                    raise from_wire(*failure)
+        return not self._is_asked
+
+    def answer_scrape(self, values: list[Values]) -> None:
+        """Responds to the request that `scrapes` has."""
+        with suppress(EOFError, OSError):
+            self.scrapes.recv_bytes()
+            self.scrapes.send(values)
+
+    def ask_to_stop(self) -> None:
+        """Lets the worker's grace period begin."""
+        self._send(_STOP)
+
+    def kill(self) -> None:
+        """Ends the process, and with it its share of the port."""
+        self.process.kill()
+        self.process.join(_KILL_S)
+        self.close()
+
+    def close(self) -> None:
+        """Closes the supervisor's ends of the channels."""
+        self._channel.close()
+        self.scrapes.close()
+
+    def _send(self, order: bytes) -> None:
+        with suppress(OSError):  # The worker has ended.
+            self._channel.send_bytes(order)
+
+
+def _pipe() -> tuple[Connection, Connection]:
+    """The supervisor's end has a deadline, because a worker may hang in the middle of a message."""
+    ours, theirs = socket.socketpair()
+    for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
+        ours.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", _TRANSFER_S, 0))
+    return Connection(ours.detach()), Connection(theirs.detach())
+
+
+def _work(
+    create: Create,
+    config: GatewayConfig,
+    channel: Connection,
+    scrapes: Connection,
+    workers: Sequence[Worker],
+) -> None:
+    for worker in workers:
+        worker.close()
+    signal.set_wakeup_fd(-1)
+    for number in STOP_SIGNALS:  # The supervisor gets them too, and passes them on.
+        signal.signal(number, signal.SIG_IGN)
+    with suppress(EOFError, ConnectionError):  # The supervisor has been killed.
+        try:
+            gateway = create(config)
+            gateway.metrics.other_workers = partial(_values_of_others, scrapes, Lock())
+            gateway.start()
+        except HoldfastError as error:
+            channel.send(("", {}, to_wire(error)))
+            os._exit(1)
+        channel.send((gateway.name, gateway.metrics.values(), None))
+        while channel.recv_bytes() == _REPORT:
+            while not gateway.responds(_SCRAPE_S) and not channel.poll():
+                pass  # The supervisor decides for how long.
+            channel.send((gateway.name, gateway.metrics.values(), None))
+        gateway.stop()
+    os._exit(0)
+
+
+def _values_of_others(scrapes: Connection, lock: Lock) -> list[Values]:
+    with lock:
+        while scrapes.poll():  # An earlier scrape has given up on it.
+            scrapes.recv()
+        scrapes.send_bytes(_REPORT)
+        if not scrapes.poll(_SCRAPE_S):
+            raise TimeoutError("the gateway's supervisor has not responded")
+        values: list[Values] = scrapes.recv()
+        return values

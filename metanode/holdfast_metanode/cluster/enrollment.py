@@ -1,0 +1,193 @@
+"""Gives a member without a log its place: in a new cluster, as a new member, or as its old self."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import threading
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+import structlog
+
+from holdfast_kvstore.errors import FailedPrecondition, HoldfastError, Unavailable, Unsupported
+from holdfast_kvstore.reasons import Reason
+from holdfast_metanode.cluster import member_folder, survey
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.join import JoinClient
+from holdfast_metanode.cluster.repair import RepairNeededError, fetch_checkpoint
+from holdfast_metanode.commands.machine import StateMachine
+from holdfast_metanode.data_key import open_log
+from holdfast_metanode.raft.channels import Channels
+from holdfast_metanode.raft.start import recover
+from holdfast_metanode.store import LmdbStore
+from holdfast_proto import meta_pb2 as meta
+from holdfast_proto.members_pb2 import MemberReport
+from holdfast_proto.recovery_pb2 import OfferCheckpointRequest
+
+if TYPE_CHECKING:
+    from holdfast_native import EncryptionKey
+
+_LOG = structlog.get_logger("raft")
+_CHECK = "member_empty"
+_PAUSE_S = 0.1
+_JOIN_PAUSE_S = 0.3
+_QUIET_ROUNDS = 20
+"""The members of a new cluster never start at the same moment, which is not worth a warning."""
+_FETCHES_MAX = 36_000
+"""The leader gets an hour to take the checkpoint."""
+_SIGNS_OF_CLUSTER = (Unsupported, FailedPrecondition)
+_BOOTSTRAP = "if the cluster is really new, run `holdfast member bootstrap`"
+
+
+class Enrollment:
+    """Works while the guard holds the member back. The member serves meanwhile, and says why."""
+
+    def __init__(
+        self,
+        member: MemberContext,
+        channels: Channels,
+        join_client: JoinClient,
+        data_key: EncryptionKey | None,
+    ) -> None:
+        self._member, self._config, self._guard = member, member.config, member.host.guard
+        self._channels, self._join_client, self._data_key = channels, join_client, data_key
+        self._cancelled = threading.Event()
+        self._rounds = 0
+
+    def begin_if_alone(self) -> None:
+        """Forms a cluster of one at once, so that it has a leader when it first serves."""
+        if self._guard.is_empty and not self._addresses() and self._may_bootstrap({}):
+            self._member.host.begin()
+
+    async def run(self) -> None:
+        """Returns once the member takes part.
+
+        Raises RepairNeededError when it has fetched its state and must start again, and what
+        waiting will not change, such as that the member was removed.
+        """
+        try:
+            while self._guard.is_empty:
+                await asyncio.sleep(await self._step())
+                self._rounds += 1
+        finally:
+            self._cancelled.set()
+        self._member.problems.clear(_CHECK)
+
+    def _addresses(self) -> list[str]:
+        config = self._config
+        initial = [it.address for it in config.cluster.initial_members if it.id != config.member.id]
+        found = dict.fromkeys([*initial, *config.cluster.join, *self._guard.record.addresses])
+        return [address for address in found if address != config.reached_at]
+
+    async def _step(self) -> float:
+        addresses, reports = self._addresses(), dict[str, MemberReport]()
+        failures: dict[str, HoldfastError] = {}
+
+        async def ask(address: str) -> None:
+            try:
+                reports[address] = await survey.ask(self._member, self._channels, address)
+            except HoldfastError as error:
+                failures[address] = error
+
+        await asyncio.gather(*map(ask, addresses))
+        if self._may_bootstrap(reports):
+            self._member.host.begin()
+            return 0
+        # A member of an earlier release cannot report, and a removed member gets no report.
+        refusing = [it for it, error in failures.items() if isinstance(error, _SIGNS_OF_CLUSTER)]
+        if self._config.cluster.initial_members and not (self._guard.has_met_entries or refusing):
+            self._wait_for(self._doubt(failures))
+            return _PAUSE_S if self._rounds < 10 * _QUIET_ROUNDS else _JOIN_PAUSE_S
+        try:
+            await self._join([*reports, *refusing] or addresses)
+        except HoldfastError as error:
+            if not error.retryable:
+                raise
+            self._wait_for(
+                f"it waits for a leader that the other members have elected ({error.message}): "
+                "start them; if no majority of them has its disk, see `holdfast member recover`"
+            )
+        return _JOIN_PAUSE_S
+
+    def _may_bootstrap(self, reports: dict[str, MemberReport]) -> bool:
+        if not self._config.cluster.initial_members:
+            return False
+        is_told = self._guard.is_told_to_bootstrap or any(
+            it.is_told_to_bootstrap for it in reports.values()
+        )
+        may = self._guard.may_bootstrap(reports, self._addresses())
+        return may and (is_told or not self._has_backups())
+
+    def _has_backups(self) -> bool:
+        directory = self._config.backup.directory
+        return directory is not None and any(directory.glob("holdfast-*.hfb"))
+
+    def _doubt(self, failures: dict[str, HoldfastError]) -> str:
+        if failures:
+            address, error = next(iter(failures.items()))
+            return (
+                f"it waits for the members at {', '.join(failures)}, which may have the cluster's "
+                f"data ({address}: {error.message}): start them, or {_BOOTSTRAP}"
+            )
+        sign = "`backup.directory` has its backups" if self._has_backups() else "a member knows it"
+        return (
+            f"no member has a log, but a cluster has existed, because {sign}: mount the disks, "
+            f"use `holdfast backup restore`, or {_BOOTSTRAP}"
+        )
+
+    def _wait_for(self, what: str) -> None:
+        self._guard.waits_for = what
+        if self._rounds >= _QUIET_ROUNDS or self._guard.record.cluster_id:
+            found = f"member {self._config.member.id} has no log, and does not vote"
+            self._member.problems.report(_CHECK, found, what, is_urgent=True)
+
+    async def _join(self, addresses: list[str]) -> None:
+        reply = await self._join_client.try_join(addresses)
+        for found in reply.members:
+            self._member.peer_addresses.configure(found.id, found.address)
+        if reply.rejoin_index:
+            await self._rejoin(reply)
+        elif any(it.id == self._config.member.id and not it.learner for it in reply.members):
+            raise Unavailable(
+                "the leader runs an earlier release: upgrade it, or remove this member and let it "
+                "join under a new id"
+            )
+        self._member.host.begin()
+        _LOG.info("joined the metadata cluster", cluster_id=reply.cluster_id.hex())
+
+    async def _rejoin(self, reply: meta.JoinMemberReply) -> None:
+        leader = next((it.address for it in reply.members if it.leader), None)
+        if leader is None:
+            raise Unavailable("the leader has changed")
+        self._wait_for(f"it is fetching the state from the leader at {leader}: wait for that")
+        request = OfferCheckpointRequest(
+            cluster_id=reply.cluster_id, member=self._config.member.id, index_min=reply.rejoin_index
+        )
+        try:
+            await asyncio.to_thread(self._fetch, leader, request)
+        except OSError as error:
+            raise Unavailable(f"it cannot store the state: {error}") from error
+        raise RepairNeededError("it had no log, and has fetched the state from the leader")
+
+    def _fetch(self, leader: str, request: OfferCheckpointRequest) -> None:
+        config, data = self._config, self._config.member.data
+        scratch = data / member_folder.FETCHING
+        # Of an earlier attempt, only an unfinished download is kept.
+        for unfinished in (scratch / "raft", *scratch.glob("state/[cl]*-*")):
+            shutil.rmtree(unfinished, ignore_errors=True)
+        store = LmdbStore(scratch / "state", config.raft.state_bytes_max, data_key=self._data_key)
+        with closing(store):
+            for attempts_left in reversed(range(_FETCHES_MAX)):
+                try:
+                    fetch_checkpoint(
+                        config, self._channels, store, leader, request, self._cancelled
+                    )
+                    break
+                except Unavailable as error:
+                    is_being_taken = error.reason is Reason.NO_CHECKPOINT
+                    if not (is_being_taken and attempts_left) or self._cancelled.wait(_PAUSE_S):
+                        raise
+            with closing(open_log(scratch, self._data_key)) as log:
+                recover(log, StateMachine(store), store, ())
+        member_folder.note_fetched(data)

@@ -1,0 +1,62 @@
+"""Notices that the metadata is older than what the data nodes have seen, and stops all deletion."""
+
+from __future__ import annotations
+
+import structlog
+
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.state import history, levels
+from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.state.view import StateView
+from holdfast_proto import command_pb2 as records
+from holdfast_proto.members_pb2 import Witness
+from holdfast_proto.recovery_pb2 import RecoveryCommand, Rollback
+
+_LOG = structlog.get_logger("cluster")
+
+
+def witness_of(member: MemberContext) -> Witness:
+    """Returns what data nodes are to remember. It is empty below the level that can act on it."""
+    machine = member.machine
+    if (found := machine.memo.get(witness_of)) is None:
+        found = Witness()
+        with machine.view() as view:
+            if (cluster := view.cluster()).level >= levels.DISK_FAULTS:
+                found.cluster_id = cluster.cluster_id
+                found.generation = recovery_of(view.reader).generation
+                found.position.CopyFrom(history.applied_position(view.reader))
+        machine.memo[witness_of] = found
+    assert isinstance(found, Witness)
+    return found
+
+
+async def check_witness(member: MemberContext, witness: Witness, node_id: int) -> None:
+    """Enters recovery mode if a data node has seen an entry that the leader's log lacks."""
+    own, seen = witness_of(member), witness.position
+    is_same_term = (seen.term, seen.tag) == (own.position.term, own.position.tag)
+    if not seen.index or (is_same_term and seen.index <= own.position.index):
+        return
+    await member.proposer.read_point()
+    with member.machine.view() as view:
+        is_lost = _is_lost(view, witness)
+    if is_lost:
+        cause = f"data node {node_id} has seen changes that the metadata nodes have lost"
+        await begin_recovery(member, witness.generation, cause)
+
+
+def _is_lost(view: StateView, witness: Witness) -> bool:
+    known = history.history_of(view.reader)
+    is_ahead = witness.position.index > known[-1].index
+    is_own = witness.cluster_id == view.cluster().cluster_id
+    return is_own and (is_ahead or not history.are_compatible(known, [witness.position]))
+
+
+async def begin_recovery(member: MemberContext, generation: int, cause: str) -> None:
+    """Does nothing if the evidence is of a `generation` that a recovery has ended since."""
+    with member.machine.view() as view:
+        record = recovery_of(view.reader)
+    if generation < record.generation or record.awaits_nodes:
+        return
+    step = RecoveryCommand(begin_recovery=Rollback(generation=record.generation, cause=cause))
+    await member.proposer.propose(records.Command(recovery=step))
+    _LOG.error("entered recovery mode, in which nothing is deleted", cause=cause)

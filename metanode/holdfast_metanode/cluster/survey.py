@@ -1,0 +1,130 @@
+"""Exchanges reports with the other voters, and acts on what the guard concludes from them."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import grpc.aio
+
+from holdfast_kvstore.errors import HoldfastError, Unsupported
+from holdfast_metanode.cluster import member_folder
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.repair import RepairNeededError
+from holdfast_metanode.cluster.rollback import begin_recovery
+from holdfast_metanode.raft.channels import Channels, error_of
+from holdfast_metanode.state import levels
+from holdfast_proto.members_pb2 import MemberReport
+from holdfast_proto.members_pb2_grpc import MembersStub
+
+_METHOD = "/holdfast.v1.Members/Survey"
+_CALL_DEADLINE_S = 1.0
+_INTERVAL_S = 1.0
+
+
+async def ask(
+    member: MemberContext, channels: Channels, address: str, member_id: int = 0
+) -> MemberReport:
+    """Returns another member's report, which the guard has heard. Raises HoldfastError."""
+    request = member.host.guard.report(member_id)
+    metadata = channels.signed(_METHOD, request.SerializeToString())
+    try:
+        async with channels.shared(address) as channel:
+            report: MemberReport = await MembersStub(channel).Survey(
+                request, metadata=metadata, timeout=_CALL_DEADLINE_S
+            )
+    except grpc.aio.AioRpcError as error:
+        if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+            raise Unsupported("the member runs an earlier release") from error
+        raise error_of(error) from error
+    member.host.guard.hear(report)
+    return report
+
+
+class Survey:
+    """Runs on every member. It raises RepairNeededError once the log has turned out to be old."""
+
+    def __init__(self, member: MemberContext, channels: Channels) -> None:
+        self._member, self._channels, self._guard = member, channels, member.host.guard
+        self._stored = member_folder.encode_record(self._guard.record)
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        await self._member.jobs.repeat("survey_members", self._step, _INTERVAL_S, at_once=True)
+
+    async def _step(self) -> None:
+        member, guard = self._member, self._guard
+        voters = () if guard.is_held else member.host.status.configuration.voters
+        others = [voter for voter in voters if voter != member.config.member.id]
+        reports = await asyncio.gather(*map(self._ask, others))
+        member.silent_peers.clear()
+        member.silent_peers.update({*others} - {it.id for it in reports if not it.waits_for})
+        await self._store_record()
+        if guard.outdated:
+            member_folder.note_outdated(member.config.member.data)
+            raise RepairNeededError(guard.outdated)
+        for removed in guard.forked.keys() - set(voters):
+            del guard.forked[removed]
+        self._report_waiting([it for it in reports if it.waits_for])
+        self._report_forks()
+        self._report_lag()
+        if guard.forked and member.leads() and member.has_level(levels.DISK_FAULTS):
+            other = min(guard.forked)
+            cause = f"member {other} has committed changes that the others have lost"
+            await begin_recovery(member, guard.forked[other], cause)
+
+    async def _ask(self, member_id: int) -> MemberReport:
+        if (address := self._member.peer_addresses.address_of(member_id)) is not None:
+            with suppress(HoldfastError):  # It is down, or runs an earlier release.
+                return await ask(self._member, self._channels, address, member_id)
+        return MemberReport()
+
+    async def _store_record(self) -> None:
+        self._guard.report()  # It brings the record up to date.
+        if (text := member_folder.encode_record(self._guard.record)) != self._stored:
+            with suppress(OSError):  # A full disk is reported by its own check.
+                data = self._member.config.member.data
+                await asyncio.to_thread(member_folder.store_record, data, text)
+                self._stored = text
+
+    def _report_waiting(self, reports: list[MemberReport]) -> None:
+        if not reports:
+            self._member.problems.clear("member_empty_peer")
+            return
+        found = "; ".join(f"member {it.id} has no log, and does not vote" for it in reports)
+        self._member.problems.report("member_empty_peer", found, reports[0].waits_for)
+
+    def _report_forks(self) -> None:
+        problems, own_id = self._member.problems, self._member.config.member.id
+        if forked := sorted(self._guard.forked):
+            problems.report(
+                "metadata_forked",
+                f"member {own_id} and members {forked} have committed different changes, because "
+                "some member was started from an old disk image",
+                'keep all data folders, and see "Old disk images" in docs/operations/metadata.md',
+                is_urgent=True,
+            )
+        else:
+            problems.clear("metadata_forked")
+        for other, cluster_id in self._guard.foreign.items():
+            problems.report(
+                "second_cluster",
+                f"member {other} of cluster {cluster_id.hex()} takes member {own_id} for its own",
+                "if this member has lost its disk and begun a new cluster, stop it, move its data "
+                "folder aside, and add the other members' addresses to `cluster.join`",
+                is_urgent=True,
+            )
+
+    def _report_lag(self) -> None:
+        host, problems = self._member.host, self._member.problems
+        last, committed = host.status.last_index, self._guard.committed_index
+        if host.role_status.leader is None and last < committed:
+            problems.report(
+                "metadata_behind",
+                f"member {host.status.member_id} cannot lead: its log ends at entry {last}, and "
+                f"entry {committed} was committed",
+                "start the other members; if none of them has that entry, see "
+                "`holdfast member recover`",
+            )
+        else:
+            problems.clear("metadata_behind")

@@ -1,0 +1,109 @@
+"""Decides which orphaned chunks a scan deletes.
+
+An *orphan* is a chunk that no slice record accounts for. It is deleted only if two scans, a grace
+period apart, have found it with the same stamp, and the store is intact.
+
+A node that has missed a delete keeps a part of a chunk. A whole chunk is left only by a put that
+arrives after its slice was collected, and a writer has few of those in flight. Many whole orphans
+therefore mean that the metadata may have lost files, and then none is deleted.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+import numpy as np
+import numpy.typing as npt
+import structlog
+
+from holdfast_metanode.cluster.chunks import Chunks, SpaceAccess
+from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.controller.scan.comparison import (
+    COUNTED,
+    Counted,
+    Differences,
+    owners_of,
+    stored_bytes,
+)
+from holdfast_native import KeyStatus
+
+_LOG = structlog.get_logger("controller")
+_KEYS_PER_CALL = 2048
+_EXPLAINED_MIN, _EXPLAINED_MAX = 16, 4096
+_CHUNKS_PER_EXPLAINED = 1000
+"""Between those bounds, one whole orphan is accepted for this many chunks in use."""
+
+Open = Callable[[Differences, int], tuple[Chunks, SpaceAccess]]
+"""Gives access to the space of a number."""
+
+
+def count_newer(found: Differences, epoch: int) -> int:
+    """Returns how many orphans were written under a later cluster map than the state has."""
+    return int((_epochs(found.orphans) > epoch).sum())
+
+
+class Orphans:
+    """Remembers the orphans of the last scan. `pause` is called between calls to data nodes."""
+
+    def __init__(self, member: MemberContext, open_space: Open, pause: Callable[[], None]) -> None:
+        self._member, self._open, self._pause = member, open_space, pause
+        self._seen: Counted = np.zeros(0, COUNTED)
+        self._deletable_at_s = 0.0
+        self._is_held = False
+
+    def forget(self) -> None:
+        """Makes every orphan wait for two further scans."""
+        self._seen, self._is_held = np.zeros(0, COUNTED), False
+
+    @property
+    def is_due(self) -> bool:
+        """Whether a scan that begins now may delete what the last one has found."""
+        return time.monotonic() >= self._deletable_at_s
+
+    @property
+    def due_s(self) -> float | None:
+        """When a further scan could delete something, if ever."""
+        return self._deletable_at_s if len(self._seen) and not self._is_held else None
+
+    def settle(self, found: Differences, approved_epoch: int, may_delete: bool) -> None:
+        """Deletes what may go, and notes the rest in the summary. Blocks."""
+        orphans, summary = found.orphans, found.summary
+        is_old = np.isin(_versions(orphans), _versions(self._seen))
+        old = orphans[is_old]
+        is_whole = old["parts"] >= owners_of(found.spaces, old) - len(summary.absent_nodes)
+        whole = int((is_whole & (_epochs(old) >= approved_epoch)).sum())
+        explained = np.clip(summary.chunks // _CHUNKS_PER_EXPLAINED, _EXPLAINED_MIN, _EXPLAINED_MAX)
+        self._is_held = bool(whole > explained)
+        if len(old) and (self._is_held or not may_delete):
+            self._seen, summary.unexplained_chunks = old, whole * self._is_held
+            return
+        if len(old):
+            self._member.store.verify()  # A damaged page must not make chunks seem orphaned.
+        self._seen = orphans[~is_old]
+        self._deletable_at_s = time.monotonic() + self._member.config.volumes.gc_grace_s
+        for number in np.unique(old["space"]).tolist():
+            blocks = old[old["space"] == number]
+            for first in range(0, len(blocks), _KEYS_PER_CALL):
+                self._delete(found, number, blocks[first : first + _KEYS_PER_CALL])
+        if summary.deleted_bytes:
+            _LOG.info("deleted orphaned chunks", bytes=summary.deleted_bytes)
+
+    def _delete(self, found: Differences, number: int, blocks: Counted) -> None:
+        self._pause()
+        chunks, space = self._open(found, number)
+        ids = np.stack([blocks["head"], blocks["tail"]], axis=1).tobytes()
+        with chunks:
+            statuses = chunks.delete_seen(space, ids, blocks["stamp"].tobytes())
+        is_gone = np.frombuffer(statuses, np.uint8) == KeyStatus.HIT
+        found.summary.deleted_bytes += stored_bytes(found.spaces, blocks[is_gone])
+
+
+def _epochs(blocks: Counted) -> npt.NDArray[np.uint32]:
+    return np.ascontiguousarray(blocks["stamp"]).view("<u4, V6")["f0"]
+
+
+def _versions(blocks: Counted) -> Counted:
+    """Returns the id, space and stamp of each block as one value."""
+    size = COUNTED.itemsize
+    return blocks.view(np.uint8).reshape(-1, size)[:, :-1].copy().view(f"S{size - 1}")[:, 0]

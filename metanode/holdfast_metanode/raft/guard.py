@@ -1,0 +1,219 @@
+"""Keeps a member whose log cannot be trusted out of Raft. It does no I/O.
+
+Raft is safe only while no member forgets what it has stored. Members exchange reports, and data
+nodes remember a recent position, so that the guard notices these cases:
+
+| The log | Evidence | Consequence |
+|---|---|---|
+| Is empty | | No part until the cluster is known to be new, or a checkpoint has replaced it |
+| Is an old image | A peer has seen this member further | No part; the daemon sets the log aside |
+| Lacks committed entries | A peer or a data node has seen them | The member does not campaign |
+| Contradicts a peer's | Their committed entries differ | The two ignore each other |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+
+from holdfast_metanode.clock import Clock
+from holdfast_metanode.commands.machine import StateMachine
+from holdfast_metanode.state import history
+from holdfast_metanode.state.recovery import recovery_of
+from holdfast_native import RaftConfiguration, RaftMessage, RaftRecovered
+from holdfast_proto.members_pb2 import LogPosition, MemberReport, Witness
+
+_FIRST = 1
+"""The index and the term of a log that was only prepared for a new cluster."""
+_EVIDENCE_MS = 10_000
+"""A committed position counts for this long. Whoever knows it keeps repeating it."""
+_YIELD_MS = 5_000
+"""After a start, a peer with a longer log gets this long to win the election."""
+_BEGIN_CAMPAIGN = ("pre_vote_response", "timeout_now")
+
+
+@dataclass(slots=True)
+class PeerRecord:
+    """What a member keeps on its disk, apart from its log and state."""
+
+    cluster_id: bytes = b""
+    addresses: list[str] = field(default_factory=list)
+    marks: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """By voter, the term and index of the newest entry that it has reported as applied."""
+
+
+class LogGuard:
+    """The host asks it about every message. It is used on one thread.
+
+    Args:
+        member_id: This member.
+        recovered: Its log at the start.
+        machine: Its state.
+        clock: Only the monotonic time is read.
+        record: The guard keeps it up to date, and the caller stores it.
+    """
+
+    def __init__(
+        self,
+        member_id: int,
+        recovered: RaftRecovered,
+        machine: StateMachine,
+        clock: Clock,
+        record: PeerRecord,
+    ) -> None:
+        self._member_id, self._machine, self._clock = member_id, machine, clock
+        self.record = record
+        last_term = recovered.entries[-1][1] if recovered.entries else recovered.snapshot_term
+        self._started_at = last_term, recovered.last_index
+        # An initial member that has voted has its disk, and the first leader may need its vote.
+        has_voted = recovered.term > _FIRST and recovered.last_index == _FIRST
+        self.is_empty = recovered.last_index <= _FIRST and not has_voted
+        """Whether the member waits, because nothing shows that it never had a log."""
+        self.outdated = ""
+        """Why the log and the state must be set aside, once that is known."""
+        self.waits_for = ""
+        """What reports say while the member takes no part."""
+        self.is_told_to_bootstrap = False
+        self.has_met_entries = False
+        """Whether a peer has shown, since the start, that the cluster has had a leader."""
+        self.forked: dict[int, int] = {}
+        """The generation of each member whose history contradicts this one's."""
+        self.foreign: dict[int, bytes] = {}
+        """The cluster of each member that takes this one for a member of another cluster."""
+        self._committed = (0, 0)
+        """The highest index that others know to be committed, and until when that counts."""
+        self._first_reports: dict[int, tuple[tuple[int, int], int]] = {}
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the member must neither hear nor send any Raft message."""
+        return self.is_empty or bool(self.outdated)
+
+    def admits(self, message: RaftMessage, last_index: Callable[[], int]) -> bool:
+        """Returns whether the core may get a message. `last_index` is that of its log."""
+        if self.is_empty or self.outdated or message.sender in self.forked:
+            return False
+        if message.kind not in _BEGIN_CAMPAIGN:
+            return True
+        now_ms, own = self._clock.monotonic_ms(), self._last()
+        yields = any(last > own and now_ms < until for last, until in self._first_reports.values())
+        return not yields and last_index() >= self.committed_index
+
+    @property
+    def committed_index(self) -> int:
+        """The highest index that a peer or a data node has lately reported as committed."""
+        index, until_ms = self._committed
+        return index if self._clock.monotonic_ms() < until_ms else 0
+
+    def _last(self) -> tuple[int, int]:
+        applied = self._machine.applied()
+        return max(self._started_at, (applied.term, applied.index))
+
+    def report(self, to: int = 0) -> MemberReport:
+        """Returns what the member `to` must know of this one."""
+        last, mark = self._last(), self.record.marks.get(to, (0, 0))
+        with self._machine.view() as view:
+            if view.bootstrapped() and not self.outdated:
+                self.record.cluster_id = view.cluster().cluster_id
+                self.record.addresses = [it.address for it in view.members()]
+            counters = view.counters()
+            return MemberReport(
+                id=self._member_id,
+                to=to,
+                cluster_id=self.record.cluster_id,
+                generation=recovery_of(view.reader).generation,
+                last=LogPosition(term=last[0], index=last[1]),
+                history=history.history_of(view.reader) if view.bootstrapped() else (),
+                mark=LogPosition(term=mark[0], index=mark[1]),
+                is_told_to_bootstrap=self.is_told_to_bootstrap,
+                waits_for=self.waits_for if self.is_held else "",
+                is_in_use=bool(counters.tenant_last or counters.node_last),
+                addresses=self.record.addresses,
+            )
+
+    def hear(self, report: MemberReport) -> None:
+        """Takes a peer's report. That must precede the peer's first Raft message."""
+        own, record = self.report(), self.record
+        if self.is_empty:
+            self.has_met_entries |= has_entries(report)
+            if report.cluster_id and report.history:
+                record.cluster_id, record.addresses = report.cluster_id, list(report.addresses)
+            return
+        if self.outdated or self._is_former(report.id):
+            return
+        if own.history and report.cluster_id not in (b"", own.cluster_id):
+            self._hear_foreign(own, report)
+            return
+        if not history.are_compatible(own.history, report.history):
+            self.forked[report.id] = report.generation
+            return
+        self.forked.pop(report.id, None)
+        applied_term = own.history[-1].term if own.history else 0
+        is_for_this = report.to == self._member_id and report.mark.term >= applied_term
+        if is_for_this and report.mark.index > max(self._started_at[1], own.last.index):
+            self.outdated = (
+                f"its data folder was an old image, which ended at entry {own.last.index}, "
+                f"although member {report.id} has seen it at entry {report.mark.index}"
+            )
+        elif report.history:
+            self._note_progress(report, own.generation)
+
+    def _is_former(self, member_id: int) -> bool:
+        with self._machine.view() as view:
+            return view.is_former_member(member_id)
+
+    def _hear_foreign(self, own: MemberReport, report: MemberReport) -> None:
+        """An emptied member that names no peers cannot know that its cluster has grown."""
+        if report.to != self._member_id or not report.history:
+            return
+        if own.is_in_use or not report.is_in_use:
+            self.foreign[report.id] = report.cluster_id
+            return
+        self.outdated = "it had lost its data folder, and had begun a new cluster"
+        self.record.cluster_id, self.record.addresses = report.cluster_id, list(report.addresses)
+
+    def _note_progress(self, report: MemberReport, generation: int) -> None:
+        applied, marks = report.history[-1], self.record.marks
+        voters = RaftConfiguration.decode(self._machine.applied().configuration).voters
+        if report.id in voters:
+            marks[report.id] = max(marks.get(report.id, (0, 0)), (applied.term, applied.index))
+        if report.id not in self._first_reports and report.id in voters:
+            until_ms = self._clock.monotonic_ms() + _YIELD_MS
+            self._first_reports[report.id] = (report.last.term, report.last.index), until_ms
+        if report.generation == generation:
+            self._note_committed(applied.index)
+
+    def hear_witness(self, witness: Witness) -> None:
+        """Takes the position that a data node remembers."""
+        with self._machine.view() as view:
+            if not view.bootstrapped() or view.cluster().cluster_id != witness.cluster_id:
+                return
+            recovery = recovery_of(view.reader)
+        if witness.generation == recovery.generation and not recovery.awaits_nodes:
+            self._note_committed(witness.position.index)
+
+    def _note_committed(self, index: int) -> None:
+        if index >= self.committed_index:
+            self._committed = index, self._clock.monotonic_ms() + _EVIDENCE_MS
+
+    def may_bootstrap(self, reports: Mapping[str, MemberReport], asked: Collection[str]) -> bool:
+        """Returns whether an initial member without a log may help to form a new cluster.
+
+        A cluster that has committed anything has it on a majority. So it is new if every member
+        says, after this one has started, that it has no entry and never belonged to a cluster.
+
+        Args:
+            reports: The responses of one round, by address. `hear` must have had them.
+            asked: The addresses of all other members.
+        """
+        if self.has_met_entries:
+            return False
+        if self.is_told_to_bootstrap or any(it.is_told_to_bootstrap for it in reports.values()):
+            return True
+        has_existed = self.record.cluster_id or any(it.cluster_id for it in reports.values())
+        return not has_existed and all(address in reports for address in asked)
+
+
+def has_entries(report: MemberReport) -> bool:
+    """Returns whether a member's log proves that its cluster has had a leader."""
+    return report.last.index > _FIRST
