@@ -153,10 +153,10 @@ build/release-%.stamp: | install
 
 # SEED= (random), MINUTES= of faults (3), CHAOS= options, as "--faults kill disk" or "--out FILE".
 # ONLY= cluster, sites or recovery. By default all run in turn; with CHAOS=, only the cluster.
-chaos_modules := $(or $(ONLY),$(if $(CHAOS),cluster,cluster sites recovery))
+chaos_modules := $(or $(ONLY),$(if $(CHAOS),cluster,cluster sites recovery mistakes))
 chaos_modules := $(patsubst %.cluster,%,$(chaos_modules:%=tests.chaos.%))
 .PHONY: chaos
-chaos: install  ## a cluster, three sites and disaster recovery under faults (ONLY= SEED= MINUTES= CHAOS= SECURE=1)
+chaos: install  ## a cluster, three sites, disaster recovery and an operator's mistakes (ONLY= SEED= MINUTES= CHAOS= SECURE=1)
 	@for module in $(chaos_modules); do $(PYTHON) -m $$module $(if $(SEED),--seed $(SEED)) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(CHAOS); done
 

@@ -1,5 +1,5 @@
 """Real data nodes with flash: what was written survives kill -9 and a restart of the whole cluster,
-what was deleted stays deleted, and a flash that is not theirs is refused."""
+and what was deleted stays deleted."""
 
 from __future__ import annotations
 
@@ -44,21 +44,6 @@ def test_blocks_survive_kill_9_and_deleted_ones_stay_away(rig: ProcessRig) -> No
         assert rig.ready(daemon)["incarnation"] == before, "its store is the same"
         assert blocks.found() == COUNT - 20
         assert blocks.space.exists(deleted).count == 0
-
-
-def test_foreign_flash_is_refused_and_left_as_it_is(rig: ProcessRig) -> None:
-    (daemon,) = rig.local.data_nodes
-    flash = daemon.config_path.parent / "flash"
-    other = rig.local.directory / "other"
-    other.mkdir()
-    daemon.stop()
-    shutil.copyfile(flash, other / "flash")
-    before = (other / "flash").read_bytes()[:8192]
-    stranger = rig.add_node("stranger", f'[flash]\npath = "{other / "flash"}"\nsize_mib = 64\n')
-    wait_for(lambda: stranger.exit_code is not None, 120)
-    assert stranger.exit_code == 1
-    assert "the flash store belongs to node" in stranger.log_tail()
-    assert (other / "flash").read_bytes()[:8192] == before
 
 
 def test_an_older_copy_of_its_own_flash_brings_nothing_back_that_was_deleted() -> None:

@@ -47,7 +47,7 @@ def test_the_metrics_add_up_the_requests_of_all_workers(served, tmp_path):
     metrics = f"127.0.0.1:{free_ports(1)[0]}"
     options = ["--workers", "3", "--metrics-listen", metrics]
     with gateway_processes(served, tmp_path, s3=options) as gateways:
-        assert len(children(gateways["s3"].pid)) == 2
+        assert len(children(gateways["s3"].pid)) == 3
         with ThreadPoolExecutor(4) as threads:
             assert set(threads.map(get, [f"{gateways['s3'].url}/-/healthy"] * 60)) == {"ok\n"}
 
@@ -78,6 +78,26 @@ def test_the_processes_end_together(served, tmp_path, name, victim, number):
 
 
 @pytest.mark.full
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "victim"), [("s3", 0), ("s3", 1), ("grpc", 1)])
+def test_a_worker_that_hangs_is_replaced(served, tmp_path, name, victim):
+    metrics = f"127.0.0.1:{free_ports(1)[0]}"
+    options = ["--workers", "2", "--metrics-listen", metrics]
+    with gateway_processes(served, tmp_path, **{name: options}) as gateways:
+        gateway = gateways[name]
+        before = children(gateway.pid)
+        os.kill(before[victim], signal.SIGSTOP)
+        wait_for("a new worker", lambda: len({*before, *children(gateway.pid)}) == 3, 120)
+        assert has_ended(before[victim])
+        assert not has_ended(before[1 - victim])
+        if name == "s3":
+            assert {get(f"{gateway.url}/-/healthy") for _ in range(20)} == {"ok\n"}
+        wait_for("the metrics", lambda: not is_refused(metrics), WAIT_S)
+        assert "holdfast_gateway_info" in get(f"http://{metrics}/metrics")
+    assert gateway.log.read_text().count("replacing a worker that hangs") == 1
+
+
+@pytest.mark.full
 def test_a_second_gateway_cannot_join_the_port(served, tmp_path):
     with gateway_processes(served, tmp_path, grpc=["--workers", "2"]) as gateways:
         options = ["--address", served.address, "--listen", gateways["grpc"].address]
@@ -90,7 +110,7 @@ def test_a_second_gateway_cannot_join_the_port(served, tmp_path):
 @pytest.mark.parametrize(("options", "workers"), [([], default_workers()), (["--max-calls=9"], 1)])
 def test_a_limit_that_is_set_bounds_the_whole_gateway(served, tmp_path, options, workers):
     with gateway_processes(served, tmp_path, s3=options) as gateways:
-        assert len(children(gateways["s3"].pid)) + 1 == workers
+        assert (len(children(gateways["s3"].pid)) or 1) == workers
 
 
 def test_status_lists_the_jobs_of_each_gateway(served, tmp_path):

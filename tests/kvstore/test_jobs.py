@@ -3,18 +3,20 @@
 import asyncio
 
 import pytest
+from structlog.testing import capture_logs
 
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_kvstore.errors import Unavailable
-from holdfast_kvstore.runtime.jobs import Jobs
+from holdfast_kvstore.runtime.jobs import FatalJobError, Jobs
 
 
-def test_a_job_on_a_loop_is_retried_stands_by_and_ends_at_a_bug() -> None:
-    jobs, may_work = Jobs(), iter([True, True, False, True])
-    outcomes, states = iter([Unavailable("no leader"), None, KeyError("bug")]), []
+def test_a_job_on_a_loop_is_retried_and_stands_by_until_a_fatal_error() -> None:
+    jobs, may_work = Jobs(), iter([True, True, False, True, True, True])
+    outcomes = iter([Unavailable("no leader"), None, KeyError("bug"), None, FatalJobError("end")])
+    states = []
 
     def when() -> bool:
-        states.append(jobs.report()[0].state)
+        states.append((jobs.report()[0].state, jobs.report()[0].has_crashed))
         return next(may_work)
 
     async def step() -> None:
@@ -22,13 +24,18 @@ def test_a_job_on_a_loop_is_retried_stands_by_and_ends_at_a_bug() -> None:
         if (error := next(outcomes)) is not None:
             raise error
 
-    with pytest.raises(KeyError):
+    with pytest.raises(FatalJobError), capture_logs() as logged:
         asyncio.run(jobs.repeat("renew", step, 0.001, when=when))
-    assert states == ["waiting", "failing", "waiting", "standby"]
+    assert states == [
+        *((state, False) for state in ("waiting", "failing", "waiting", "standby")),
+        ("failing", True),
+        ("waiting", False),
+    ]
     (report,) = jobs.report()
-    assert (report.name, report.state, report.errors) == ("renew", "stopped", 1)
-    assert report.last_error == "Unavailable: no leader"
+    assert (report.name, report.state, report.errors) == ("renew", "stopped", 2)
+    assert report.last_error == "KeyError: 'bug'"
     assert report.last_run_at_ms >= report.last_error_at_ms > 0
+    assert [type(it["exc_info"]) for it in logged if it["log_level"] == "error"] == [KeyError]
 
 
 def test_a_step_chooses_its_pause_and_stopping_does_not_wait_for_it() -> None:

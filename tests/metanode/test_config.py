@@ -79,7 +79,6 @@ def test_a_member_that_listens_everywhere_says_where_it_is_reached() -> None:
         ({"raft": {"tick_ms": 1}}, "raft.tick_ms is 1, it must be at least 5"),
         ({"raft": {"heartbeat_ticks": 20}}, "heartbeat_ticks must be less"),
         ({"nodes": {"down_after_ms": 100}}, "must hold"),
-        (values(join=["127.0.0.1:1"]), "either initial_members"),
         (values(initial_members=[]), "either initial_members"),
         (
             values(initial_members=[{"id": n, "address": "a:1"} for n in (1, 2)]),

@@ -17,6 +17,7 @@ from tests.simulation.invariants.at_most_once import AtMostOnce
 from tests.simulation.invariants.epochs_monotonic import EpochsMonotonic
 from tests.simulation.invariants.one_leader_per_term import OneLeaderPerTerm
 from tests.simulation.member import SimulatedMember
+from tests.simulation.mistakes import Operator
 from tests.simulation.network import Weather, Wires
 from tests.simulation.world import World
 
@@ -32,6 +33,7 @@ class SimulatedCluster:
         self, seed: int, members: int = 3, clients: int = 4, changing: bool = False
     ) -> None:
         self._changing = changing
+        self.operator: Operator | None = None
         self.level = levels.VOLUMES if seed % 5 == 0 else levels.LEVEL_MAX
         """At the lower level, the leader holds no lease and merges no writes."""
         self.world = World(seed)
@@ -113,25 +115,30 @@ class SimulatedCluster:
                     return False
         return True
 
-    def run_faults(self) -> None:
+    def run_faults(self, *, with_mistakes: bool = False) -> None:
         """Lets clients work while faults of every kind come and go."""
         for client in self.clients:
             client.start()
         end_ms = self.world.now_ms + FAULTS_MS
+        if with_mistakes:
+            self.operator = Operator(self, end_ms)
         self._next_fault(end_ms)
         self._move_nodes(end_ms, 1)
         if self._changing:
             self._change_members(end_ms)
         self.world.run_until(end_ms)
+        if operator := self.operator:
+            assert self.world.run_until(end_ms + HEAL_MS, lambda: not operator.is_busy)
 
     def _next_fault(self, end_ms: int) -> None:
         if self.world.now_ms >= end_ms:
             return
         draw = self.world.random
         faults = (self._crash, self._crash_all, self._split, self._storm, self._calm)
-        draw.choice(faults)()
-        if draw.random() < 0.5:
-            draw.choice((self._pause_leader, self._transfer))()
+        if not (self.operator and self.operator.wants_calm):
+            draw.choice(faults)()
+            if draw.random() < 0.5:
+                draw.choice((self._pause_leader, self._transfer))()
         self.world.after(draw.randint(100, 2_500), lambda: self._next_fault(end_ms))
 
     def leading(self) -> list[SimulatedMember]:
@@ -176,6 +183,33 @@ class SimulatedCluster:
     def _calm(self) -> None:
         self.wires.heal()
 
+    def calm(self) -> None:
+        """Ends the faults that last."""
+        self.wires.heal()
+        for member in self.members:
+            _restart(member)
+
+    def voters(self) -> list[SimulatedMember]:
+        return [member for member in self.members if member.id in self._configuration().voters]
+
+    def is_whole(self) -> bool:
+        """Whether every member of the configuration runs, and has a log."""
+        if not any(member.running for member in self.members):
+            return False
+        configuration = self._configuration()
+        present = [
+            it for it in self.members if it.id in (*configuration.voters, *configuration.learners)
+        ]
+        return all(
+            it.running and it.machine.applied().index > 1 and not it.host.guard.is_held
+            for it in present
+        )
+
+    def has_healed(self, member: SimulatedMember) -> bool:
+        """Whether a member follows a leader, and has everything that anybody has applied."""
+        is_led = member.running and member.host.role_status.leader is not None
+        return is_led and member.disk.log.last_index >= max(self.applied_equal.entries)
+
     def _move_nodes(self, end_ms: int, round_number: int) -> None:
         """Keeps the map's epoch moving: a data node joins with a new incarnation each time."""
         if self.world.now_ms >= end_ms:
@@ -210,6 +244,8 @@ class SimulatedCluster:
         )
         if not any(member.running for member in self.members):
             return
+        if self.operator and self.operator.is_busy:
+            return
         configuration = self._configuration()
         voters, learners = configuration.voters, configuration.learners
         step: MemberStep
@@ -234,9 +270,7 @@ class SimulatedCluster:
 
         A member that is not in the configuration need not be: it was removed, or never let in.
         """
-        self.wires.heal()
-        for member in self.members:
-            _restart(member)
+        self.calm()
         for client in self.clients:
             client.stopping = True
 

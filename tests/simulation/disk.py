@@ -1,9 +1,13 @@
-"""A disk on which a member may lose power in the middle of a turn."""
+"""A member's disk, on which it may lose power or run out of space in the middle of a turn."""
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 
+from holdfast_metanode.raft.guard import PeerRecord
+from holdfast_metanode.store import MemoryDisk
 from holdfast_native import (
     RaftCompaction,
     RaftConfiguration,
@@ -15,6 +19,24 @@ from holdfast_native import (
 
 class PowerLossError(Exception):
     """Raised where the power goes; the member's turn ends there."""
+
+
+@dataclass
+class Disk:
+    """All that a member has stored."""
+
+    owner: int
+    log: RaftMemoryLog = field(default_factory=RaftMemoryLog)
+    state: MemoryDisk = field(default_factory=MemoryDisk)
+    record: PeerRecord = field(default_factory=PeerRecord)
+    is_full: bool = False
+
+    def image(self) -> Disk:
+        found, log = self.log.recovered(), RaftMemoryLog()
+        if found.snapshot_index:
+            log.install_snapshot(found.snapshot_index, found.snapshot_term, found.configuration)
+        log.append(found.hard_state, found.entries, True)
+        return Disk(self.owner, log, copy.deepcopy(self.state), copy.deepcopy(self.record))
 
 
 class CrashingLog:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from holdfast_kvstore.errors import Busy
 from holdfast_metanode.commands.machine import Applied, StateMachine
+from holdfast_metanode.raft.guard import LogGuard
 from holdfast_metanode.raft.host import HostConfig, RaftHost
 from holdfast_metanode.raft.interfaces import TurnReport
 from holdfast_metanode.raft.requests import (
@@ -19,10 +21,11 @@ from holdfast_metanode.raft.requests import (
 )
 from holdfast_metanode.raft.snapshots import SnapshotLimits
 from holdfast_metanode.raft.start import recover
-from holdfast_metanode.store import MemoryDisk, MemoryStore
-from holdfast_native import RaftConfig, RaftMemoryLog
-from tests.simulation.disk import CrashingLog, PowerLossError
+from holdfast_metanode.store import MemoryStore
+from holdfast_native import RaftConfig
+from tests.simulation.disk import CrashingLog, Disk, PowerLossError
 from tests.simulation.network import MemberNetwork, Wires
+from tests.simulation.surveys import Surveys
 from tests.simulation.world import MemberClock, World
 
 TICK_MS = 50
@@ -63,8 +66,10 @@ class SimulatedMember:
         self.clock = MemberClock(
             world, world.random.randint(-5_000, 5_000), world.random.choice((1, 1, 1.3))
         )
-        self._disk = MemoryDisk()
-        self._raft_log = RaftMemoryLog()
+        self.disk = Disk(member_id)
+        self.is_switched_off = False
+        """An operator keeps it from starting."""
+        self.set_aside: list[Disk] = []
         self.power_loss = 0.0
         """Probability of losing power at each write."""
         self._life = 0
@@ -81,21 +86,26 @@ class SimulatedMember:
         return self.host is not None
 
     def start(self) -> None:
-        if self.host is not None:
+        disk = self.disk
+        if self.host is not None or self.is_switched_off or disk.owner != self.id or disk.is_full:
             return
         self._life += 1
         life = self._life
-        store = MemoryStore(self._disk)
+        self.store = store = MemoryStore(disk.state)
         machine = RecordingMachine(store, self.id, self._applying)
-        log = CrashingLog(self._raft_log, lambda: self._world.random.random() < self.power_loss)
+        log = CrashingLog(
+            disk.log, lambda: disk.is_full or self._world.random.random() < self.power_loss
+        )
+        recovered = recover(log, machine, store, self._initial_voters)
         config = HostConfig(
             RaftConfig(self.id), TICK_MS, 1_000, SnapshotLimits(40, 1 << 20, 5, 2_000)
         )
         self.machine = machine
         self.host = RaftHost(
             config,
-            recover(log, machine, store, self._initial_voters),
+            recovered,
             log=log,
+            guard=LogGuard(self.id, recovered, machine, self.clock, copy.deepcopy(disk.record)),
             machine=machine,
             store=store,
             clock=self.clock,
@@ -107,7 +117,15 @@ class SimulatedMember:
             tell=TurnReport.tell,
         )
         self._wires.attach(self.id, self._deliver, self._unreachable, store)
+        self._wires.members[self.id] = self
         self._tick(life)
+        Surveys(self, self._world, self._wires, self._initial_voters).step()
+
+    def restart_from(self, disk: Disk) -> None:
+        """As the daemon does once it has prepared another log and state."""
+        self.crash()
+        self.disk = disk
+        self.start()
 
     def crash(self) -> None:
         """Everything that was not synced is gone; whoever waited never hears."""
@@ -117,7 +135,11 @@ class SimulatedMember:
         self.host = self.machine = None
         self._steps, self._turn_due, self._paused_until_ms = None, False, 0
         self._syncs.work.clear()
-        self._raft_log.crash()
+        self.disk.log.crash()
+
+    @property
+    def is_paused(self) -> bool:
+        return self._world.now_ms < self._paused_until_ms
 
     def pause(self, duration_ms: int) -> None:
         """As SIGSTOP. Afterwards it meets what has arrived meanwhile, in any order."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from holdfast_kvstore.errors import Unavailable
 from holdfast_metanode.store.interface import Store
@@ -31,6 +32,9 @@ class Wires:
         self.weather = Weather()
         self._cut: set[frozenset[int]] = set()
         self._deliver: dict[int, Callable[[bytes], None]] = {}
+        self.members: dict[int, Any] = {}
+        """Every `SimulatedMember` that has ever started."""
+        self._streams: dict[tuple[int, int], tuple[object, object]] = {}
         self._stores: dict[int, Store] = {}
         self._unreachable: dict[int, Callable[[int], None]] = {}
 
@@ -81,8 +85,24 @@ class Wires:
             self._world.after(delay_ms, lambda: self._arrive(sender, to, data))
 
     def _arrive(self, sender: int, to: int, data: bytes) -> None:
-        if self.reaches(sender, to):
+        if self.reaches(sender, to) and self._greet(sender, to):
             self._deliver[to](data)
+
+    def _greet(self, sender: int, to: int) -> bool:
+        """A stream begins with the sender's report, and ends with either process."""
+        hosts = self.members[sender].host, self.members[to].host
+        stream = self._streams.get((sender, to), (None, None))
+        if hosts[0] is None:
+            return stream[1] is hosts[1]
+        if stream != hosts:
+            self._streams[sender, to] = hosts
+            hosts[1].guard.hear(hosts[0].guard.report(to))
+        return True
+
+    def answers(self, asker: int, member_id: int) -> bool:
+        """Whether a call gets its response."""
+        is_lost = self._world.random.random() < self.weather.drop
+        return self.reaches(asker, member_id) and not (is_lost or self.members[member_id].is_paused)
 
     def _tell_unreachable(self, sender: int, to: int) -> None:
         if sender in self._unreachable:

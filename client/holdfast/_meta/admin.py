@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
 from google.protobuf.message import Message
@@ -15,7 +16,7 @@ from holdfast._meta.credentials import ClusterCredential, TokenCredential
 from holdfast._meta.policy_admin import PolicyAdmin
 from holdfast._meta.site_admin import SiteAdmin
 from holdfast._meta.tls import Tls, pems_of
-from holdfast.errors import FailedPrecondition, InvalidArgument, Unauthenticated
+from holdfast.errors import FailedPrecondition, HoldfastError, InvalidArgument, Unauthenticated
 from holdfast_kvstore.checks import check_integer, check_lookup_name, check_text
 from holdfast_kvstore.metadata.calls import Method, Reply
 from holdfast_kvstore.metadata.client import MetadataClient
@@ -36,6 +37,12 @@ from holdfast_proto import meta_pb2 as pb
 
 DEADLINE_S = TIMES.metadata_deadline_ms / 1000
 _UINT32_MAX, _UINT64_MAX = 2**32 - 1, 2**64 - 1
+_OTHERS_S = 2.0
+"""How long the other members are asked for a leader that the first one does not know."""
+
+
+def _leader_in(status: pb.StatusReply) -> str:
+    return next((it.address for it in status.members if it.id == status.leader_id), "")
 
 
 class AdminClient:
@@ -130,11 +137,24 @@ class AdminClient:
         """Returns a member's status, and False if later calls go to a different leader."""
         found = self._call(methods.STATUS, pb.StatusRequest())
         members = self._metadata.members
-        leader = next((m.address for m in found.members if m.id == found.leader_id), "")
-        if not leader or leader == members.current():
-            return found, True
-        members.prefer(leader)
-        return found, False
+        asked = members.current()
+        leader = _leader_in(found) or self._ask_others_for_leader(asked)
+        members.prefer(leader or asked)
+        return found, leader in ("", asked)
+
+    def _ask_others_for_leader(self, asked: str) -> str:
+        """A member that is cut off, or out of Raft, knows no leader although there may be one."""
+        members, end_s = self._metadata.members, time.monotonic() + _OTHERS_S
+        for address in (it for it in members.all() if it != asked):
+            members.prefer(address)
+            left_s = min(self._deadline_s, end_s - time.monotonic())
+            if left_s <= 0:
+                break
+            with suppress(HoldfastError):
+                found = self._metadata.call(methods.STATUS, pb.StatusRequest(), left_s)
+                if leader := _leader_in(found):
+                    return leader
+        return ""
 
     def create_tenant(self, name: str, limit_bytes: int = 0) -> pb.CreateTenantReply:
         """Creates a tenant and returns its API key, which cannot be retrieved later.

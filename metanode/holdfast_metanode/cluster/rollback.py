@@ -60,3 +60,18 @@ async def begin_recovery(member: MemberContext, generation: int, cause: str) -> 
     step = RecoveryCommand(begin_recovery=Rollback(generation=record.generation, cause=cause))
     await member.proposer.propose(records.Command(recovery=step))
     _LOG.error("entered recovery mode, in which nothing is deleted", cause=cause)
+
+
+def report_rollback(member: MemberContext) -> None:
+    """Shows why the cluster has entered recovery mode by itself, for as long as that lasts."""
+    with member.machine.view() as view:
+        record = recovery_of(view.reader)
+    if not (record.is_recovering and record.cause):
+        member.problems.clear("metadata_rolled_back")
+        return
+    member.problems.report(
+        "metadata_rolled_back",
+        f"the metadata is older than it should be, so nothing is deleted: {record.cause}",
+        'see "Old disk images" in docs/operations/metadata.md before `holdfast backup finish`',
+        is_urgent=True,
+    )

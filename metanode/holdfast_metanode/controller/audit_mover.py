@@ -13,9 +13,9 @@ from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import Corrupt, Expired
 from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
 from holdfast_metanode.cluster.context import MemberContext
+from holdfast_metanode.cluster.flash_room import room_bytes
 from holdfast_metanode.cluster.segment_files import SegmentFiles
 from holdfast_metanode.commands.audit.logs import archive_redundancy
-from holdfast_metanode.controller.reencoding.room import room_bytes
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.namespace import catalog

@@ -9,7 +9,7 @@ from functools import partial
 
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.disk_room import reserve_bytes
-from holdfast_metanode.state.recovery import recovery_of
+from holdfast_metanode.cluster.rollback import report_rollback
 from holdfast_proto.jobs_pb2 import JobReport
 
 _INTERVAL_S = 1.0
@@ -33,21 +33,6 @@ async def _look(member: MemberContext) -> None:
         member.problems.report("metadata_disk", found, "free some space, or enlarge the disk")
     else:
         member.problems.clear("metadata_disk")
-
-
-def report_rollback(member: MemberContext) -> None:
-    """Shows why the cluster has entered recovery mode by itself, for as long as that lasts."""
-    with member.machine.view() as view:
-        record = recovery_of(view.reader)
-    if not (record.is_recovering and record.cause):
-        member.problems.clear("metadata_rolled_back")
-        return
-    member.problems.report(
-        "metadata_rolled_back",
-        f"the metadata is older than it should be, so nothing is deleted: {record.cause}",
-        'see "Old disk images" in docs/operations/metadata.md before `holdfast backup finish`',
-        is_urgent=True,
-    )
 
 
 def _report_jobs(member: MemberContext) -> None:

@@ -80,6 +80,9 @@ class LogGuard:
         """The generation of each member whose history contradicts this one's."""
         self.foreign: dict[int, bytes] = {}
         """The cluster of each member that takes this one for a member of another cluster."""
+        self._replays_to = recovered.commit
+        """Until the state has reached this index, it cannot show what the log contradicts."""
+        self._early_reports: dict[int, MemberReport] = {}
         self._committed = (0, 0)
         """The highest index that others know to be committed, and until when that counts."""
         self._first_reports: dict[int, tuple[tuple[int, int], int]] = {}
@@ -91,7 +94,7 @@ class LogGuard:
 
     def admits(self, message: RaftMessage, last_index: Callable[[], int]) -> bool:
         """Returns whether the core may get a message. `last_index` is that of its log."""
-        if self.is_empty or self.outdated or message.sender in self.forked:
+        if self._is_replaying() or self.is_held or message.sender in self.forked:
             return False
         if message.kind not in _BEGIN_CAMPAIGN:
             return True
@@ -104,6 +107,14 @@ class LogGuard:
         """The highest index that a peer or a data node has lately reported as committed."""
         index, until_ms = self._committed
         return index if self._clock.monotonic_ms() < until_ms else 0
+
+    def _is_replaying(self) -> bool:
+        """Once the replay has ended, it hears the reports that have arrived meanwhile."""
+        if self._replays_to and self._machine.applied().index >= self._replays_to:
+            self._replays_to = 0
+            while self._early_reports:
+                self.hear(self._early_reports.popitem()[1])
+        return bool(self._replays_to)
 
     def _last(self) -> tuple[int, int]:
         applied = self._machine.applied()
@@ -133,6 +144,9 @@ class LogGuard:
 
     def hear(self, report: MemberReport) -> None:
         """Takes a peer's report. That must precede the peer's first Raft message."""
+        if self._is_replaying():
+            self._early_reports[report.id] = report
+            return
         own, record = self.report(), self.record
         if self.is_empty:
             self.has_met_entries |= has_entries(report)

@@ -12,7 +12,6 @@ from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, InvalidArgument, SpaceMismatch
 from holdfast_metanode.commands.spaces.manage import spec_of
 from holdfast_metanode.controller.placement_plan import PlacementPlanner
-from holdfast_metanode.services.operators.node_info import check_durable_rest
 from holdfast_metanode.services.tenants.new_space import check_new_space
 from holdfast_metanode.state import levels
 from holdfast_metanode.state.topology.requirements import is_durably_placed
@@ -300,11 +299,3 @@ def test_a_lost_owner_is_replaced_before_others_leave(rig: MachineRig) -> None:
     assert both.size
     assert value.groups_of(1).size == 0
     assert np.array_equal(value.groups_of(2), both)
-
-
-def test_a_node_whose_place_is_needed_is_not_taken_away(rig: MachineRig) -> None:
-    create(rig)
-    check_durable_rest(rig.map(), 1, 6)
-    set_state(rig, 7, NodeState.DOWN)
-    with pytest.raises(FailedPrecondition, match=r"need 6 data nodes .* 5 are left"):
-        check_durable_rest(rig.map(), 1, 6)

@@ -16,6 +16,7 @@ from holdfast_kvstore.runtime.jobs import Jobs
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.leadership import Leadership
+from holdfast_metanode.cluster.node_reports import NodeReports
 from holdfast_metanode.config import parse_config
 from holdfast_metanode.controller.reconciler import Reconciler
 from holdfast_metanode.raft.interfaces import RoleStatus
@@ -63,7 +64,7 @@ class Leader:
             MemberContext,
             SimpleNamespace(
                 config=config, clock=self, machine=self.rig.machine, host=self, proposer=self,
-                detector=self.detector, jobs=Jobs(),
+                detector=self.detector, jobs=Jobs(), reports=NodeReports(),
             ),
         )  # fmt: skip
 

@@ -24,15 +24,15 @@ from holdfast_metanode.cluster.chunks import (
     space_access,
 )
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.commands.files.context import STORE_FULL
-from holdfast_metanode.commands.volumes.reencode import keeps_pools_needlessly
-from holdfast_metanode.controller.reencoding.room import (
+from holdfast_metanode.cluster.flash_room import (
     FILL_PERCENT,
     PAUSED,
     SHRINKING_FILL_PERCENT,
     UnreportedCopies,
     room_bytes,
 )
+from holdfast_metanode.commands.files.context import STORE_FULL
+from holdfast_metanode.commands.volumes.reencode import keeps_pools_needlessly
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting.owners import stored_chunk_bytes
 from holdfast_metanode.state.backups import kept_backups

@@ -14,7 +14,7 @@ from itertools import islice
 
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.controller.reencoding.room import PAUSED, room_bytes
+from holdfast_metanode.cluster.flash_room import PAUSED, room_bytes
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.accounting.ledger import account_of
 from holdfast_metanode.state.namespace.slice_copies import SliceOwner, copies_of, find_reencoding

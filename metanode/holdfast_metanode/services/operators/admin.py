@@ -16,7 +16,7 @@ from holdfast_metanode.auth import api_keys
 from holdfast_metanode.auth.ticket_issuer import NEWEST_SIGNS_AFTER_S
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.membership import add_member, remove_member, transfer_leader
-from holdfast_metanode.controller.health import report_rollback
+from holdfast_metanode.cluster.rollback import report_rollback
 from holdfast_metanode.services.capacity_checks import check_rest_fits, reported_loads
 from holdfast_metanode.services.operators.absences import check_enough_remain, check_maintenance
 from holdfast_metanode.services.operators.activity import read_activity

@@ -10,7 +10,7 @@ from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded, Unavailable
 from holdfast_metanode.cluster.context import MemberContext
-from holdfast_metanode.controller.reencoding.room import room_bytes
+from holdfast_metanode.cluster.flash_room import room_bytes
 from holdfast_metanode.services.capacity_checks import reported_loads
 from holdfast_metanode.state.levels import DISK_FAULTS, DURABLE
 from holdfast_metanode.state.namespace.catalog import pool_spaces
