@@ -120,6 +120,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Files are lost: `holdfast scan --last` names them"
+      - alert: HoldfastMetadataInconsistent
+        expr: holdfast_metanode_problem{check=~"metadata_forked|metadata_rolled_back|second_cluster|unexplained_orphans"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The metadata may have lost changes ({{ $labels.check }} of {{ $labels.instance }}): keep all disks, and see `holdfast status`"
       - alert: HoldfastDataDegraded
         expr: holdfast_metanode_problem{check="degraded_data"} > 0
         for: 30m
@@ -133,7 +138,7 @@ groups:
         annotations:
           summary: "The metadata has no recent backup: see `holdfast doctor`"
       - alert: HoldfastCheckFails
-        expr: holdfast_metanode_problem{check!~"lost_data|degraded_data|backup"} > 0
+        expr: holdfast_metanode_problem{check!~"lost_data|degraded_data|backup|metadata_forked|metadata_rolled_back|second_cluster|unexplained_orphans"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
