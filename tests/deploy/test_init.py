@@ -175,6 +175,7 @@ def test_metadata_nodes_keep_their_ids_and_later_ones_join(init, output):
     init()
     first = config(output, "10.0.0.1", "metanode")
     init(CLUSTER.replace('["10.0.0.1",', '["10.0.0.9", "10.0.0.1",'))
+    first["cluster"]["join"] = ["10.0.0.9:7300"]  # It asks there too if it loses its disk.
     assert config(output, "10.0.0.1", "metanode") == first
     added = config(output, "10.0.0.9", "metanode")
     assert added["member"]["id"] == 4 and "initial_members" not in added["cluster"]

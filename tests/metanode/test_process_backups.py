@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 import random
+import shutil
+import tomllib
 
 import pytest
+import tomli_w
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.support.metanode.backups import FILES, check_files, cluster, restore, run, used
+from tests.support.metanode.backups import FILES, check_files, cluster, problems, restore, run, used
+from tests.support.metanode.lost_disks import state_of
 from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -189,3 +193,25 @@ def test_one_command_revokes_the_keys_that_a_restore_brought_back(tmp_path):
         for revoked in (old.token, local.key):
             with pytest.raises(holdfast.Unauthenticated):
                 volumes(revoked)
+
+
+@pytest.mark.full
+def test_backups_leave_a_reserve_and_expired_ones_go_first(tmp_path):
+    with cluster() as local:
+        (member,), folder = local.members, state_of(local.members[0]).with_name("backups")
+        name = f"holdfast-{local.admin.status().cluster_id.hex()[:8]}-20200101T000000Z"
+        folder.mkdir()
+        for number in (1, 2):
+            (folder / f"{name}-{number}.hfb").write_text("expired")
+        # The reserve is twice what the log may grow to, and so more than the disk has.
+        raft = {"compact_bytes": shutil.disk_usage(folder).total}
+        settings = tomllib.loads(member.config_path.read_text())
+        settings |= {"raft": raft, "backup": {"directory": str(folder)}}
+        member.config_path.write_text(tomli_w.dumps(settings))
+        member.restart()
+        local.wait_for_members()
+        wait_for("the report", lambda: {"backup_failed", "metadata_disk"} <= problems(local), 30)
+        assert [path.name for path in folder.iterdir()] == [f"{name}-2.hfb"]
+        with pytest.raises(holdfast.FailedPrecondition, match="for its log and checkpoints"):
+            local.admin.backups.create(tmp_path / "backup")
+        assert not local.admin.status().backups

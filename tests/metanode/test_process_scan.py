@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import json
 import random
+import shutil
 
 import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
-from tests.support.metanode.backups import FILES, check_files, cluster, restore, run, used
-from tests.support.metanode.lost_disks import lose_disks
+from tests.support.metanode.backups import FILES, check_files, cluster, problems, restore, run, used
+from tests.support.metanode.lost_disks import lose_disks, paused, state_of
 from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 RECORD = random.Random(1).randbytes(300_000)
-
-
-def problems(local):
-    return {problem.check for problem in local.admin.status().problems}
 
 
 def unreadable(volume, files):
@@ -186,3 +183,64 @@ def test_backups_are_taken_on_schedule_pruned_and_missed(tmp_path):
         restore(local, max(folder.glob("holdfast-*.hfb")))
         with local.connect(timeouts=holdfast.Timeouts(metadata_s=60, get_s=30)) as client:
             check_files(client.volume("data"))
+
+
+def test_the_files_of_a_cluster_without_data_nodes_are_named_as_lost():
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True)
+        volume.batch.put({"large": FILES["f0"], "small": b"in the metadata"})
+        local.data_nodes[0].kill()
+        local.admin.remove_node(1, force=True)
+        assert [it.path for it in local.admin.scan().lost] == ["large"]
+        assert volume.get("small") == b"in the metadata"
+        assert "job_crashed" not in problems(local)
+
+
+@pytest.mark.full
+def test_many_whole_orphans_are_kept_until_an_operator_approves(tmp_path):
+    """The image and the data node's memory of the metadata go back together, so that only the
+    chunks show what was lost."""
+    with cluster() as local:
+        daemons = [*local.members, *local.data_nodes]
+        with local.connect(timeouts=PATIENT) as client:
+            volume = client.volume("data", create=True)
+            volume.put("early", FILES["f0"])
+            for daemon in daemons:
+                with paused(daemon):
+                    shutil.copytree(state_of(daemon), tmp_path / daemon.name)
+            volume.batch.put(FILES)
+        for daemon in daemons:
+            daemon.kill()
+            shutil.rmtree(state_of(daemon))
+            shutil.move(tmp_path / daemon.name, state_of(daemon))
+        for daemon in daemons:
+            daemon.start()
+        local.wait_for_members()
+        wait_for("the alarm", lambda: "unexplained_orphans" in problems(local), 90)
+        assert "cannot explain 24 chunks" in run(local, "scan", status=6)
+        assert "--delete-orphans" in run(local, "status", status=6)
+        assert used(local)[0] > sum(map(len, FILES.values()))
+        run(local, "scan", "--delete-orphans")
+        wait_for("the freed flash", lambda: used(local)[0] < 200_000, 90)
+        wait_for("no alarm", lambda: "unexplained_orphans" not in problems(local), 30)
+        with local.connect(timeouts=PATIENT) as client:
+            assert client.volume("data").get("early") == FILES["f0"]
+
+
+@pytest.mark.full
+def test_a_write_that_ended_at_its_quorum_is_degraded_until_the_node_is_back():
+    settings = {"data_nodes": 3, "down_after_ms": 120_000}
+    with cluster(**settings) as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True, redundancy="mirror:3")
+        volume.put("first", FILES["f0"])
+        local.admin.scan()
+
+        def lacking():
+            return [node.load.chunks_to_rebuild for node in local.admin.list_nodes().nodes]
+
+        with paused(local.data_nodes[0]):
+            volume.batch.put(FILES)
+            wait_for("the report", lambda: sorted(lacking()) == [0, 0, len(FILES)], 30)
+            assert "data: degraded" in run(local, "status", status=6)
+        wait_for("the repair", lambda: not any(lacking()), 30)
+        assert not local.admin.scan().summary.degraded_chunks

@@ -9,9 +9,10 @@ from random import Random
 
 import holdfast
 from tests.chaos.mistakes.disks import IMAGE_AGE_S, MISTAKES, copy, empty
-from tests.chaos.mistakes.scene import Scene, state_of
+from tests.chaos.mistakes.scene import Scene
 from tests.chaos.recovery.scene import require
 from tests.chaos.recovery.user import LIFETIME_S, REPLICATED
+from tests.support.metanode.lost_disks import state_of
 
 ACTIVITIES = ("maintenance", "reencoding", "backup")
 _DELETION_S = 12.0

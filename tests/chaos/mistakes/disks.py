@@ -11,8 +11,9 @@ from pathlib import Path
 from random import Random
 
 import holdfast
-from tests.chaos.mistakes.scene import Scene, state_of
+from tests.chaos.mistakes.scene import Scene
 from tests.chaos.recovery.scene import require
+from tests.support.metanode.lost_disks import flash_of, state_of
 
 IMAGE_AGE_S = 3.0
 """The members tell each other every second how far they are."""
@@ -30,10 +31,6 @@ def copy(source: Path, target: Path) -> None:
         empty(target)
     command = ["cp", "-a", "--sparse=always", "--no-target-directory", source, target]
     subprocess.run(command, check=True, timeout=120)
-
-
-def flash_of(node: holdfast.DaemonProcess) -> Path:
-    return node.config_path.parent / "flash"
 
 
 class Mistake:

@@ -11,7 +11,6 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from pathlib import Path
 from random import Random
 
 import holdfast
@@ -19,14 +18,11 @@ from tests.chaos.recovery.model import compare
 from tests.chaos.recovery.scene import report, require
 from tests.chaos.recovery.user import REPLICATED, User
 from tests.chaos.world import HEAL_DEADLINE_S
+from tests.support.metanode.lost_disks import state_of
 from tests.support.patience import PATIENT
 
 _HASTY = holdfast.Timeouts(metadata_s=1.5, file_s=1.5)
 _WRITE_PAUSE_S = 0.05
-
-
-def state_of(daemon: holdfast.DaemonProcess) -> Path:
-    return daemon.config_path.parent / "state"
 
 
 class Scene:

@@ -40,6 +40,10 @@ def restore(local, backup, *, restart_nodes=False):
     local.wait_for_nodes(len(local.data_nodes))
 
 
+def problems(local):
+    return {problem.check for problem in local.admin.status().problems}
+
+
 def used(local):
     return [node.load.durable_used_bytes for node in local.admin.list_nodes().nodes]
 

@@ -1,4 +1,4 @@
-"""Data folders of the release 9e920c5d open whole, and a plain copy of one restores."""
+"""Data folders of the releases with volumes open whole, and their copies and backups restore."""
 
 import shutil
 import tarfile
@@ -8,17 +8,17 @@ import pytest
 import holdfast
 from holdfast.local_cluster.directory import ClusterDirectory
 from holdfast.local_cluster.waiting import wait_for
-from tests.support.metanode.backups import run
+from tests.support.metanode.backups import restore, run
 from tests.support.patience import PATIENT
-from tests.upgrade import second_release as stored
-from tests.upgrade.second_release import FILES, LATER, RECORDS
+from tests.upgrade import volume_folders as stored
+from tests.upgrade.volume_folders import FILES, LATER, RECORDS
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
-def unpack(root, form):
+def unpack(root, commit, form):
     ClusterDirectory(root / form).create(stored.layout(form))
-    with tarfile.open(stored.ARCHIVE) as archive:
+    with tarfile.open(stored.archive_of(commit)) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # From Python 3.11.4.
         archive.extractall(root, [it for it in archive if it.name.startswith(form)])
     return root / form
@@ -67,14 +67,29 @@ def check_whole(local):
 
 
 @pytest.mark.parametrize("form", stored.FORMS)
-def test_a_data_folder_opens_whole(tmp_path, form):
-    with holdfast.LocalCluster(stored.layout(form), unpack(tmp_path, form)) as local:
+@pytest.mark.parametrize("commit", stored.COMMITS)
+def test_a_data_folder_opens_whole_also_on_reinstalled_hosts(tmp_path, commit, form):
+    folder = unpack(tmp_path, commit, form)
+    for reinstalled in ("data-1", "data-2", "data-4"):
+        shutil.rmtree(folder / reinstalled / "state")
+    with holdfast.LocalCluster(stored.layout(form), folder) as local:
+        check_whole(local)
+        assert len(local.admin.list_nodes().nodes) == 4
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("form", stored.FORMS)
+def test_a_backup_restores(tmp_path, form):
+    folder = unpack(tmp_path, "b771c80f", form)
+    with holdfast.LocalCluster(stored.layout(form), folder) as local:
+        restore(local, folder / "backup.hfb")
         check_whole(local)
 
 
 @pytest.mark.full
-def test_a_plain_copy_from_before_the_upgrade_restores(tmp_path):
-    folder = unpack(tmp_path, "plain")
+@pytest.mark.parametrize("commit", stored.COMMITS)
+def test_a_plain_copy_from_before_the_upgrade_restores(tmp_path, commit):
+    folder = unpack(tmp_path, commit, "plain")
     state = folder / "meta-1" / "state"
     shutil.copytree(state, tmp_path / "copy")
     with holdfast.LocalCluster(stored.layout("plain"), folder) as local:

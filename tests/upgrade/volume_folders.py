@@ -1,6 +1,6 @@
-"""What the archived data folders of the release 9e920c5d contain, and how they are written.
+"""What the archived data folders of the releases with volumes contain, and how they are written.
 
-    OLD_CHECKOUT/.venv/bin/python -m tests.upgrade.second_release
+    OLD_CHECKOUT/.venv/bin/python -m tests.upgrade.volume_folders COMMIT
 
 Run this only with a build of that commit. The secrets in the archive belong to these throwaway
 clusters alone.
@@ -9,6 +9,7 @@ clusters alone.
 import hashlib
 import re
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -16,9 +17,13 @@ import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from tests.support.patience import PATIENT
 
-ARCHIVE = Path(__file__).resolve().parent.parent / "golden" / "data_folders_9e920c5d.tar.xz"
+COMMITS = ("9e920c5d", "b771c80f")
 FORMS = ("plain", "encrypted")
 BLOCK_BYTES = 3_001
+
+
+def archive_of(commit):
+    return Path(__file__).resolve().parent.parent / "golden" / f"data_folders_{commit}.tar.xz"
 
 
 def content(name, size):
@@ -78,7 +83,7 @@ class ClusterWithoutSockets(holdfast.LocalCluster):
         return super()._daemon(name, module, config)
 
 
-def write_archive(root):
+def write_archive(root, commit):
     for form in FORMS:
         folder = root / form
         with (
@@ -86,16 +91,18 @@ def write_archive(root):
             local.connect(timeouts=PATIENT) as cluster,
         ):
             (folder / "reader.token").write_text(write(cluster))
+            if commit != "9e920c5d":  # It had no backups.
+                local.admin.backups.create(folder / "backup.hfb")
     for boot in root.glob("*/meta-1/state/**/BOOT"):
         boot.write_text("another boot")
     for flash in root.glob("*/data-*/flash"):
         subprocess.run(["fallocate", "--dig-holes", flash], check=True, timeout=120)
     options = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
     options += [f"--exclude={name}" for name in ("config.toml", "cluster.json", "*.log")]
-    command = ["tar", "--create", "--xz", "--file", ARCHIVE, *options, *FORMS]
+    command = ["tar", "--create", "--xz", "--file", archive_of(commit), *options, *FORMS]
     subprocess.run(command, cwd=root, check=True, timeout=120)
 
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as temporary:
-        write_archive(Path(temporary))
+        write_archive(Path(temporary), sys.argv[1])

@@ -1,0 +1,189 @@
+"""Metadata nodes that come back with an empty disk, or with an old image of it."""
+
+import shutil
+
+import pytest
+
+import holdfast
+from holdfast.local_cluster.waiting import wait_for
+from holdfast_proto import meta_pb2 as meta
+from tests.support.metanode.backups import FILES, check_files, cluster, problems, run, used
+from tests.support.metanode.lost_disks import state_of
+from tests.support.metanode.member_processes import Members, wait_until
+from tests.support.patience import PATIENT
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+RAFT = "tick_ms = 30"
+
+
+def create_tenant(members, name):
+    members.client().call("Admin", "CreateTenant", meta.CreateTenantRequest(name=name))
+
+
+def wait_for_tenants(members, member, count):
+    wait_until("the member's state", lambda: members.status_of(member).tenants == count)
+
+
+def wait_for_problem(members, member, check):
+    def find():
+        return next((it for it in members.status_of(member).problems if it.check == check), None)
+
+    return wait_until(check, find)
+
+
+@pytest.mark.parametrize("lost", [".", pytest.param("raft", marks=pytest.mark.full)])
+def test_an_emptied_member_elects_no_outdated_one_and_then_rejoins(tmp_path, lost):
+    with Members(tmp_path, 3, RAFT) as members:
+        intact = members.leader()
+        emptied, outdated = (it for it in members.members if it is not intact)
+        members.wait_applied(members.status_of(intact).applied_index)
+        outdated.kill()
+        create_tenant(members, "acknowledged")
+        intact.kill()
+        emptied.kill()
+        shutil.rmtree(emptied.data / lost)
+        emptied.start()
+        outdated.start()
+        problem = wait_for_problem(members, emptied, "member_empty")
+        assert f"member {emptied.id} has no log" in problem.found
+        assert "waits for a leader" in problem.advice
+        assert not members.status_of(outdated).leader_id
+        intact.start()
+        wait_for_tenants(members, emptied, 1)
+        wait_for_tenants(members, outdated, 1)
+        intact.kill()
+        create_tenant(members, "with-its-vote")
+        wait_for_tenants(members, emptied, 2)
+
+
+@pytest.mark.full
+def test_two_emptied_members_form_no_second_cluster(tmp_path):
+    with Members(tmp_path, 3, RAFT) as members:
+        create_tenant(members, "acknowledged")
+        intact, *emptied = members.members
+        wait_for_tenants(members, intact, 1)
+        for member in members.members:
+            member.kill()
+        for member in emptied:
+            shutil.rmtree(member.data)
+            member.start()
+        for member in emptied:
+            assert intact.address in wait_for_problem(members, member, "member_empty").advice
+        intact.start()
+        wait_for_problem(members, intact, "member_empty_peer")
+        assert not any(members.status_of(it).leader_id for it in members.members)
+        assert members.status_of(intact).tenants == 1
+
+
+@pytest.mark.full
+def test_an_operator_forms_a_cluster_without_all_initial_members(tmp_path):
+    members = Members(tmp_path, 3, RAFT)
+    first, second, late = members.members
+    try:
+        first.start()
+        second.start()
+        assert "member bootstrap" in wait_for_problem(members, first, "member_empty").advice
+        with holdfast.AdminClient(first.address, members.secret) as admin:
+            admin.bootstrap()
+            admin.create_tenant("first")
+            with pytest.raises(holdfast.FailedPrecondition):
+                admin.bootstrap()
+        late.start()
+        wait_for_tenants(members, late, 1)
+    finally:
+        members.__exit__()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("knows_later_ones", [True, False])
+def test_the_emptied_founder_of_a_grown_cluster_rejoins_it(tmp_path, knows_later_ones):
+    """Released configurations name no later members."""
+    with Members(tmp_path, 1, RAFT) as members:
+        (founder,) = members.members
+        create_tenant(members, "acknowledged")
+        later = [members.add(number) for number in (2, 3)]
+        for member in later:
+            member.start()
+        wait_until(
+            "three voters",
+            lambda: sum(not m.learner for m in members.status_of(founder).members) == 3,
+        )
+        members.wait_applied(members.status_of(founder).applied_index)
+        cluster_id = members.status_of(founder).cluster_id
+        founder.kill()
+        shutil.rmtree(founder.data)
+        if knows_later_ones:
+            setting = f"join = {[it.address for it in later]}\ninitial_members"
+            founder.config.write_text(
+                founder.config.read_text().replace("initial_members", setting)
+            )
+        founder.start()
+        wait_for_tenants(members, founder, 1)
+        assert members.status_of(founder).cluster_id == cluster_id
+
+
+@pytest.mark.full
+def test_an_emptied_member_with_backups_forms_no_new_cluster(tmp_path):
+    with cluster() as local:
+        (member,), folder = local.members, tmp_path / "backups"
+        with member.config_path.open("a") as config:
+            config.write(f'\n[backup]\ndirectory = "{folder}"\n')
+        member.restart()
+        wait_for("a backup", lambda: list(folder.glob("holdfast-*.hfb")), 60)
+        member.kill()
+        shutil.rmtree(state_of(member))
+        member.start()
+        wait_until("the alarm", lambda: "member_empty" in problems(local))
+        assert "holdfast backup restore" in run(local, "status", status=6)
+        assert not local.admin.status().cluster_id
+
+
+@pytest.mark.full
+def test_an_old_image_of_the_only_member_deletes_nothing(tmp_path):
+    with cluster() as local:
+        (member,) = local.members
+        with local.connect(timeouts=PATIENT) as client:
+            volume = client.volume("data", create=True)
+            volume.put("early", FILES["f0"])
+            member.stop()
+            shutil.copytree(state_of(member), tmp_path / "old")
+            member.start()
+            volume.batch.put(FILES)
+        wait_for("a heartbeat", lambda: used(local)[0] > sum(map(len, FILES.values())), 60)
+        member.stop()
+        shutil.move(state_of(member), tmp_path / "new")
+        shutil.move(tmp_path / "old", state_of(member))
+        member.start()
+        wait_until("the alarm", lambda: "metadata_rolled_back" in problems(local))
+        assert "Old disk images" in run(local, "status", status=6)
+        first = wait_until("a scan", local.admin.scan).summary
+        wait_for(
+            "two grace periods",
+            lambda: local.admin.scan().summary.started_at_ms > first.ended_at_ms + 7_000,
+            60,
+        )
+        member.stop()
+        shutil.rmtree(state_of(member))
+        shutil.move(tmp_path / "new", state_of(member))
+        run(local, "member", "recover", "--config", member.config_path, "--force")
+        member.start()
+        wait_until("the reports", lambda: not local.admin.status().recovery.awaits_nodes)
+        local.wait_for_nodes(1)
+        with local.connect(timeouts=PATIENT) as client:
+            check_files(client.volume("data"))
+
+
+@pytest.mark.full
+def test_status_comes_from_the_leader_although_the_first_member_knows_none(tmp_path):
+    with Members(tmp_path, 3, RAFT) as members:
+        (tmp_path / "lonely").mkdir()
+        others = Members(tmp_path / "lonely", 3, RAFT)
+        shutil.copy(tmp_path / "secret", others.folder)
+        lonely, leader = others.members[0], members.leader()
+        lonely.start()
+        try:
+            wait_until("the lonely member", lonely.ready.exists)
+            with holdfast.AdminClient([lonely.address, leader.address], members.secret) as admin:
+                assert admin.status().leader_id
+        finally:
+            lonely.kill()
