@@ -152,7 +152,7 @@ build/release-%.stamp: | install
 	@touch $@
 
 # SEED= (random), MINUTES= of faults (3), CHAOS= options, as "--faults kill disk" or "--out FILE".
-# ONLY= cluster, sites or recovery. By default all run in turn; with CHAOS=, only the cluster.
+# ONLY= cluster, sites, recovery or mistakes. By default all run; with CHAOS=, only the cluster.
 chaos_modules := $(or $(ONLY),$(if $(CHAOS),cluster,cluster sites recovery mistakes))
 chaos_modules := $(patsubst %.cluster,%,$(chaos_modules:%=tests.chaos.%))
 .PHONY: chaos

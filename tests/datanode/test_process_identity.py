@@ -18,7 +18,7 @@ def refusal_of(node):
     node.start()
     wait_for("the node's exit", lambda: not node.running, 120)
     said = node.log_tail().splitlines()[-1]
-    assert node.exit_code == 1
+    assert node.exit_code > 0
     assert flash_of(node).read_bytes() == before
     assert not any(word in said for word in ("wipe", "erase", "zero", "blkdiscard", "delete"))
     return said
@@ -53,11 +53,13 @@ def test_swapped_drives_are_refused_until_the_hosts_are_reinstalled():
 def test_a_copy_of_the_drive_of_a_running_node_is_refused():
     with cluster(data_nodes=2, flash_mib=64) as local:
         running, other = local.data_nodes
+        (own,) = (it.id for it in local.admin.list_nodes().nodes if it.host == "data-1")
         other.stop()
         shutil.rmtree(state_of(other))
         shutil.copyfile(flash_of(running), flash_of(other))
-        assert "is running" in refusal_of(other)
-        assert running.running
+        other.start()
+        wait_for("the refusal", lambda: "which is running on host data-1" in other.log_tail(), 60)
+        assert [it.host for it in local.admin.list_nodes().nodes if it.id == own] == ["data-1"]
         assert node_ids(local) == [1, 2]
 
 

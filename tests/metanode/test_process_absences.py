@@ -74,7 +74,7 @@ def test_a_cluster_shrinks_once_no_old_copy_needs_the_node(tmp_path):
 def test_the_audit_archive_follows_a_cluster_that_shrinks():
     with cluster(data_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
         volume = client.volume("data", create=True, redundancy="single", audit="writes")
-        client.audit.configure(max_log_bytes=64 << 10)
+        local.admin.audit.set_retention(max_log_bytes=64 << 10)
         volume.batch.put({f"small-{number}": b"" for number in range(2_000)})
         wait_for("the archive", lambda: local.admin.scan().summary.chunks, 60)
         for node in (3, 2):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 import shutil
+import subprocess
 import tomllib
 
 import pytest
@@ -195,20 +196,30 @@ def test_one_command_revokes_the_keys_that_a_restore_brought_back(tmp_path):
                 volumes(revoked)
 
 
+@pytest.fixture
+def small_disk(tmp_path):
+    """It has room for many backups of a small state, but not for the log at its longest."""
+    (disk := tmp_path / "disk").mkdir()
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m", "disk", disk]).returncode:
+        pytest.skip("cannot mount a tmpfs")
+    yield disk
+    subprocess.run(["umount", "--lazy", disk], check=True)
+
+
 @pytest.mark.full
-def test_backups_leave_a_reserve_and_expired_ones_go_first(tmp_path):
+def test_backups_leave_a_reserve_and_expired_ones_go_first(tmp_path, small_disk):
     with cluster() as local:
-        (member,), folder = local.members, state_of(local.members[0]).with_name("backups")
+        (member,), folder = local.members, small_disk / "backups"
         name = f"holdfast-{local.admin.status().cluster_id.hex()[:8]}-20200101T000000Z"
         folder.mkdir()
         for number in (1, 2):
             (folder / f"{name}-{number}.hfb").write_text("expired")
-        # The reserve is twice what the log may grow to, and so more than the disk has.
-        raft = {"compact_bytes": shutil.disk_usage(folder).total}
+        member.stop()
         settings = tomllib.loads(member.config_path.read_text())
-        settings |= {"raft": raft, "backup": {"directory": str(folder)}}
+        settings |= {"backup": {"directory": str(folder)}}
+        settings["member"]["data"] = str(shutil.move(state_of(member), small_disk))
         member.config_path.write_text(tomli_w.dumps(settings))
-        member.restart()
+        member.start()
         local.wait_for_members()
         wait_for("the report", lambda: {"backup_failed", "metadata_disk"} <= problems(local), 30)
         assert [path.name for path in folder.iterdir()] == [f"{name}-2.hfb"]

@@ -123,18 +123,19 @@ def test_the_emptied_founder_of_a_grown_cluster_rejoins_it(tmp_path, knows_later
 
 
 @pytest.mark.full
-def test_an_emptied_member_with_backups_forms_no_new_cluster(tmp_path):
-    with cluster() as local:
-        (member,), folder = local.members, tmp_path / "backups"
-        with member.config_path.open("a") as config:
-            config.write(f'\n[backup]\ndirectory = "{folder}"\n')
-        member.restart()
-        wait_for("a backup", lambda: list(folder.glob("holdfast-*.hfb")), 60)
-        member.kill()
-        shutil.rmtree(state_of(member))
-        member.start()
+@pytest.mark.parametrize("count", [1, 3])
+def test_emptied_members_form_no_new_cluster_if_one_has_backups(tmp_path, count):
+    with cluster(metadata_nodes=count) as local:
+        local.admin.backups.create(tmp_path / "holdfast-monday.hfb")
+        with local.members[-1].config_path.open("a") as config:
+            config.write(f'\n[backup]\ndirectory = "{tmp_path}"\n')
+        for member in local.members:
+            member.kill()
+            shutil.rmtree(state_of(member))
+        for member in local.members:
+            member.start()
         wait_until("the alarm", lambda: "member_empty" in problems(local))
-        assert "holdfast backup restore" in run(local, "status", status=6)
+        wait_for("the cause", lambda: "has its backups" in run(local, "status", status=6), 60)
         assert not local.admin.status().cluster_id
 
 

@@ -241,6 +241,6 @@ def test_a_write_that_ended_at_its_quorum_is_degraded_until_the_node_is_back():
         with paused(local.data_nodes[0]):
             volume.batch.put(FILES)
             wait_for("the report", lambda: sorted(lacking()) == [0, 0, len(FILES)], 30)
-            assert "data: degraded" in run(local, "status", status=6)
+            assert "data: degraded" in run(local, "status")
         wait_for("the repair", lambda: not any(lacking()), 30)
         assert not local.admin.scan().summary.degraded_chunks

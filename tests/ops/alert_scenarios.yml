@@ -88,10 +88,13 @@ tests:
       - {series: 'holdfast_metanode_problem{job="h",instance="a",check="backup"}', values: 1+0x40}
       - {series: 'holdfast_metanode_problem{job="h",instance="b",check="backup"}', values: 1+0x40}
       - {series: 'holdfast_metanode_problem{job="h",instance="b",check="clock"}', values: 1+0x40}
+      - {series: 'holdfast_metanode_problem{job="h",instance="b",check="metadata_forked"}', values: 1+0x40}
     promql_expr_test:
       - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
         eval_time: 1m
-        exp_samples: [{labels: '{alertname="HoldfastDataLost",severity="critical"}', value: 1}]
+        exp_samples:
+          - {labels: '{alertname="HoldfastDataLost",severity="critical"}', value: 1}
+          - {labels: '{alertname="HoldfastMetadataInconsistent",severity="critical"}', value: 1}
       - expr: count by (alertname) (ALERTS{alertstate="firing",severity="warning"})
         eval_time: 35m
         exp_samples:

@@ -21,7 +21,7 @@ NewRedundancy = Annotated[
     ),
 ]
 Force = Annotated[
-    bool, typer.Option("--force", help="Accept lower fault tolerance if there are too few hosts.")
+    bool, typer.Option("--force", help="Accept too few hosts, and too little room for re-encoding.")
 ]
 Wait = Annotated[
     bool, typer.Option("--wait", help="Show the progress of re-encoding until it has finished.")

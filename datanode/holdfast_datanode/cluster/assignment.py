@@ -61,11 +61,13 @@ def assignment_of(
     owners_max: int,
     cut_owners: Collection[int] = (),
     space_last: int = 0,
+    owners_needed: int | None = None,
 ) -> Assignment:
     """What `map_` asks of the node `node_id` where no space has more owners than `owners_max`.
 
     `cut_owners`: how many owners the spaces have whose blocks are cut. What an owner holds beyond
     the places of all spaces is asked for by nobody, and not told of deletions.
+    `owners_needed`: the most owners of the spaces that exist now, if that is below `owners_max`.
     A node that is out keeps what it has: it may be back soon, and what it then owns is not
     fetched again. One that drains keeps a group until it is no longer named as its previous owner.
     """
@@ -79,7 +81,7 @@ def assignment_of(
     kept = mine[:, :owners_max].any(axis=1) | (map_.previous == slot).any(axis=1)
     if map_.durable:
         # A row with a hole has nobody who took over: what is here of it may be all that there is.
-        kept |= (map_.owners[:, :owners_max] == HOLE).any(axis=1)
+        kept |= (map_.owners[:, : owners_needed or owners_max] == HOLE).any(axis=1)
     is_out = map_.nodes[slot].state is NodeState.OUT
     pending = np.flatnonzero(owned & (map_.previous != HOLE).any(axis=1)).tolist()
     was_mine = (map_.previous == slot).any(axis=1)

@@ -342,17 +342,18 @@ class View:
         # Never fewer than before: the space that had most may be made anew, and what is put into it
         # before its view comes must not be taken for what stayed behind of the one before.
         self._owners_max = max(self._owners_max, owners)
-        places = (self._owners_max, cut_owners)
         if (view.map or view.map_delta) and view.epoch > self.epoch:
             data = view.map or patch_map(self._map_bytes, view.map_delta)
             self._map, self._map_bytes = decode_map(data), data
-        elif places == self._places:
+        elif spaces.places == self._places:
             return self._assignment
         if self._map is None:
             return None
-        self._places = places
+        self._places = spaces.places
         space_last = max(view.space_last, spaces.number_max)
-        assignment = assignment_of(self._node, self._map, *places, space_last)
+        assignment = assignment_of(
+            self._node, self._map, self._owners_max, cut_owners, space_last, owners
+        )
         _log.info(
             "cluster map applied",
             epoch=assignment.epoch,

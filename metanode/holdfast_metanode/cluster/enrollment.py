@@ -54,6 +54,7 @@ class Enrollment:
         self._channels, self._join_client, self._data_key = channels, join_client, data_key
         self._cancelled = threading.Event()
         self._rounds = 0
+        self._look_for_backups()
 
     def begin_if_alone(self) -> None:
         """Forms a cluster of one at once, so that it has a leader when it first serves."""
@@ -91,13 +92,14 @@ class Enrollment:
                 failures[address] = error
 
         await asyncio.gather(*map(ask, addresses))
+        self._look_for_backups()
         if self._may_bootstrap(reports):
             self._member.host.begin()
             return 0
         # A member of an earlier release cannot report, and a removed member gets no report.
         refusing = [it for it, error in failures.items() if isinstance(error, _SIGNS_OF_CLUSTER)]
         if self._config.cluster.initial_members and not (self._guard.has_met_entries or refusing):
-            self._wait_for(self._doubt(failures))
+            self._wait_for(self._doubt(failures, reports))
             return _PAUSE_S if self._rounds < 10 * _QUIET_ROUNDS else _JOIN_PAUSE_S
         try:
             await self._join([*reports, *refusing] or addresses)
@@ -111,26 +113,22 @@ class Enrollment:
         return _JOIN_PAUSE_S
 
     def _may_bootstrap(self, reports: dict[str, MemberReport]) -> bool:
-        if not self._config.cluster.initial_members:
-            return False
-        is_told = self._guard.is_told_to_bootstrap or any(
-            it.is_told_to_bootstrap for it in reports.values()
-        )
-        may = self._guard.may_bootstrap(reports, self._addresses())
-        return may and (is_told or not self._has_backups())
+        is_initial = bool(self._config.cluster.initial_members)
+        return is_initial and self._guard.may_bootstrap(reports, self._addresses())
 
-    def _has_backups(self) -> bool:
+    def _look_for_backups(self) -> None:
         directory = self._config.backup.directory
-        return directory is not None and any(directory.glob("holdfast-*.hfb"))
+        self._guard.has_backups = directory is not None and any(directory.glob("holdfast-*.hfb"))
 
-    def _doubt(self, failures: dict[str, HoldfastError]) -> str:
+    def _doubt(self, failures: dict[str, HoldfastError], reports: dict[str, MemberReport]) -> str:
         if failures:
             address, error = next(iter(failures.items()))
             return (
                 f"it waits for the members at {', '.join(failures)}, which may have the cluster's "
                 f"data ({address}: {error.message}): start them, or {_BOOTSTRAP}"
             )
-        sign = "`backup.directory` has its backups" if self._has_backups() else "a member knows it"
+        having = [it.id for it in (self._guard.report(), *reports.values()) if it.has_backups]
+        sign = f"member {having[0]} has its backups" if having else "a member knows it"
         return (
             f"no member has a log, but a cluster has existed, because {sign}: mount the disks, "
             f"use `holdfast backup restore`, or {_BOOTSTRAP}"

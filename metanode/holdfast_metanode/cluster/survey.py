@@ -106,7 +106,9 @@ class Survey:
             )
         else:
             problems.clear("metadata_forked")
-        for other, cluster_id in self._guard.foreign.items():
+        if not (foreign := self._guard.foreign):
+            problems.clear("second_cluster")
+        for other, cluster_id in foreign.items():
             problems.report(
                 "second_cluster",
                 f"member {other} of cluster {cluster_id.hex()} takes member {own_id} for its own",

@@ -74,12 +74,13 @@ class LogGuard:
         self.waits_for = ""
         """What reports say while the member takes no part."""
         self.is_told_to_bootstrap = False
+        self.has_backups = False
+        """Whether backups on this member show that a cluster has existed."""
         self.has_met_entries = False
         """Whether a peer has shown, since the start, that the cluster has had a leader."""
         self.forked: dict[int, int] = {}
         """The generation of each member whose history contradicts this one's."""
-        self.foreign: dict[int, bytes] = {}
-        """The cluster of each member that takes this one for a member of another cluster."""
+        self._foreign: dict[int, tuple[bytes, int]] = {}
         self._replays_to = recovered.commit
         """Until the state has reached this index, it cannot show what the log contradicts."""
         self._early_reports: dict[int, MemberReport] = {}
@@ -107,6 +108,12 @@ class LogGuard:
         """The highest index that a peer or a data node has lately reported as committed."""
         index, until_ms = self._committed
         return index if self._clock.monotonic_ms() < until_ms else 0
+
+    @property
+    def foreign(self) -> dict[int, bytes]:
+        """The cluster of each member that has lately taken this one for a peer in another one."""
+        now_ms = self._clock.monotonic_ms()
+        return {it: found for it, (found, until_ms) in self._foreign.items() if now_ms < until_ms}
 
     def _is_replaying(self) -> bool:
         """Once the replay has ended, it hears the reports that have arrived meanwhile."""
@@ -140,6 +147,7 @@ class LogGuard:
                 waits_for=self.waits_for if self.is_held else "",
                 is_in_use=bool(counters.tenant_last or counters.node_last),
                 addresses=self.record.addresses,
+                has_backups=self.has_backups and self.is_empty,
             )
 
     def hear(self, report: MemberReport) -> None:
@@ -181,7 +189,7 @@ class LogGuard:
         if report.to != self._member_id or not report.history:
             return
         if own.is_in_use or not report.is_in_use:
-            self.foreign[report.id] = report.cluster_id
+            self._foreign[report.id] = report.cluster_id, self._clock.monotonic_ms() + _EVIDENCE_MS
             return
         self.outdated = "it had lost its data folder, and had begun a new cluster"
         self.record.cluster_id, self.record.addresses = report.cluster_id, list(report.addresses)
@@ -224,7 +232,9 @@ class LogGuard:
             return False
         if self.is_told_to_bootstrap or any(it.is_told_to_bootstrap for it in reports.values()):
             return True
-        has_existed = self.record.cluster_id or any(it.cluster_id for it in reports.values())
+        has_existed = any(
+            it.cluster_id or it.has_backups for it in (self.report(), *reports.values())
+        )
         return not has_existed and all(address in reports for address in asked)
 
 

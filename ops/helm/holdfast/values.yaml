@@ -24,7 +24,7 @@ identity:
 
 metanode:
   # The Raft id of each pod, in the order of their ordinals. To add a node, append an unused id.
-  # To replace a pod whose disk is lost, remove that member, and give the pod an unused id.
+  # A pod that has lost its disk keeps its id, and rejoins by itself.
   ids: [1, 2, 3]
   # The members 1 to N bootstrap the cluster, and all others join. It cannot be changed.
   bootstrapCount: 3

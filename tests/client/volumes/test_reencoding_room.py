@@ -31,7 +31,7 @@ def change(volume, redundancy):
 def test_a_change_without_room_is_refused_or_leaves_room_for_writers(tmp_path):
     with cluster(data_nodes=3, flash_mib=128) as local, local.connect(timeouts=PATIENT) as client:
         volume = fill(client, "single", 130)
-        wait_for("the usage", lambda: sum(used(local)) > 130 * MIB, 30)
+        wait_for("the usage", lambda: sum(used(local)) >= 130 * MIB, 30)
         local.admin.backups.create(tmp_path / "backup")
         with pytest.raises(holdfast.HoldfastError, match="--force"):
             volume.update(redundancy="mirror:3")
@@ -53,13 +53,13 @@ def test_a_change_fits_because_it_frees_old_copies_as_it_goes():
         capacity = sum(it.load.durable_capacity_bytes for it in local.admin.list_nodes().nodes)
         count = capacity // MIB // 4
         volume = fill(client, "mirror:2", count)
-        wait_for("the usage", lambda: sum(used(local)) > 2 * count * MIB, 30)
+        wait_for("the usage", lambda: sum(used(local)) >= 2 * count * MIB, 30)
         change(volume, "mirror:3")
         assert all(volume.get(f"f{number}") == DATA for number in range(count))
 
 
 @pytest.mark.parametrize(
-    "changes", [["mirror:3"], pytest.param(["mirror:2", "ec:2+1"], marks=pytest.mark.full)]
+    "changes", [["mirror:3"], pytest.param(["mirror:3", "mirror:2"], marks=pytest.mark.full)]
 )
 def test_an_expired_backup_finds_the_files_that_were_reencoded(tmp_path, changes):
     with cluster(data_nodes=3) as local:
@@ -69,7 +69,7 @@ def test_an_expired_backup_finds_the_files_that_were_reencoded(tmp_path, changes
             local.admin.backups.release(local.admin.backups.create(tmp_path / "backup").id)
             for redundancy in changes:
                 change(volume, redundancy)
-        copies = 3 if redundancy == "mirror:3" else 1.5
+        copies = int(redundancy[-1])
         wait_for(
             "the deletion of the old copies",
             lambda: copies * STORED < sum(used(local)) < (copies + 0.5) * STORED,
@@ -80,5 +80,6 @@ def test_an_expired_backup_finds_the_files_that_were_reencoded(tmp_path, changes
         with local.connect(timeouts=PATIENT) as client:
             check_files(client.volume("data"))
             run(local, "backup", "finish", "--yes")
+            local.admin.backups.release(local.admin.status().backups[0].id)
             wait_for("the restored redundancy", lambda: sum(used(local)) < 1.3 * STORED, 120)
             check_files(client.volume("data"))

@@ -1,12 +1,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 import pytest
 
 from holdfast_datanode.cluster.view import View
 from holdfast_datanode.workers import ReleaseWorker
-from holdfast_kvstore.cluster.cluster_map import ClusterMap
+from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
 from holdfast_kvstore.cluster.map_codec import encode_map
 from holdfast_kvstore.errors import HoldfastError
 from holdfast_proto import meta_pb2
@@ -117,6 +118,17 @@ def test_what_to_keep_follows_the_copies_of_the_spaces(view: View, fake: FakeNod
     # Such a space may be made anew, and be put into before this node hears of it.
     view.apply(news(3, map_=map_, spaces=[7]))
     assert kept() == {0, 1}
+
+
+def test_a_hole_keeps_groups_only_while_a_space_needs_its_place(view: View) -> None:
+    map_ = replace(cluster_map([[2, 3, 1], [3, 2, 1]]), durable=True)
+    owners = map_.owners.copy()
+    owners[:, 2] = HOLE
+    for version, redundancy, kept in [(1, "mirror:3", {0, 1}), (2, "mirror:2", set())]:
+        update = news(version, map_=replace(map_, owners=owners))
+        update.spaces.append(space(7 + version, redundancy))
+        view.apply(update)
+        assert groups_in(view.assignment.kept) == kept
 
 
 def test_a_space_of_unknown_redundancy_is_kept_but_not_moved(view: View, fake: FakeNode) -> None:

@@ -196,8 +196,9 @@ def recovery_lines(found: pb.StatusReply) -> list[str]:
     """Returns what an operator must know about recovery mode and the kept backups."""
     lines = []
     if found.recovery.is_recovering:
+        how = "rolled back" if found.recovery.cause else "restored"
         lines.append(
-            f"recovery mode: restored to the state of {human_time(found.recovery.state_of_ms)}; "
+            f"recovery mode: {how} to the state of {human_time(found.recovery.state_of_ms)}; "
             "nothing is deleted until `holdfast backup finish`"
         )
     if found.recovery.awaits_nodes:

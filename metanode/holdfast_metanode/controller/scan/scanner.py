@@ -9,7 +9,7 @@ import asyncio
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -238,13 +238,19 @@ class Scanner:
             self._confirm_batch(found, number, keys, lost)
         return dict(lost)
 
+    def _statuses(self, found: Differences, number: int, keys: list[bytes]) -> Sequence[int]:
+        with self._member.machine.view() as view:
+            if not view.map().nodes:  # All were removed, so none can return with a chunk.
+                return [KeyStatus.MISS] * len(keys)
+        chunks, space = self._open(found, number)
+        with chunks:
+            return chunks.exists(space, keys)
+
     def _confirm_batch(
         self, found: Differences, number: int, keys: list[bytes], lost: dict[bytes, int]
     ) -> None:
         self._pause()
-        chunks, space = self._open(found, number)
-        with chunks:
-            statuses = chunks.exists(space, keys)
+        statuses = self._statuses(found, number, keys)
         with self._member.machine.view() as view:
             for key, status in zip(keys, statuses, strict=True):
                 slice_id, pool = key[:SLICE_ID_BYTES], found.pools[number]
