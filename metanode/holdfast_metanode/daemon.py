@@ -35,7 +35,7 @@ from holdfast_metanode.cluster.clock_watch import ClockWatch
 from holdfast_metanode.cluster.comparison import Comparison, report_damage
 from holdfast_metanode.cluster.context import MemberContext, tenant_share_bytes
 from holdfast_metanode.cluster.demand_exchange import DemandExchange
-from holdfast_metanode.cluster.enrollment import Enrollment
+from holdfast_metanode.cluster.enrollment import Enrollment, configured_peers
 from holdfast_metanode.cluster.failure_detector import FailureDetector
 from holdfast_metanode.cluster.flash_marks import log_flash_marks
 from holdfast_metanode.cluster.join import JoinClient, Registrar
@@ -164,6 +164,7 @@ class Metanode:
         recovered = recover(self._log, self._machine, self._store, initial_voters)
         record = member_folder.load_record(config.member.data)
         guard = LogGuard(config.member.id, recovered, self._machine, self._clock, record)
+        guard.is_asking = not guard.is_empty and bool(configured_peers(config))
         self._network = PeerNetwork(
             config.member.id, self._peer_addresses, self._channels, self._cluster_id, self._report,
             raft.snapshot_transfer_ms / 1000, guard.report,

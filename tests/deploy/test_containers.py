@@ -184,6 +184,14 @@ def test_backups_can_be_left_out_for_an_image_that_lacks_them(tmp_path):
         assert ("backup" in tomllib.loads(text)) == has_backups
 
 
+@pytest.mark.parametrize(("tag", "later"), [("0.4.0", ["3", "4"]), ("0.3.0", [])])
+def test_initial_members_know_the_later_ones_unless_their_image_refuses_that(tmp_path, tag, later):
+    objects = render(tmp_path, {"metanode": {"ids": [1, 2, 3, 4, 5]}, "image": {"tag": tag}})
+    text = objects["ConfigMap", "hf-metanode"]["data"]["hf-metanode-0.toml"]
+    joined = tomllib.loads(text)["cluster"].get("join", [])
+    assert [it.partition(".")[0].removeprefix("hf-metanode-") for it in joined] == later
+
+
 def test_a_replaced_metadata_pod_joins_and_scaling_restarts_no_pod(tmp_path):
     before = render(tmp_path, {})
     after = render(tmp_path, {"metanode": {"ids": [1, 4, 3, 5, 6]}, "datanode": {"replicas": 9}})
@@ -194,7 +202,11 @@ def test_a_replaced_metadata_pod_joins_and_scaling_restarts_no_pod(tmp_path):
     configs = [
         loaded(tmp_path, load_metanode_config, files[f"hf-metanode-{n}.toml"]) for n in (0, 1)
     ]
-    assert [(it.member.id, bool(it.cluster.join)) for it in configs] == [(1, False), (4, True)]
+    assert [(it.member.id, bool(it.cluster.initial_members)) for it in configs] == [
+        (1, True),
+        (4, False),
+    ]
+    assert configs[1].cluster.join
 
 
 @pytest.mark.parametrize(

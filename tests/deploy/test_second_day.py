@@ -1,6 +1,7 @@
 """Helm, Kubernetes' controllers, the rollout controller and real daemons with their probes."""
 
 import json
+import shutil
 import time
 
 import pytest
@@ -49,6 +50,8 @@ class KubeletWithDaemons(Kubelet):
         super().__init__(kubernetes, "ai")
         self._machines, self._running, self._probe_at_s = machines, {}, {}
         self._objects = {("Secret", it["metadata"]["name"]): it for it in secrets}
+        self.lost_claims = set()
+        """The pods whose next start is with an empty disk."""
         machines.add("hf-preflight")
         for kind, ordinal in ((kind, ordinal) for kind in NODES for ordinal in range(3)):
             name = f"hf-{kind}-{ordinal}"
@@ -61,6 +64,10 @@ class KubeletWithDaemons(Kubelet):
         for it in self.kubernetes.request("/api/v1/namespaces/ai/configmaps")["items"]:
             self._objects["ConfigMap", it["metadata"]["name"]] = it
         machine = self._machines[container.name]
+        if container.name in self.lost_claims:
+            self.lost_claims.remove(container.name)
+            for folder in machine.path("/var/lib/holdfast").iterdir():
+                shutil.rmtree(folder)
         pod = self._running[container.name] = Pod(machine, container.pod["spec"], self._objects)
         container.process = machine.start("container", pod.command, USER, pod.variables)
 
@@ -111,4 +118,11 @@ def test_a_cluster_keeps_its_files_through_an_upgrade_a_cold_start_and_shrinking
         client(DRAIN)
         kubelet.upgrade("datanode.replicas=2", "--wait")
         assert kubelet.stopped[12:] == ["hf-datanode-2"]
+        client('assert cluster.volume("data").get("file") == content')
+
+        kubelet.lost_claims.add("hf-metanode-1")
+        kubernetes.kubectl("delete", "pod", "hf-metanode-1", "--namespace=ai")
+        kubelet.wait_for("the new pod", lambda: not kubelet.lost_claims)
+        kubelet.wait_for_state("hf-metanode-1", "b", "Ready")
+        client("assert [it.id for it in admin.status().members if it.match_index] == [1, 2, 3]")
         client('assert cluster.volume("data").get("file") == content')

@@ -71,6 +71,8 @@ def test_the_processes_end_together(served, tmp_path, name, victim, number):
     with gateway_processes(served, tmp_path, **{name: ["--workers", "3"]}) as gateways:
         gateway = gateways[name]
         pids = [gateway.pid, *children(gateway.pid)]
+        if (victim, number) == (0, signal.SIGKILL):
+            os.kill(pids[1], signal.SIGSTOP)
         os.kill(pids[victim], number)
         wait_for("the end of all workers", lambda: all(map(has_ended, pids)), WAIT_S)
         wait_for("the port to close", lambda: is_refused(gateway.address), WAIT_S)

@@ -7,7 +7,7 @@ import pytest
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
 from holdfast_proto import meta_pb2 as meta
-from tests.support.metanode.backups import FILES, check_files, cluster, run
+from tests.support.metanode.backups import FILES, check_files, cluster, restore, run
 from tests.support.patience import PATIENT
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -71,29 +71,63 @@ def test_a_cluster_shrinks_once_no_old_copy_needs_the_node(tmp_path):
 
 
 @pytest.mark.full
-def test_the_audit_archive_follows_a_cluster_that_shrinks():
+def test_the_audit_archive_follows_a_cluster_that_shrinks_also_for_an_old_backup(tmp_path):
     with cluster(data_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
         volume = client.volume("data", create=True, redundancy="single", audit="writes")
         local.admin.audit.set_retention(max_log_bytes=64 << 10)
         volume.batch.put({f"small-{number}": b"" for number in range(2_000)})
         wait_for("the archive", lambda: local.admin.scan().summary.chunks, 60)
+        local.admin.backups.release(local.admin.backups.create(tmp_path / "backup").id)
+
+        def check_records():
+            found = local.admin.scan().summary
+            assert found.chunks and not (found.lost_chunks or found.unavailable_chunks)
+            assert not local.admin.audit.verify().problems
+            with local.connect(timeouts=PATIENT) as reader:
+                assert len(list(reader.audit.records(volume="data"))) > 2_000
+
         for node in (3, 2):
             remove(local, node)
-        assert len(list(client.audit.records(volume="data"))) > 2_000
-        assert not local.admin.audit.verify().problems
-        assert not local.admin.scan().summary.lost_chunks
+        check_records()
+        restore(local, tmp_path / "backup")
+        check_records()
+
+
+@pytest.mark.full
+def test_a_restored_volume_takes_writes_although_its_pool_was_removed(tmp_path):
+    with cluster(data_nodes=3) as local:
+        with local.connect(timeouts=PATIENT) as client:
+            volume = client.volume("data", create=True, redundancy="mirror:3")
+            volume.batch.put(FILES)
+            local.admin.backups.release(local.admin.backups.create(tmp_path / "backup").id)
+            volume.update(redundancy="mirror:2")
+        wait_for("the removal of the pool", lambda: is_accepted(local.admin.drain_node, 3), 90)
+        local.admin.undrain_node(3)
+        local.wait_for_nodes(3)
+        restore(local, tmp_path / "backup")
+        assert not local.admin.scan().lost
+        with local.connect(timeouts=PATIENT) as client:
+            volume = client.volume("data")
+            volume.put("new", FILES["f0"])
+            run(local, "backup", "finish", "--yes")
+            wait_for("the restored redundancy", lambda: not volume.info().reencoding, 90)
+            assert (volume.info().redundancy, volume.get("new")) == ("mirror:3", FILES["f0"])
+            check_files(volume)
+
+
+def is_accepted(call, node_id):
+    try:
+        call(node_id)
+    except holdfast.FailedPrecondition:
+        return False
+    return True
 
 
 def remove(local, node_id):
-    def is_accepted(call):
-        try:
-            call(node_id)
-        except holdfast.FailedPrecondition:
-            return False
-        return True
-
     (host,) = (it.host for it in local.admin.list_nodes().nodes if it.id == node_id)
-    wait_for("the drain to be accepted", lambda: is_accepted(local.admin.drain_node), 60)
+    wait_for("the drain to be accepted", lambda: is_accepted(local.admin.drain_node, node_id), 60)
     run(local, "node", "drain", node_id, "--wait")
-    next(it for it in local.data_nodes if it.name == host).stop()
-    wait_for("the removal", lambda: is_accepted(local.admin.remove_node), 60)
+    (daemon,) = (it for it in local.data_nodes if it.name == host)
+    daemon.stop()
+    local.data_nodes.remove(daemon)
+    wait_for("the removal", lambda: is_accepted(local.admin.remove_node, node_id), 60)

@@ -31,6 +31,24 @@ def wait_for_problem(members, member, check):
     return wait_until(check, find)
 
 
+def grow(members):
+    """Adds two members to a cluster of one, and returns them."""
+    (founder,), later = list(members.members), [members.add(number) for number in (2, 3)]
+    for member in later:
+        member.start()
+    wait_until(
+        "three voters",
+        lambda: sum(not it.learner for it in members.status_of(founder).members) == 3,
+    )
+    members.wait_applied(members.status_of(founder).applied_index)
+    return later
+
+
+def name_later_members(founder, later):
+    setting = f"join = {[it.address for it in later]}\ninitial_members"
+    founder.config.write_text(founder.config.read_text().replace("initial_members", setting))
+
+
 @pytest.mark.parametrize("lost", [".", pytest.param("raft", marks=pytest.mark.full)])
 def test_an_emptied_member_elects_no_outdated_one_and_then_rejoins(tmp_path, lost):
     with Members(tmp_path, 3, RAFT) as members:
@@ -101,25 +119,56 @@ def test_the_emptied_founder_of_a_grown_cluster_rejoins_it(tmp_path, knows_later
     with Members(tmp_path, 1, RAFT) as members:
         (founder,) = members.members
         create_tenant(members, "acknowledged")
-        later = [members.add(number) for number in (2, 3)]
-        for member in later:
-            member.start()
-        wait_until(
-            "three voters",
-            lambda: sum(not m.learner for m in members.status_of(founder).members) == 3,
-        )
-        members.wait_applied(members.status_of(founder).applied_index)
+        later = grow(members)
         cluster_id = members.status_of(founder).cluster_id
         founder.kill()
         shutil.rmtree(founder.data)
         if knows_later_ones:
-            setting = f"join = {[it.address for it in later]}\ninitial_members"
-            founder.config.write_text(
-                founder.config.read_text().replace("initial_members", setting)
-            )
+            name_later_members(founder, later)
         founder.start()
         wait_for_tenants(members, founder, 1)
         assert members.status_of(founder).cluster_id == cluster_id
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("boots_first", [False, True])
+def test_a_founder_does_not_lead_alone_from_an_image_of_before_the_growth(tmp_path, boots_first):
+    with Members(tmp_path, 1, RAFT) as members:
+        (founder,) = members.members
+        create_tenant(members, "early")
+        founder.stop()
+        shutil.copytree(founder.data, tmp_path / "image")
+        founder.start()
+        later = grow(members)
+        create_tenant(members, "acknowledged")
+        for member in [founder, *later] if boots_first else [founder]:
+            member.kill()
+        shutil.rmtree(founder.data)
+        shutil.move(tmp_path / "image", founder.data)
+        name_later_members(founder, later)
+        founder.start()
+        if boots_first:
+            request = meta.CreateTenantRequest(name="lost")
+            with pytest.raises(holdfast.HoldfastError):
+                members.client().call("Admin", "CreateTenant", request, deadline_s=5)
+            for member in later:
+                member.start()
+        wait_for_tenants(members, founder, 2)
+        assert not members.status_of(members.leader()).recovery.is_recovering
+
+
+@pytest.mark.full
+def test_a_new_node_with_the_id_of_a_running_member_is_refused(tmp_path):
+    with Members(tmp_path, 3, RAFT) as members:
+        create_tenant(members, "first")
+        twin = members.add(4)
+        twin.config.write_text(twin.config.read_text().replace("id = 4", "id = 2"))
+        twin.start()
+        assert twin.wait()
+        assert f"member 2 is running at {members.member(2).address}" in twin.log.read_text()
+        assert twin.address not in [
+            it.address for it in members.status_of(members.leader()).members
+        ]
 
 
 @pytest.mark.full

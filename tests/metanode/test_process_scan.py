@@ -244,3 +244,29 @@ def test_a_write_that_ended_at_its_quorum_is_degraded_until_the_node_is_back():
             assert "data: degraded" in run(local, "status")
         wait_for("the repair", lambda: not any(lacking()), 30)
         assert not local.admin.scan().summary.degraded_chunks
+
+
+@pytest.mark.full
+def test_missed_deletes_raise_no_alarm_while_another_node_is_away():
+    files = {f"{copy}/{name}": data for copy in range(6) for name, data in FILES.items()}
+    with cluster(data_nodes=3) as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True, redundancy="mirror:2")
+        volume.batch.put(files)
+        first, second, _ = local.data_nodes
+        first.stop()
+        volume.batch.delete(list(files))
+        wait_for("the collection", lambda: max(used(local)[1:]) < 50_000, 90)
+        second.stop()
+        first.start()
+        wait_for("the orphans", lambda: local.admin.scan().summary.orphaned_bytes, 60)
+        until_ms = local.admin.scan().summary.ended_at_ms + 7_000
+
+        def scan_after_grace():
+            found = local.admin.scan().summary
+            assert not found.unexplained_chunks
+            return found.started_at_ms > until_ms
+
+        wait_for("two grace periods", scan_after_grace, 60)
+        second.start()
+        local.wait_for_nodes(3)
+        wait_for("the freed flash", lambda: max(used(local)) < 50_000, 90)

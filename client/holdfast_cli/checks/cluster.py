@@ -6,6 +6,7 @@ from holdfast import AdminClient
 from holdfast_cli.checks.finding import Finding, fine, note, problem
 from holdfast_cli.output.durable_capacity import durable_summary, durable_warnings
 from holdfast_cli.output.fault_tolerance import fault_tolerance_lines, is_short
+from holdfast_cli.output.nodes import maintenance_lines
 
 _SUBJECT = "durable capacity"
 
@@ -24,11 +25,12 @@ def check_durable_capacity(admin: AdminClient) -> list[Finding]:
 
 
 def check_problems(admin: AdminClient) -> list[Finding]:
-    """Returns one finding for each problem in the cluster's status."""
+    """Returns one finding for each problem in the cluster's status, and for each maintenance."""
+    found = admin.status()
     return [
         (problem if each.is_urgent else note)(each.check.replace("_", " "), each.found, each.advice)
-        for each in admin.status().problems
-    ]
+        for each in found.problems
+    ] + [note("maintenance", line, "it ends by itself") for line in maintenance_lines(found)]
 
 
 def check_redundancy(admin: AdminClient) -> list[Finding]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import multiprocessing
 import os
 import signal
@@ -25,6 +26,7 @@ _REPORT, _STOP = b"report", b"stop"
 _SCRAPE_S = 5.0
 _TRANSFER_S = 5
 _KILL_S = 5.0
+_PR_SET_PDEATHSIG = 1
 
 
 class Worker:
@@ -115,6 +117,8 @@ def _work(
 ) -> None:
     for worker in workers:
         worker.close()
+    # A worker that hangs would not notice the end of its supervisor, and would keep the port.
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
     signal.set_wakeup_fd(-1)
     for number in STOP_SIGNALS:  # The supervisor gets them too, and passes them on.
         signal.signal(number, signal.SIG_IGN)

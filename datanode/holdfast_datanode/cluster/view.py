@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import threading
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -30,6 +31,7 @@ _parse = lru_cache(maxsize=512)(Redundancy.parse)
 _WRAPS = 2
 """The release worker moves the same cursor, so the first end may be of a walk begun elsewhere."""
 _log = structlog.get_logger(__name__)
+_DROPPED_POOLS_MAX = 4096
 _NUMBERS_SKIPPED_MAX = 4_096
 _NO_TENANT = meta_pb2.TenantInfo()
 
@@ -215,6 +217,7 @@ class View:
         self._assignment: Assignment | None = None
         self._spaces = Spaces()
         self._space_number_max = 0
+        self._dropped_pools: deque[int] = deque(maxlen=_DROPPED_POOLS_MAX)
         self._tenants: dict[int, meta_pb2.TenantInfo] = {}
         self.tenant_names: Mapping[int, str] = {}
         """By number. The mapping is replaced, never changed."""
@@ -330,6 +333,7 @@ class View:
                 space_last=self._space_number_max,
                 tenant_last=max([tenant_last, *self._tenants]),
                 pools=spaces.pools,
+                dropped_pools=self._dropped_pools,
             )
             self._assignment = assignment
             self._version = view.version
@@ -376,6 +380,9 @@ class View:
             vanished = set()
         elif self.is_recovering:
             vanished |= {it for it in self._held_spaces() if it <= last and it not in known}
+        if vanished:
+            firsts = (pool.first_space for pool in self._spaces.pools)
+            self._dropped_pools.extend(number for number in firsts if number in vanished)
         for number in sorted(vanished):
             self._serving.drop_space(number)
             _log.info("space dropped", space=number)

@@ -1,4 +1,8 @@
-"""Gives a member without a log its place: in a new cluster, as a new member, or as its old self."""
+"""Gives a member without a log its place: in a new cluster, as a new member, or as its old self.
+
+A sole voter with a log first asks the members that it is configured with, because it may have
+started from an image that is older than they are.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +21,12 @@ from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.join import JoinClient
 from holdfast_metanode.cluster.repair import RepairNeededError, fetch_checkpoint
 from holdfast_metanode.commands.machine import StateMachine
+from holdfast_metanode.config import MetanodeConfig
 from holdfast_metanode.data_key import open_log
 from holdfast_metanode.raft.channels import Channels
+from holdfast_metanode.raft.guard import has_entries
 from holdfast_metanode.raft.start import recover
+from holdfast_metanode.state.recovery import recovery_of
 from holdfast_metanode.store import LmdbStore
 from holdfast_proto import meta_pb2 as meta
 from holdfast_proto.members_pb2 import MemberReport
@@ -36,8 +43,16 @@ _QUIET_ROUNDS = 20
 """The members of a new cluster never start at the same moment, which is not worth a warning."""
 _FETCHES_MAX = 36_000
 """The leader gets an hour to take the checkpoint."""
+_LATER_MEMBERS_MS = 30_000
+"""A sole initial member waits this long for the members of `cluster.join`. They may be new."""
 _SIGNS_OF_CLUSTER = (Unsupported, FailedPrecondition)
 _BOOTSTRAP = "if the cluster is really new, run `holdfast member bootstrap`"
+
+
+def configured_peers(config: MetanodeConfig) -> list[str]:
+    """Returns the addresses of the other members that the configuration names."""
+    initial = [it.address for it in config.cluster.initial_members if it.id != config.member.id]
+    return [it for it in (*initial, *config.cluster.join) if it != config.reached_at]
 
 
 class Enrollment:
@@ -68,6 +83,7 @@ class Enrollment:
         waiting will not change, such as that the member was removed.
         """
         try:
+            await self._ask_before_leading()
             while self._guard.is_empty:
                 await asyncio.sleep(await self._step())
                 self._rounds += 1
@@ -75,15 +91,33 @@ class Enrollment:
             self._cancelled.set()
         self._member.problems.clear(_CHECK)
 
-    def _addresses(self) -> list[str]:
-        config = self._config
-        initial = [it.address for it in config.cluster.initial_members if it.id != config.member.id]
-        found = dict.fromkeys([*initial, *config.cluster.join, *self._guard.record.addresses])
-        return [address for address in found if address != config.reached_at]
+    async def _ask_before_leading(self) -> None:
+        member, cluster = self._member, self._config.cluster
+        with member.machine.view() as view:
+            is_restored = recovery_of(view.reader).awaits_nodes
+        later = set(cluster.join if cluster.initial_members and not is_restored else ())
+        until_ms = member.clock.monotonic_ms() + _LATER_MEMBERS_MS
+        while self._guard.is_asking and member.host.status.configuration.voters == (
+            self._config.member.id,
+        ):
+            reports, failures = await self._ask_all(configured_peers(self._config))
+            for address, report in reports.items():  # It must be able to answer their leader.
+                if report.history and report.cluster_id == self._guard.record.cluster_id:
+                    member.peer_addresses.configure(report.id, address)
+            silent = {it for it, error in failures.items() if error.retryable} & later
+            if self._guard.is_current and (not silent or member.clock.monotonic_ms() > until_ms):
+                break
+            await asyncio.sleep(_JOIN_PAUSE_S)
+        self._guard.is_asking = False
 
-    async def _step(self) -> float:
-        addresses, reports = self._addresses(), dict[str, MemberReport]()
-        failures: dict[str, HoldfastError] = {}
+    def _addresses(self) -> list[str]:
+        found = dict.fromkeys([*configured_peers(self._config), *self._guard.record.addresses])
+        return [address for address in found if address != self._config.reached_at]
+
+    async def _ask_all(
+        self, addresses: list[str]
+    ) -> tuple[dict[str, MemberReport], dict[str, HoldfastError]]:
+        reports, failures = dict[str, MemberReport](), dict[str, HoldfastError]()
 
         async def ask(address: str) -> None:
             try:
@@ -92,6 +126,19 @@ class Enrollment:
                 failures[address] = error
 
         await asyncio.gather(*map(ask, addresses))
+        return reports, failures
+
+    async def _step(self) -> float:
+        addresses = self._addresses()
+        reports, failures = await self._ask_all(addresses)
+        if learned := [it for it in self._addresses() if it not in addresses]:
+            reports |= (await self._ask_all(learned))[0]
+        for address, report in reports.items():
+            if report.id == self._config.member.id and has_entries(report):
+                raise FailedPrecondition(
+                    f"member {report.id} is running at {address}: give this node a member.id that "
+                    "was never used"
+                )
         self._look_for_backups()
         if self._may_bootstrap(reports):
             self._member.host.begin()
@@ -103,6 +150,8 @@ class Enrollment:
             return _PAUSE_S if self._rounds < 10 * _QUIET_ROUNDS else _JOIN_PAUSE_S
         try:
             await self._join([*reports, *refusing] or addresses)
+        except Unsupported as error:
+            self._wait_for(error.message)
         except HoldfastError as error:
             if not error.retryable:
                 raise
@@ -147,7 +196,7 @@ class Enrollment:
         if reply.rejoin_index:
             await self._rejoin(reply)
         elif any(it.id == self._config.member.id and not it.learner for it in reply.members):
-            raise Unavailable(
+            raise Unsupported(
                 "the leader runs an earlier release: upgrade it, or remove this member and let it "
                 "join under a new id"
             )

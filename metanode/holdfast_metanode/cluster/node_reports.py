@@ -38,6 +38,7 @@ class NodeReports:
         if report.view_version > self.highest.view_version:
             del self.highest.pools[:]
             self.highest.pools.extend(report.pools)
+        self.highest.dropped_pools[:] = sorted({*self.highest.dropped_pools, *report.dropped_pools})
         for name in _COUNTERS:
             setattr(self.highest, name, max(getattr(self.highest, name), getattr(report, name)))
         self._nodes.add(report.node)

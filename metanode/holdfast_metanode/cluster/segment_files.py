@@ -32,6 +32,7 @@ class SegmentFiles:
     """Access to some segments, which outlasts the view. Leaving its context closes connections.
 
     Its calls block, and raise Unavailable. Its tickets expire by the Unix time `until_ms`.
+    `redundancy` names another pool than that of the segments' first copies.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class SegmentFiles:
         view: StateView,
         segments: Iterable[audit.AuditSegment],
         until_ms: int | None = None,
+        redundancy: str = "",
     ) -> None:
         self._chunks = Chunks(view.map(), member.node_ca())
         self.spaces: dict[bytes, SpaceAccess] = {}
@@ -48,7 +50,9 @@ class SegmentFiles:
         for segment in segments:
             record = find_slice(view.reader, segment.slice)
             if record and (
-                pool := catalog.find_pool(view.reader, ARCHIVE_TENANT, record.redundancy)
+                pool := catalog.find_pool(
+                    view.reader, ARCHIVE_TENANT, redundancy or record.redundancy
+                )
             ):
                 number = pool.spaces[record.size_class]
                 if number not in opened:

@@ -63,8 +63,9 @@ class Survey:
         if guard.outdated:
             member_folder.note_outdated(member.config.member.data)
             raise RepairNeededError(guard.outdated)
-        for removed in guard.forked.keys() - set(voters):
-            del guard.forked[removed]
+        with member.machine.view() as view:
+            for removed in [it for it in guard.forked if view.is_former_member(it)]:
+                del guard.forked[removed]
         self._report_waiting([it for it in reports if it.waits_for])
         self._report_forks()
         self._report_lag()

@@ -130,17 +130,19 @@ class AuditArchiver:
         segment, data, actors = await asyncio.to_thread(_sealed, content)
         with member.machine.view() as view:
             _add_shares(view.reader, segment, actors)
-        await self._store(segment, data)
+        await self._store(audit.AuditCommand(lease=segment), segment, data)
         step = audit.AuditCommand.Archive(log=log, segment=segment)
         await self._propose(audit.AuditCommand(archive=step))
 
-    async def _store(self, segment: audit.AuditSegment, data: bytes) -> None:
+    async def _store(
+        self, begin: audit.AuditCommand, segment: audit.AuditSegment, data: bytes
+    ) -> None:
         member = self._member
         # A chunk that arrived after its slice was collected would be an orphan.
         until_ms = member.clock.unix_ms() + self._grace_ms * 3 // 2
-        await self._propose(audit.AuditCommand(lease=segment))
+        await self._propose(begin)
         with member.machine.view() as view:
-            files = SegmentFiles(member, view, [segment], until_ms)
+            files = SegmentFiles(member, view, [segment], until_ms, begin.move.redundancy)
             if (space := files.spaces.get(segment.slice)) is None:
                 raise Expired("the lease on the segment has ended")
             map_, owners = view.map(), space.spec.redundancy.owners

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import islice
@@ -11,7 +10,6 @@ from itertools import islice
 from holdfast_kvstore.cluster.cluster_map import NodeState
 from holdfast_kvstore.cluster.redundancy import Redundancy
 from holdfast_kvstore.errors import Corrupt, Expired
-from holdfast_kvstore.objects.slices import SLICE_ID_BYTES
 from holdfast_metanode.cluster.context import MemberContext
 from holdfast_metanode.cluster.flash_room import room_bytes
 from holdfast_metanode.cluster.segment_files import SegmentFiles
@@ -19,6 +17,7 @@ from holdfast_metanode.commands.audit.logs import archive_redundancy
 from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.audit import archive
 from holdfast_metanode.state.namespace import catalog
+from holdfast_metanode.state.namespace.slice_copies import copies_of
 from holdfast_metanode.state.namespace.slices import find_slice
 from holdfast_metanode.state.recovery import is_recovering
 from holdfast_metanode.state.view import ARCHIVE_TENANT, StateView
@@ -31,13 +30,13 @@ _REST_S = 30.0
 _RETRY_S = 5.0
 _ROWS_PER_STEP = 512
 
-Store = Callable[[audit.AuditSegment, bytes], Awaitable[None]]
-"""Leases the slice of a segment, and writes its bytes."""
+Store = Callable[[audit.AuditCommand, audit.AuditSegment, bytes], Awaitable[None]]
+"""Proposes the step that begins a copy of a segment, and writes its bytes."""
 Propose = Callable[[audit.AuditCommand], Awaitable[None]]
 
 
 class AuditMover:
-    """Writes one segment at a time into a new slice. Garbage collection deletes the old one."""
+    """Copies one segment at a time into another pool. Garbage collection deletes the old one."""
 
     def __init__(self, member: MemberContext, store: Store, propose: Propose) -> None:
         self._member, self._store, self._propose = member, store, propose
@@ -63,9 +62,8 @@ class AuditMover:
         with member.machine.view() as view:
             if not (pools := _pools_to_leave(view)):
                 return _IDLE_S
-            if (found := self._next_segment(view, pools)) is None:
+            if (segment := self._next_segment(view, pools)) is None:
                 return _BUSY_S if self._next else _REST_S
-            log, segment = found
             redundancy = archive_redundancy(view)
             room = room_bytes(view.map(), member.detector.loads(), redundancy)
             if room < archive.stored_bytes(segment) * redundancy.owners:
@@ -74,23 +72,21 @@ class AuditMover:
         # The scan reports a segment that is lost.
         with suppress(Corrupt, Expired):
             data = await asyncio.to_thread(_read, files, segment)
-            segment.slice = os.urandom(SLICE_ID_BYTES)
-            await self._store(segment, data)
-            moved = audit.AuditCommand.Archive(log=log, segment=segment)
-            await self._propose(audit.AuditCommand(move=moved))
+            move = audit.AuditCommand.Move(slice=segment.slice, redundancy=str(redundancy))
+            await self._store(audit.AuditCommand(move=move), segment, data)
+            move.is_written = True
+            await self._propose(audit.AuditCommand(move=move))
         return _BUSY_S
 
-    def _next_segment(
-        self, view: StateView, pools: set[str]
-    ) -> tuple[bytes, audit.AuditSegment] | None:
+    def _next_segment(self, view: StateView, pools: set[str]) -> audit.AuditSegment | None:
         rows = list(islice(view.reader.scan(tables.AUDIT_SEGMENTS, self._next), _ROWS_PER_STEP))
         for key, value in rows:
             self._next = key[1:] + b"\0"
             if archive.is_segment_key(key[1:]):
                 segment = audit.AuditSegment.FromString(value)
                 record = find_slice(view.reader, segment.slice)
-                if record is not None and record.redundancy in pools:
-                    return key[1:6], segment
+                if record is not None and pools & copies_of(record).keys():
+                    return segment
         if len(rows) < _ROWS_PER_STEP:
             self._next = b""
         return None

@@ -74,6 +74,8 @@ class LogGuard:
         self.waits_for = ""
         """What reports say while the member takes no part."""
         self.is_told_to_bootstrap = False
+        self.is_asking = False
+        """Whether a sole voter must not lead yet, because its cluster may have grown."""
         self.has_backups = False
         """Whether backups on this member show that a cluster has existed."""
         self.has_met_entries = False
@@ -102,6 +104,11 @@ class LogGuard:
         now_ms, own = self._clock.monotonic_ms(), self._last()
         yields = any(last > own and now_ms < until for last, until in self._first_reports.values())
         return not yields and last_index() >= self.committed_index
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the log is replayed, and nobody has lately reported an entry that it lacks."""
+        return not self._is_replaying() and self._last()[1] >= self.committed_index
 
     @property
     def committed_index(self) -> int:

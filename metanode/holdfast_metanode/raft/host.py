@@ -159,9 +159,14 @@ class RaftHost:
         self._campaign_if_alone()  # A held core has no effects outstanding, so it takes input.
 
     def _campaign_if_alone(self) -> None:
-        is_alone = self._core.configuration().voters == (self._config.raft.member_id,)
-        if is_alone and not self.guard.is_held:
+        if self._is_alone() and self._may_tick():
             self._core.campaign()
+
+    def _is_alone(self) -> bool:
+        return self._core.configuration().voters == (self._config.raft.member_id,)
+
+    def _may_tick(self) -> bool:
+        return not (self.guard.is_held or (self.guard.is_asking and self._is_alone()))
 
     def submit(self, item: Item) -> None:
         """Queues a request; its `done` is told once. Raises Busy."""
@@ -345,7 +350,7 @@ class RaftHost:
         due = (now_ms - self._ticked_at_ms) // self._config.tick_ms
         if due <= 0:
             return
-        for _ in range(0 if self.guard.is_held else min(due, _TICKS_PER_TURN_MAX)):
+        for _ in range(min(due, _TICKS_PER_TURN_MAX) if self._may_tick() else 0):
             self._core.tick()
         # A member that was paused does not make up for the time: it would only campaign.
         self._ticked_at_ms += due * self._config.tick_ms

@@ -58,6 +58,24 @@ def test_a_change_fits_because_it_frees_old_copies_as_it_goes():
         assert all(volume.get(f"f{number}") == DATA for number in range(count))
 
 
+@pytest.mark.full
+def test_the_room_of_a_change_counts_snapshots_and_not_what_a_relative_has_copied():
+    with cluster(data_nodes=3, flash_mib=128) as local, local.connect(timeouts=PATIENT) as client:
+        volume = fill(client, "single", 60)
+        clone = volume.clone("clone")
+        change(volume, "mirror:3")
+        wait_for("the usage", lambda: sum(used(local)) >= 240 * MIB, 30)
+        change(clone, "mirror:3")
+        wait_for("the freed flash", lambda: sum(used(local)) < 190 * MIB, 90)
+        other = client.volume("other", create=True, redundancy="single")
+        other.batch.put({f"f{number}": DATA for number in range(60)})
+        other.snapshot("monday")
+        other.batch.delete([f"f{number}" for number in range(60)])
+        wait_for("the usage", lambda: sum(used(local)) >= 240 * MIB, 30)
+        with pytest.raises(holdfast.FailedPrecondition, match="does not fit"):
+            other.update(redundancy="mirror:3")
+
+
 @pytest.mark.parametrize(
     "changes", [["mirror:3"], pytest.param(["mirror:3", "mirror:2"], marks=pytest.mark.full)]
 )

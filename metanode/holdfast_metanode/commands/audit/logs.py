@@ -18,7 +18,8 @@ from holdfast_metanode.state.audit.bounds import Bounds
 from holdfast_metanode.state.audit.logs import AuditLogs, is_expired, log_id
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace import catalog
-from holdfast_metanode.state.namespace.slices import Slices
+from holdfast_metanode.state.namespace.slice_copies import copies_of
+from holdfast_metanode.state.namespace.slices import Slices, find_slice
 from holdfast_metanode.state.view import ARCHIVE_TENANT, StateView
 from holdfast_proto import audit_pb2 as audit
 from holdfast_proto import command_pb2 as records
@@ -90,7 +91,7 @@ def change_audit(change: Change, command: audit.AuditCommand) -> records.Result:
         case "archive":
             _archive(change, slices, command.archive.log, command.archive.segment)
         case "move":
-            _move(change, slices, command.move.log, command.move.segment)
+            _move(change, slices, command.move)
         case "expire":
             _expire(change, slices, command.expire)
         case "capacity":
@@ -130,15 +131,19 @@ def _archive(change: Change, slices: Slices, log: bytes, segment: audit.AuditSeg
     logs.save()
 
 
-def _move(change: Change, slices: Slices, log: bytes, moved: audit.AuditSegment) -> None:
-    key = archive.segment_key(log, moved)
-    segment = audit.AuditSegment.FromString(change.writer.get(key) or b"")
-    if segment.key != moved.key:
+def _move(change: Change, slices: Slices, move: audit.AuditCommand.Move) -> None:
+    """The slice keeps its id, under which a restored cluster looks for it in every pool."""
+    record = find_slice(change.reader, move.slice)
+    if record is None or not record.references:
         raise Expired("the segment has expired meanwhile")
-    slices.extents_of([ns.SlicePiece(slice=moved.slice, length=segment.length)], _OWNER, 0)
-    before, segment.slice = _extent(segment), moved.slice
-    slices.exchange(before, _extent(segment))
-    change.writer.put(key, segment.SerializeToString())
+    if move.is_written:
+        slices.complete_copy(move.slice, move.redundancy)
+        slices.keep_copies(move.slice, record.links, [move.redundancy])
+    elif move.redundancy not in copies_of(record):
+        pools.open_pool(change, ARCHIVE_TENANT, move.redundancy, chunk_bytes_max=1, force=True)
+        if (added := slices.add_copy(move.slice, move.redundancy, notes_birth=True)) is None:
+            raise Expired("an earlier copy of the segment is being deleted")
+        catalog.count_in_pool(change.writer, ARCHIVE_TENANT, move.redundancy, slices=added)
 
 
 def _expire(change: Change, slices: Slices, log: bytes) -> None:

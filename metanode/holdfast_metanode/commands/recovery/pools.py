@@ -6,9 +6,10 @@ report, the scan looks there for lost slices, and `relocate` notes where it has 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from holdfast_kvstore.cluster.redundancy import Redundancy
+from holdfast_kvstore.cluster.spaces import SpaceSpec
 from holdfast_kvstore.errors import NotFound
 from holdfast_kvstore.objects.slices import CHUNK_BYTES
 from holdfast_metanode.commands.spaces.fitted import add_fitted_spaces
@@ -40,6 +41,33 @@ def adopt_pools(change: Change, reported: Iterable[ReportedPool]) -> list[PoolNa
             _replace_spaces(change, each.tenant_number, known, pool)
         change.writer.put(catalog.pool_key(*name), pool.SerializeToString())
     return adopted
+
+
+def renumber_pools(change: Change, dropped: Container[int]) -> None:
+    """Gives new spaces to the pools that were emptied and removed after the backup.
+
+    A data node never serves a space again that it has dropped. `dropped` has their first spaces.
+    """
+    for key, value in list(change.reader.scan(tables.POOLS)):
+        old = records.PoolRecord.FromString(value)
+        if old.spaces[0] not in dropped:
+            continue
+        tenant, counters = change.tenant_of_number(tables.u32_of(key)), change.counters()
+        largest = SpaceSpec.decode(change.space_of_number(tenant, old.spaces[-1]).spec)
+        fresh = ReportedPool(
+            tenant_number=tenant.number,
+            redundancy=key[5:].decode(),
+            first_space=counters.space_last + 1,
+            size_classes=len(old.spaces),
+            write_quorum=largest.write_quorum,
+        )
+        counters.space_last += fresh.size_classes
+        change.put_counters(counters)
+        new = records.PoolRecord(
+            spaces=_add_spaces(change, fresh), volumes=old.volumes, slices=old.slices
+        )
+        _replace_spaces(change, tenant.number, old, new)
+        change.writer.put(key, new.SerializeToString())
 
 
 def _may_adopt(change: Change, pool: ReportedPool) -> bool:

@@ -8,7 +8,7 @@ import numpy as np
 
 from holdfast_kvstore.cluster.cluster_map import HOLE, ClusterMap
 from holdfast_kvstore.cluster.map_codec import decode_map
-from holdfast_metanode.commands.recovery.pools import adopt_pools
+from holdfast_metanode.commands.recovery.pools import adopt_pools, renumber_pools
 from holdfast_metanode.commands.sites.returns import skip_versions
 from holdfast_metanode.state import alone, backups, levels, recovery, tables
 from holdfast_metanode.state.change import Change
@@ -55,6 +55,7 @@ def resume(change: Change, known: NodeKnowledge) -> None:
     if change.cluster().level >= levels.DISK_FAULTS:
         record.is_searching = True
         record.adopted_pools.extend(adopt_pools(change, known.pools))
+        renumber_pools(change, frozenset(known.dropped_pools))
     record.generation += restores
     record.awaits_nodes = False
     recovery.put_recovery(change.writer, record)

@@ -83,14 +83,26 @@ def _check_room(change: Change, owner: SliceOwner, new: Redundancy, room_bytes: 
     old = Redundancy.parse(running.source or owner.redundancy)
     # The sizes of sparse, copied and inline files overstate their flash.
     stored_bytes = account_of(change.reader, owner.tenant_number).stored_bytes
-    data_bytes = min(owner.used_bytes, stored_bytes * old.data // old.owners)
+    used_bytes = max(it.used_bytes for it in (owner, *_snapshots_of(change.writer, owner)))
+    data_bytes = min(used_bytes, stored_bytes * old.data // old.owners)
     added = data_bytes * new.owners // new.data - data_bytes * old.owners // old.data
-    if added > room_bytes:
+    if added > room_bytes and not _has_relative_in(change, owner, str(new)):
         raise FailedPrecondition(
             f"{owner.name!r} does not fit as {new}: it would take about {added >> 20} MiB more "
             f"flash, and the data nodes can spare {room_bytes >> 20} MiB; add data nodes, delete "
             "data, or begin anyway with force (--force), which pauses when room runs out"
         )
+
+
+def _has_relative_in(change: Change, owner: SliceOwner, redundancy: str) -> bool:
+    """A clone, a sibling or the origin in that pool may have put all of the data there."""
+    if not isinstance(owner, ns.VolumeRecord):
+        return False
+    family = {owner.name, owner.origin.partition("@")[0]} - {""}
+    return any(
+        it.redundancy == redundancy and family & {it.name, it.origin.partition("@")[0]}
+        for it in catalog.scan_volumes(change.reader, owner.tenant_number)
+    )
 
 
 def restart_change(writer: Writer, owner: SliceOwner, source: str) -> None:

@@ -71,12 +71,13 @@ class Orphans:
         orphans, summary = found.orphans, found.summary
         is_old = np.isin(_versions(orphans), _versions(self._seen))
         old = orphans[is_old]
-        is_whole = old["parts"] >= owners_of(found.spaces, old) - len(summary.absent_nodes)
-        whole = int((is_whole & (_epochs(old) >= approved_epoch)).sum())
+        lacking = (owners_of(found.spaces, old) - old["parts"])[_epochs(old) >= approved_epoch]
+        whole = int((lacking <= 0).sum())
         explained = np.clip(summary.chunks // _CHUNKS_PER_EXPLAINED, _EXPLAINED_MIN, _EXPLAINED_MAX)
-        self._is_held = bool(whole > explained)
+        # Those that absent nodes may complete are kept too, but are no reason for an alarm yet.
+        self._is_held = bool((lacking <= len(summary.absent_nodes)).sum() > explained)
         if len(old) and (self._is_held or not may_delete):
-            self._seen, summary.unexplained_chunks = old, whole * self._is_held
+            self._seen, summary.unexplained_chunks = old, whole if whole > explained else 0
             return
         if len(old):
             self._member.store.verify()  # A damaged page must not make chunks seem orphaned.
