@@ -16,6 +16,7 @@ from holdfast.local_cluster.waiting import wait_for
 from tests.support.metanode.backups import FILES, check_files, cluster, problems, restore, run, used
 from tests.support.metanode.lost_disks import state_of
 from tests.support.patience import PATIENT
+from tests.support.privileges import lacking
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -201,7 +202,7 @@ def small_disk(tmp_path):
     """It has room for many backups of a small state, but not for the log at its longest."""
     (disk := tmp_path / "disk").mkdir()
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m", "disk", disk]).returncode:
-        pytest.skip("cannot mount a tmpfs")
+        lacking("needs the right to mount a tmpfs")
     yield disk
     subprocess.run(["umount", "--lazy", disk], check=True)
 

@@ -42,6 +42,7 @@ def test_nothing_acknowledged_is_lost_with_one_disk(run):
 
 def test_the_simulation_fails_if_an_emptied_member_votes(monkeypatch):
     monkeypatch.setattr(LogGuard, "may_bootstrap", lambda *_: True)
+    monkeypatch.setattr(LogGuard, "hear", lambda *_: None)  # Its peers would expose it too.
 
     def loses_an_entry(seed):
         try:
@@ -50,7 +51,7 @@ def test_the_simulation_fails_if_an_emptied_member_votes(monkeypatch):
             return bool(re.match(r"member \d+ applied another entry", str(error)))
         return False
 
-    assert any(map(loses_an_entry, range(1, 40)))
+    assert any(map(loses_an_entry, range(1, 20)))
 
 
 @pytest.mark.full

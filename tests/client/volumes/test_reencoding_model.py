@@ -44,7 +44,8 @@ class Scene:
         member = SimpleNamespace(
             machine=self.rig.machine,
             proposer=self,
-            clock=SimpleNamespace(unix_ms=lambda: self.rig.now_ms),
+            clock=SimpleNamespace(unix_ms=lambda: self.rig.now_ms, monotonic_ms=lambda: 0),
+            detector=SimpleNamespace(loads=dict, awaited=lambda *_: (), heard_from=lambda _: None),
             config=SimpleNamespace(volumes=VolumesSection(), scan=ScanSection()),
             is_store_full=lambda: False,
         )
