@@ -1,6 +1,8 @@
 """Real daemons whose time of day is shifted, one process at a time."""
 
 import os
+import subprocess
+import sys
 import time
 from contextlib import suppress
 
@@ -8,6 +10,7 @@ import pytest
 
 import holdfast
 from holdfast.local_cluster.waiting import wait_for
+from tests.chaos.recovery.clock import ShiftedClock
 from tests.support.metanode.backups import cluster, restore, run
 from tests.support.patience import PATIENT
 
@@ -200,3 +203,27 @@ def test_backups_and_the_revocation_of_keys_work_after_the_time_was_set_back(tmp
         run(local, "backup", "revoke-keys", "--yes")
         with pytest.raises(holdfast.Unauthenticated):
             read_with(local, key)
+
+
+WRITER = """
+import os, sys, holdfast
+with holdfast.connect(sys.argv[1], key=os.environ["KEY"]) as client:
+    sys.stdin.read()
+    client.volume("data").put("file", bytes(100_000))
+"""
+
+
+def test_a_clock_that_is_ahead_gives_no_stamps_that_data_nodes_refuse(tmp_path):
+    """The leader deletes garbage through the same native client, and writers follow its stamps."""
+    clock = ShiftedClock(tmp_path)
+    with cluster() as local, local.connect(timeouts=PATIENT) as client:
+        volume = client.volume("data", create=True)
+        environment = os.environ | clock.environment | {"KEY": client.keys.create().token}
+        command = [sys.executable, "-c", WRITER, local.address]
+        with (
+            subprocess.Popen(command, env=environment, stdin=subprocess.PIPE) as writer,
+            clock.shifted(writer.pid, MONTH_S),
+        ):
+            writer.communicate(timeout=120)
+        assert (writer.returncode, clock.was_read()) == (0, True)
+        assert volume.get("file") == bytes(100_000)

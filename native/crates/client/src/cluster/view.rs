@@ -21,6 +21,8 @@ pub(crate) struct Space {
     pub rules: Option<Rules>,
     /// Whether puts take write keys instead of keys.
     pub needs_write_keys: bool,
+    /// The Unix time, by the cluster's clock, at which the ticket expires.
+    pub expires_at_s: u64,
     pub credential: Credential,
 }
 
@@ -91,13 +93,15 @@ impl ClusterView {
         ticket: [u8; TICKET_BYTES],
     ) {
         let previous = self.spaces.get(&number).map(|it| &it.credential);
+        let decoded = Ticket::decode(&ticket).ok();
         let space = Space {
             key: SpaceKey::new(&self.cluster, tenant, number),
             block_bytes,
             copies: owners.count(),
             scheme: owners.scheme,
             rules: owners.rules(),
-            needs_write_keys: Ticket::decode(&ticket).is_ok_and(|it| it.needs_write_keys),
+            needs_write_keys: decoded.as_ref().is_some_and(|it| it.needs_write_keys),
+            expires_at_s: decoded.map_or(u64::MAX, |it| it.expires_at_s),
             credential: Credential::replacing(previous, ticket),
         };
         self.spaces.insert(number, space);

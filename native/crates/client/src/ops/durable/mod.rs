@@ -93,8 +93,12 @@ impl DurableCoordinator {
 
     /// Returns a stamp above all that this client has used or seen in this epoch. The clock only
     /// makes it likely that no node has seen a higher one.
-    fn next_stamp(&mut self, epoch: u64) -> Stamp {
-        let by_clock = Stamp::now(epoch);
+    ///
+    /// It counts only up to `latest_s`, because other writers must follow a stamp from the future,
+    /// and those without the delete right are refused then.
+    fn next_stamp(&mut self, epoch: u64, latest_s: u64) -> Stamp {
+        let mut by_clock = Stamp::now(epoch);
+        by_clock.counter = (by_clock.counter).min(latest_s.saturating_mul(Stamp::COUNTS_PER_S));
         let last = Some(self.last_stamp).filter(|last| last.epoch == by_clock.epoch);
         self.last_stamp = by_clock.max(last.unwrap_or_default().next());
         self.last_stamp
@@ -120,7 +124,11 @@ impl DurableCoordinator {
                 if let Some(map) = cluster.map().filter(|it| it.epoch > running.map.epoch) {
                     running.map = Arc::clone(map);
                 }
-                let stamp = *stamp.get_or_insert_with(|| self.next_stamp(running.map.epoch));
+                let stamp = *stamp.get_or_insert_with(|| {
+                    let space = cluster.space(running.space);
+                    let latest_s = space.map_or(u64::MAX, |it| it.expires_at_s);
+                    self.next_stamp(running.map.epoch, latest_s)
+                });
                 running.begin_attempt(key, stamp, pool, &mut outbox, now);
             }
             if running.durable_key(key).phase == Phase::Probing {
