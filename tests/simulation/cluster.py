@@ -200,7 +200,7 @@ class SimulatedCluster:
         present = [
             it for it in self.members if it.id in (*configuration.voters, *configuration.learners)
         ]
-        return all(
+        return bool(present) and all(
             it.running and it.machine.applied().index > 1 and not it.host.guard.is_held
             for it in present
         )
