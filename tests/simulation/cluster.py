@@ -250,8 +250,8 @@ class SimulatedCluster:
         voters, learners = configuration.voters, configuration.learners
         step: MemberStep
         if learners:
-            if self.operator and not self.wires.members[learners[0]].disk.log.last_index:
-                return  # As in the reconciler: a voter without a log would be a second lost disk.
+            if not self.wires.members[learners[0]].disk.log.last_index:
+                return  # As in the reconciler: a voter without a log cannot vote.
             step = ("add_voter", learners[0])
         elif len(voters) >= 4:
             step = ("remove", self.world.random.choice(voters))
