@@ -58,7 +58,9 @@ def test_a_copy_of_the_drive_of_a_running_node_is_refused():
         shutil.rmtree(state_of(other))
         shutil.copyfile(flash_of(running), flash_of(other))
         other.start()
-        wait_for("the refusal", lambda: "which is running on host data-1" in other.log_tail(), 60)
+        # It tries for its whole join deadline, a minute, because the other node may have ended.
+        wait_for("the node's exit", lambda: not other.running, 120)
+        assert "which is running on host data-1" in other.log_tail()
         assert [it.host for it in local.admin.list_nodes().nodes if it.id == own] == ["data-1"]
         assert node_ids(local) == [1, 2]
 

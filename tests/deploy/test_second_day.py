@@ -108,7 +108,9 @@ def test_a_cluster_keeps_its_files_through_an_upgrade_a_cold_start_and_shrinking
         wait_until_ready("b")
         assert len(kubelet.stopped) == 6 and kubelet.overlaps == []
 
-        kubernetes.kubectl("delete", "pods", "--all", "--namespace=ai")
+        # kubectl can wait forever for a pod whose successor has the same name.
+        kubernetes.kubectl("delete", "pods", "--all", "--namespace=ai", "--wait=false")
+        kubelet.wait_for("all pods to stop", lambda: len(kubelet.stopped) == 12)
         wait_until_ready("b")
 
         kubelet.upgrade("datanode.replicas=2,metanode.ids={1,2,4}", status=1)
@@ -121,7 +123,7 @@ def test_a_cluster_keeps_its_files_through_an_upgrade_a_cold_start_and_shrinking
         client('assert cluster.volume("data").get("file") == content')
 
         kubelet.lost_claims.add("hf-metanode-1")
-        kubernetes.kubectl("delete", "pod", "hf-metanode-1", "--namespace=ai")
+        kubernetes.kubectl("delete", "pod", "hf-metanode-1", "--namespace=ai", "--wait=false")
         kubelet.wait_for("the new pod", lambda: not kubelet.lost_claims)
         kubelet.wait_for_state("hf-metanode-1", "b", "Ready")
         client("assert [it.id for it in admin.status().members if it.match_index] == [1, 2, 3]")
