@@ -64,6 +64,10 @@ class SqlStats:
     is_truncated: bool = False
     """Whether `max_bytes` has ended a result early."""
     _lock: Lock = field(default_factory=Lock, repr=False, compare=False)
+    previous_snapshot_id: int | None = None
+    """If the last statement removed or replaced rows: the table's snapshot before it."""
+    undo_statement: str | None = None
+    """The statement that gives the table the rows of that snapshot again."""
 
 
 class SqlClient(ABC):
@@ -105,7 +109,7 @@ class SqlClient(ABC):
             gateway: A URL such as "grpc+tls://HOST:7360". By default, any running gateway.
             deadline: Seconds after which it is cancelled. By default, the gateway's limit applies.
             max_bytes: After about this many bytes, the rest of the result is left out.
-            stats: Receives the numbers of bytes scanned and returned.
+            stats: Receives the numbers of bytes scanned and returned, and how to undo a change.
 
         Raises:
             InvalidArgument: The statement is wrong, or a file cannot be read as a table.
@@ -181,6 +185,7 @@ class _Call:
         """Returns the result, through the first of the gateways' URLs that responds."""
         import pyarrow as pa
 
+        self._stats.previous_snapshot_id = self._stats.undo_statement = None
         with ThreadPoolExecutor(_PARALLEL_MAX) as threads, ExitStack() as held:
             held.callback(self._close)  # It ends the calls that the threads wait for.
             channel = self._connect(gateways)
@@ -191,7 +196,12 @@ class _Call:
                 return self._fetch(urls, channel, endpoint.ticket)
 
             self._stats.endpoints += len(info.endpoint)
-            return pa.concat_tables(threads.map(fetch, info.endpoint))
+            result = pa.concat_tables(threads.map(fetch, info.endpoint))
+        metadata = result.schema.metadata or {}
+        if previous := metadata.get(flight.PREVIOUS_SNAPSHOT_KEY.encode()):
+            self._stats.previous_snapshot_id = int(previous)
+            self._stats.undo_statement = metadata[flight.UNDO_KEY.encode()].decode()
+        return result
 
     def _close(self) -> None:
         self._due_s = 0

@@ -82,6 +82,8 @@ def sql(
         f"{counted(result.num_rows, 'row')} in {seconds:.2f} s; "
         f"{human_bytes(stats.scanned_bytes)} scanned, {human_bytes(stats.returned_bytes)} returned"
     )
+    if stats.undo_statement:
+        inform(f"To undo: {stats.undo_statement}")
 
 
 def _print_table(result: pa.Table) -> None:

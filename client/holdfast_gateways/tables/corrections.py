@@ -14,7 +14,9 @@ import pyiceberg.manifest
 import pyiceberg.utils.concurrent
 from pydantic import BaseModel
 from pyiceberg.io.pyarrow import ArrowProjectionVisitor
+from pyiceberg.table import Table, Transaction
 from pyiceberg.table.metadata import TableMetadataCommonFields
+from pyiceberg.table.update import TableRequirement, TableUpdate
 from pyiceberg.transforms import TruncateTransform
 from pyiceberg.types import IcebergType, ListType, MapType, StructType
 
@@ -22,6 +24,18 @@ from holdfast_gateways.tables.avro import CheckedDecoder
 
 _LIST, _MAP = ArrowProjectionVisitor.list, ArrowProjectionVisitor.map
 _STRUCT, _TRUNCATE = ArrowProjectionVisitor.struct, TruncateTransform.pyarrow_transform
+
+
+def table_of(transaction: Transaction) -> Table:
+    """Returns the table that a transaction changes."""
+    return transaction._table
+
+
+def staged_in(
+    transaction: Transaction,
+) -> tuple[tuple[TableUpdate, ...], tuple[TableRequirement, ...]]:
+    """Returns what a transaction would commit."""
+    return transaction._updates, transaction._requirements
 
 
 class _ThreadsWithContext(ThreadPoolExecutor):

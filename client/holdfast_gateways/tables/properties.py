@@ -18,6 +18,8 @@ TARGET_FILE_BYTES = "write.target-file-size-bytes"
 SNAPSHOT_AGE_MS = "history.expire.max-snapshot-age-ms"
 SNAPSHOTS_KEPT = "history.expire.min-snapshots-to-keep"
 REF_AGE_MS = "history.expire.max-ref-age-ms"
+MERGE_ENABLED = "commit.manifest-merge.enabled"
+MERGE_COUNT = "commit.manifest.min-count-to-merge"
 MAINTENANCE_ENABLED = "holdfast.maintenance.enabled"
 ORPHAN_AGE_MS = "holdfast.maintenance.orphan-age-ms"
 
@@ -42,10 +44,10 @@ _FORMS = {
     "format-version": ("[0-9]", "1 or 2"),
     METADATA_CODEC: ("none|gzip", "none or gzip"),
     "write.metadata.previous-versions-max": ("[-+]?[0-9]{1,10}", "a whole number"),
-    **dict.fromkeys([GC_ENABLED, MAINTENANCE_ENABLED], _BOOLEAN),
+    **dict.fromkeys([GC_ENABLED, MAINTENANCE_ENABLED, MERGE_ENABLED], _BOOLEAN),
     "write.metadata.delete-after-commit.enabled": _BOOLEAN,
     **dict.fromkeys([SNAPSHOT_AGE_MS, SNAPSHOTS_KEPT, REF_AGE_MS, ORPHAN_AGE_MS], _NUMBER),
-    TARGET_FILE_BYTES: _NUMBER,
+    **dict.fromkeys([TARGET_FILE_BYTES, MERGE_COUNT], _NUMBER),
     **{
         f"commit.retry.{name}": _NUMBER
         for name in ("num-retries", "min-wait-ms", "max-wait-ms", "total-timeout-ms")

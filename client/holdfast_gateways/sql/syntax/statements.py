@@ -45,6 +45,7 @@ Kind = Literal[
     "drop",
     "set_properties",
     "optimize",
+    "restore",
     "create_schema",
     "drop_schema",
 ]
@@ -124,6 +125,7 @@ class _Parser:
             "DROP TABLE": self._drop,
             "ALTER TABLE": self._alter,
             "OPTIMIZE": self._optimize,
+            "RESTORE": self._restore,
             "CREATE SCHEMA": lambda: self._schema("create_schema", "IF NOT EXISTS"),
             "CREATE NAMESPACE": lambda: self._schema("create_schema", "IF NOT EXISTS"),
             "DROP SCHEMA": lambda: self._schema("drop_schema", "IF EXISTS"),
@@ -229,6 +231,15 @@ class _Parser:
     def _optimize(self) -> Statement:
         self._accept("TABLE")
         return Statement("optimize", target=self._name())
+
+    def _restore(self) -> Statement:
+        self._accept("TABLE")
+        target = self._name()
+        self._expect("TO VERSION AS OF")
+        start, self._at = self._at, _expression_end(self._tokens, self._at)
+        if self._at > len(self._tokens):
+            raise self._unexpected()
+        return Statement("restore", f"SELECT {self._tokens.text(start, self._at)}", target)
 
     def _schema(self, kind: Kind, condition: str) -> Statement:
         self._note(condition, "optional")

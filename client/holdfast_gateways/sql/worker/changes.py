@@ -20,12 +20,14 @@ from holdfast_gateways.sql.sources.catalog import Name, table_name
 from holdfast_gateways.sql.sources.files import SCHEME
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.syntax.statements import Statement
-from holdfast_gateways.sql.worker.commits import commit
+from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.definitions import declared_schema, redefine, storable_schema
 from holdfast_gateways.sql.worker.query import Query
+from holdfast_gateways.sql.worker.restoring import restore
 from holdfast_gateways.sql.worker.row_changes import change_rows
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_gateways.tables import Warehouse
+from holdfast_gateways.tables.corrections import table_of
 from holdfast_gateways.tables.maintenance import maintain_table
 from holdfast_kvstore.sql.sql_values import rows_of, text_of
 
@@ -40,24 +42,30 @@ _NOTHING_TO_DO: dict[str, type[Exception]] = {
 _ROW_GROUP_BYTES = 64 << 20
 
 
-def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Scalar]]) -> int:
-    """Runs a statement for each row of parameters, and returns how many rows it has changed."""
+def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Scalar]]) -> Outcome:
+    """Runs a statement for each row of parameters."""
     kind = statement.kind
     if len(rows) != 1 and kind not in ("insert", "delete", "update"):
         raise InvalidArgument("only INSERT INTO, DELETE and UPDATE take several rows of parameters")
     if kind == "copy":
-        return copy_to_file(scope, Query(scope, statement).bind(rows[0]), statement.options)
+        query = Query(scope, statement).bind(rows[0])
+        return Outcome(copy_to_file(scope, query, statement.options))
     name = table_name(scope, statement.target)
     if kind in ("delete", "update"):
-        return sum(change_rows(scope, name, statement, row) for row in rows)
+        outcomes = [change_rows(scope, name, statement, row) for row in rows]
+        first = next((it.previous_snapshot_id for it in outcomes if it.rows), None)
+        return Outcome(sum(it.rows for it in outcomes), first)
+    if kind == "restore":
+        return restore(scope, name, statement, rows[0])
     if kind == "optimize":
         warehouse, limits = Warehouse(scope.volume(name.volume)), scope.limits
-        return maintain_table(
+        report = maintain_table(
             warehouse,
             name.identifier,
             memory_bytes=limits.memory_bytes,
             rewrite_s=limits.time_s / 2,
-        ).files_rewritten
+        )
+        return Outcome(report.files_rewritten)
     if kind in ("insert", "overwrite"):
         transaction = scope.table(name.volume, name.identifier).transaction()
         query = Query(scope, statement)
@@ -65,9 +73,9 @@ def run_change(scope: Scope, statement: Statement, rows: Sequence[Sequence[pa.Sc
         return _store(scope, transaction, batches, replaces=kind == "overwrite")
     with suppress(*[_NOTHING_TO_DO[kind]] if "optional" in statement.clauses else []):
         if kind in ("create", "create_as"):
-            return _create(scope, name, statement, rows[0])
+            return Outcome(_create(scope, name, statement, rows[0]).rows)
         _change_catalog(Warehouse(scope.volume(name.volume)), name, statement)
-    return 0
+    return Outcome(0)
 
 
 def ingest(
@@ -86,7 +94,7 @@ def ingest(
     transaction = _open(scope, name, schema, create, existing, {})
     if existing == "replace":
         redefine(transaction, schema, None)
-    return _store(scope, transaction, rows, existing == "replace", must_be_new=existing == "fail")
+    return _store(scope, transaction, rows, existing == "replace", existing == "fail").rows
 
 
 def _change_catalog(warehouse: Warehouse, name: Name, statement: Statement) -> None:
@@ -104,7 +112,7 @@ def _change_catalog(warehouse: Warehouse, name: Name, statement: Statement) -> N
             warehouse.commit(name.identifier, (), (update,))
 
 
-def _create(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]) -> int:
+def _create(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]) -> Outcome:
     batches: Iterable[pa.RecordBatch] = ()
     if statement.kind == "create":
         schema = declared_schema(scope, statement.sql)
@@ -155,16 +163,17 @@ def _store(
     batches: Iterable[pa.RecordBatch],
     replaces: bool,
     must_be_new: bool = False,
-) -> int:
+) -> Outcome:
     with FileWriter(scope, transaction) as writer:
         writer.write(batches)
         files = writer.flush()
     scope.begin_commit()
-    if commit(transaction, files, None if replaces else ()):
-        return sum(file.record_count for file in files)
+    if committed := commit(transaction, files, None if replaces else ()):
+        count = sum(file.record_count for file in files)
+        return outcome_of(count, committed) if replaces else Outcome(count)
     writer.discard()
     if must_be_new:
-        name = ".".join(transaction._table.name())
+        name = ".".join(table_of(transaction).name())
         raise iceberg.TableAlreadyExistsError(f"Table already exists: {name}")
     raise ConditionFailed("another writer changed the table, and nothing was stored: try again")
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import hmac
 import json
+import re
 import time
 import zlib
 from collections.abc import Iterator
@@ -23,6 +24,7 @@ from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, table_name
 from holdfast_gateways.sql.sources.scope import Scope, refusal
 from holdfast_gateways.sql.sources.source import Share, plain_schema
 from holdfast_gateways.sql.syntax.statements import Statement, parse
+from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.sql.worker.browsing import BROWSING
 from holdfast_gateways.sql.worker.changes import ingest, run_change
 from holdfast_gateways.sql.worker.query import Query
@@ -154,11 +156,21 @@ class FlightCall:
         share = Share(*request["share"]) if "share" in request else None
         return Query(self._scope, parse(request["sql"]), share).bind(values)
 
-    def _change(self, request: Request) -> int:
+    def _change(self, request: Request) -> tuple[int, dict[str, str]]:
+        """Returns the number of rows, and the metadata that tells how to undo the change."""
         if (statement := parse(request["sql"])).kind == "query":
             raise InvalidArgument("the statement is a query, and was sent as an update")
         self._record("Update", request["sql"])
-        return run_change(self._scope, statement, decode_parameters(request["parameters"]))
+        rows = decode_parameters(request["parameters"])
+        count, previous = run_change(self._scope, statement, rows)
+        if previous is None:
+            return count, {}
+        parts = table_name(self._scope, statement.target)
+        name = ".".join(it if re.fullmatch("[a-z_][a-z0-9_]*", it) else quoted(it) for it in parts)
+        return count, {
+            flight.PREVIOUS_SNAPSHOT_KEY: str(previous),
+            flight.UNDO_KEY: f"RESTORE TABLE {name} TO VERSION AS OF {previous}",
+        }
 
     def _endpoint(self, content: Request, *locations: str) -> pb.FlightEndpoint:
         ticket = seal(self._key, "ticket", content, self._scope.limits.ticket_life_s)
@@ -175,7 +187,9 @@ class FlightCall:
             schema = query.schema() if self._scope.job.wants_schema else pa.schema([])
             endpoints = self._spread(request, query)
         else:  # It runs now, because a client may fetch its result twice or not at all.
-            schema, endpoints = _COUNT, [self._endpoint({"count": self._change(request)})]
+            count, undo = self._change(request)
+            schema = _COUNT.with_metadata(undo)
+            endpoints = [self._endpoint({"count": count, "undo": undo})]
         return pb.FlightInfo(
             schema=_serialized(schema),
             flight_descriptor=descriptor,
@@ -221,7 +235,7 @@ class FlightCall:
             # A client reports an error best if it comes before the schema.
             return flight.encode(schema, chain(list(islice(batches, 1)), batches))
         if "count" in content:
-            table = pa.table([[content["count"]]], _COUNT)
+            table = pa.table([[content["count"]]], _COUNT.with_metadata(content.get("undo", {})))
         else:
             table = BROWSING[content["browse"]](self._scope, bytes.fromhex(content["body"]))
         return flight.encode(table.schema, table.to_batches())
@@ -271,7 +285,7 @@ class FlightCall:
             handle = seal(self._key, _HANDLE, request)
             return pb.CommandPreparedStatementQuery(prepared_statement_handle=handle)
         is_empty = len(schema) and not rows.num_rows
-        return pb.DoPutUpdateResult(record_count=0 if is_empty else self._change(request))
+        return pb.DoPutUpdateResult(record_count=0 if is_empty else self._change(request)[0])
 
     def _ingest(
         self, command: pb.CommandStatementIngest, schema: pa.Schema, batches: Iterator[Any]

@@ -22,7 +22,7 @@ from holdfast_gateways.sql.sources.iceberg import TableReader
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import Bound, Source, streamed
 from holdfast_gateways.sql.syntax.statements import FILE, ROW, Statement
-from holdfast_gateways.sql.worker.commits import commit
+from holdfast_gateways.sql.worker.commits import Outcome, commit, outcome_of
 from holdfast_gateways.sql.worker.query import Query
 from holdfast_gateways.sql.worker.writing import FileWriter
 from holdfast_kvstore.runtime.backoff import Backoff
@@ -31,11 +31,24 @@ _ATTEMPTS_MAX = 10
 _BACKOFF = Backoff(0.05, 1.6, jitter=1.0)
 
 
-def change_rows(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]) -> int:
-    """Returns the number of matching rows. After a conflict, it runs again on the new version."""
+def attempts(scope: Scope, name: Name) -> Iterator[Table]:
+    """Yields the newest version of a table for each attempt at a change, with pauses between."""
     for attempt in range(_ATTEMPTS_MAX):
         scope.tables.clear()
-        table = scope.table(name.volume, name.identifier)
+        yield scope.table(name.volume, name.identifier)
+        time.sleep(_BACKOFF.pause_s(attempt))
+
+
+def kept_changing() -> ConditionFailed:
+    """Returns the error after the last attempt."""
+    return ConditionFailed("other writers kept changing the table, and nothing was stored")
+
+
+def change_rows(
+    scope: Scope, name: Name, statement: Statement, values: Sequence[pa.Scalar]
+) -> Outcome:
+    """Returns the number of matching rows. After a conflict, it runs again on the new version."""
+    for table in attempts(scope, name):
         target, transaction, count = Target(scope, table), table.transaction(), 0
         query = Query(scope, statement, target=target.source).bind(values)
         with FileWriter(scope, transaction) as writer:
@@ -47,11 +60,12 @@ def change_rows(scope: Scope, name: Name, statement: Statement, values: Sequence
             writer.write(target.unmarked_rows())
             files = writer.flush()
         scope.begin_commit()
-        if not count or commit(transaction, files, target.marked_files()):
-            return count
+        if not count:
+            return Outcome(0)
+        if committed := commit(transaction, files, target.marked_files()):
+            return outcome_of(count, committed)
         writer.discard()
-        time.sleep(_BACKOFF.pause_s(attempt))
-    raise ConditionFailed("other writers kept changing the table, and nothing was stored")
+    raise kept_changing()
 
 
 class Target:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Iterable
-from contextlib import suppress
+from pathlib import PurePosixPath
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -11,9 +12,12 @@ from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.manifest import DataFile
 from pyiceberg.table import Transaction
 
-from holdfast.errors import HoldfastError, InvalidArgument
+from holdfast.errors import InvalidArgument
 from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.tables import VolumeFileIO
+from holdfast_gateways.tables.corrections import table_of
 from holdfast_gateways.tables.data_files import write_data_files
+from holdfast_gateways.tables.snapshots import delete_files
 
 _FILE_BYTES = 128 << 20
 """Rows are gathered in memory up to this size, and then written as a file."""
@@ -23,7 +27,9 @@ class FileWriter:
     """Matches columns by name. A `with` block that raises deletes the files: commit after it."""
 
     def __init__(self, scope: Scope, transaction: Transaction) -> None:
-        self._metadata, self._io = transaction.table_metadata, transaction._table.io
+        io = table_of(transaction).io
+        assert isinstance(io, VolumeFileIO)
+        self._metadata, self._io = transaction.table_metadata, io
         self._schema = schema_to_pyarrow(self._metadata.schema(), {}, False)
         self._file_bytes = min(_FILE_BYTES, scope.limits.memory_bytes // 16)
         self._held: list[pa.RecordBatch] = []
@@ -49,6 +55,17 @@ class FileWriter:
             if self._held_bytes >= self._file_bytes:
                 self.flush()
 
+    def copy(self, files: Iterable[DataFile]) -> None:
+        """Adds files of the table under new names, without moving their data."""
+        pairs = []
+        for file in files:
+            source = PurePosixPath(self._io.path_of(file.file_path))
+            target = str(source.with_stem(f"restored-{uuid.uuid4()}"))
+            pairs.append((str(source), target))
+            content, _, *description = (file[at] for at in range(len(file)))
+            self._files.append(DataFile(content, self._io.location_of(target), *description))
+        self._io.volume.batch.copy(pairs)
+
     def flush(self) -> list[DataFile]:
         """Writes the rows that it holds, and returns all files so far."""
         if self._held:
@@ -60,9 +77,8 @@ class FileWriter:
 
     def discard(self) -> None:
         """Deletes the files."""
-        with suppress(HoldfastError):
-            while self._files:
-                self._io.delete(self._files.pop().file_path)
+        delete_files(self._io, [it.file_path for it in self._files])
+        self._files = []
 
 
 def _column(batch: pa.RecordBatch, field: pa.Field) -> pa.Array:
