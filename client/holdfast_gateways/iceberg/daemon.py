@@ -24,6 +24,7 @@ from holdfast_gateways.runtime.config import GatewayConfig
 from holdfast_gateways.runtime.http_gateway import HttpGateway, Record
 from holdfast_gateways.runtime.refusals import Refusal
 from holdfast_gateways.runtime.tenant_workers import Caller, TenantWorkers, has_lost_worker
+from holdfast_gateways.tables.corrections import require_sound_pyiceberg
 from holdfast_gateways.tables.maintainer import Maintainer, MaintenanceLimits
 from holdfast_kvstore.objects.access import split_token, token_of
 from holdfast_kvstore.runtime.http import Response
@@ -56,6 +57,7 @@ class IcebergGateway(HttpGateway):
             raise ConfigInvalid(
                 "pass --s3-url with the S3 gateway's URL, such as https://s3.example.com:7320"
             )
+        require_sound_pyiceberg()
         super().__init__(config)
         self._s3_url = s3_url.rstrip("/")
         self._maintainer = Maintainer(

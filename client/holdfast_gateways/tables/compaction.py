@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import re
-import time
-import uuid
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import chain, islice
+from itertools import chain
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -18,16 +15,26 @@ from pyiceberg import manifest as m
 from pyiceberg.exceptions import CommitStateUnknownException
 from pyiceberg.expressions import AlwaysTrue
 from pyiceberg.io.pyarrow import ArrowScan, schema_to_pyarrow
-from pyiceberg.table import FileScanTask, snapshots
 from pyiceberg.table import update as u
 from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.table.snapshots import Operation
 from pyiceberg.typedef import Identifier
 
-from holdfast.errors import ConditionFailed, FailedPrecondition, HoldfastError
+from holdfast.errors import ConditionFailed, FailedPrecondition
 from holdfast_gateways.tables import properties
+from holdfast_gateways.tables.corrections import read_batches
 from holdfast_gateways.tables.data_files import write_data_files
+from holdfast_gateways.tables.history import main_branch
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX
 from holdfast_gateways.tables.own_files import OwnFiles, entries_of, manifests_of
+from holdfast_gateways.tables.snapshots import (
+    MANIFEST_ENTRIES,
+    SnapshotWriter,
+    can_write_spec,
+    counts_of,
+    delete_files,
+    on_main,
+)
 from holdfast_gateways.tables.warehouse import TableState, Warehouse, _without_code
 from holdfast_gateways.tables.yielding import IN_BACKGROUND
 
@@ -35,7 +42,6 @@ _FILES_MIN = 8
 """Of one partition's small files, or of small manifests, before the background merges them."""
 _DELETED_SHARE_MAX = 0.3
 _GROUP_FILES_MAX = 2000
-_MANIFEST_ENTRIES = 2000
 _TINY_BYTES = 1 << 20
 _PACKED = re.compile(r"/packed-([0-9]+)/")
 """The folder of files whose rows filled that many bytes of memory. However well they compress,
@@ -67,13 +73,12 @@ class Compaction:
         # Writing a partition's rows takes about six times their size.
         self._buffer_bytes = int(min(target_bytes, memory_bytes // 16))
         self._small_bytes = min(target_bytes / 2, self._buffer_bytes / 8)
-        self._snapshot_id = state.metadata.new_snapshot_id()
+        self._writer = SnapshotWriter(state.metadata, self._io)
         self._entries: dict[m.ManifestFile, list[m.ManifestEntry]] = {}
         self._manifests = self._current_manifests(state)
         self._deletes = self._live(self._manifests, m.ManifestContent.DELETES)
         self._deleted: dict[str, Counter[m.DataFile]] = defaultdict(Counter)
         """For each data file, how many of its positions each delete file names."""
-        self._temporary: list[str] = []
         self.removed: set[m.DataFile] = set()
         self.added: list[m.DataFile] = []
         self.manifests_replaced = 0
@@ -124,7 +129,7 @@ class Compaction:
                     f"manifests promise {sum(expected)}"
                 )
         except Exception:
-            self._delete(file.file_path for file in written)
+            delete_files(self._io, (file.file_path for file in written))
             raise
         for file in written:
             file.spec_id = group[0].spec_id
@@ -138,7 +143,8 @@ class Compaction:
         except CommitStateUnknownException:
             raise
         except Exception:
-            self._delete([*self._temporary, *(file.file_path for file in self.added)])
+            self._writer.discard()
+            delete_files(self._io, (file.file_path for file in self.added))
             raise
 
     # ------------------------------------------------------------------------ data files
@@ -190,11 +196,7 @@ class Compaction:
             ]
             positions = pc.unique(pa.chunked_array(chunks, pa.int64()))
             expected[at] -= len(positions)
-            deleted = {file.file_path: [pa.chunked_array([positions])]} if chunks else {}
-            # The public method would hold all rows of a file in memory.
-            yield from scan._record_batches_from_scan_tasks_and_deletes(
-                [FileScanTask(file)], deleted
-            )
+            yield from read_batches(scan, file, [pa.chunked_array([positions])] if chunks else [])
 
     def _buffers(self, batches: Iterable[pa.RecordBatch]) -> Iterator[tuple[pa.Table, bool]]:
         """Yields the rows of one file at a time, and whether they fill the buffer."""
@@ -238,13 +240,10 @@ class Compaction:
         return [entry for manifest in chosen for entry in self._entries[manifest]]
 
     def _is_rewritable(self, manifest: m.ManifestFile) -> bool:
-        """The partitions of a spec whose column was dropped cannot be written."""
-        spec = self._metadata.specs().get(manifest.partition_spec_id)
         return (
             manifest.content == m.ManifestContent.DATA
             and self._io.owns(manifest.manifest_path)
-            and spec is not None
-            and {it.source_id for it in spec.fields} <= self._metadata.schema().field_ids
+            and can_write_spec(self._metadata, manifest.partition_spec_id)
         )
 
     def _changes(self, manifests: list[m.ManifestFile]) -> _Changes:
@@ -257,13 +256,14 @@ class Compaction:
         for spec_id, all_of_spec in by_spec.items():
             files = {it: [e.data_file for e in self._live([it], it.content)] for it in all_of_spec}
             touched = {it for it in files if not self.removed.isdisjoint(files[it])}
-            small = {it for it in files if len(files[it]) < _MANIFEST_ENTRIES // 2}
+            small = {it for it in files if len(files[it]) < MANIFEST_ENTRIES // 2}
             if touched or len(small) >= self._files_min:
                 merged = [it for it in all_of_spec if it in touched or it in small]
                 changes.replaced.update(merged)
                 entries = self._live(merged, m.ManifestContent.DATA)
                 found += [it.data_file for it in entries if it.data_file in self.removed]
-                changes.written += self._write_manifests(spec_id, entries)
+                added = [it for it in self.added if it.spec_id == spec_id]
+                changes.written += self._writer.manifests(spec_id, entries, added, self.removed)
         if len(found) != len(self.removed) or set(found) != self.removed:
             raise ConditionFailed("another writer has changed files that were being merged")
         gone = {file.file_path for file in self.removed}
@@ -274,29 +274,6 @@ class Compaction:
                 changes.replaced.add(manifest)
                 changes.dropped_deletes += deletes
         return changes
-
-    def _write_manifests(
-        self, spec_id: int, old: list[m.ManifestEntry]
-    ) -> Iterator[m.ManifestFile]:
-        metadata = self._metadata
-        new = [
-            m.ManifestEntry.from_args(data_file=it) for it in self.added if it.spec_id == spec_id
-        ]
-        entries = sorted([*new, *old], key=lambda it: repr(it.data_file.partition))
-        added, spec = set(self.added), metadata.specs()[spec_id]
-        for start in range(0, len(entries), _MANIFEST_ENTRIES):
-            file = self._io.new_output(self._new_location(f"{uuid.uuid4()}-m0.avro"))
-            with m.write_manifest(
-                metadata.format_version, spec, metadata.schema(), file, self._snapshot_id, "deflate"
-            ) as writer:
-                for entry in entries[start : start + _MANIFEST_ENTRIES]:
-                    if entry.data_file in added:
-                        writer.add(entry)
-                    elif entry.data_file in self.removed:
-                        writer.delete(entry)
-                    else:
-                        writer.existing(entry)
-            yield writer.to_manifest_file()
 
     # ------------------------------------------------------------------------ the commit
 
@@ -310,14 +287,14 @@ class Compaction:
             manifests = self._current_manifests(state)
             self._check_compatible(state, manifests)
             if not changes.replaced.issubset(manifests):
-                self._delete_temporary(0)
+                self._writer.discard()
                 changes = self._changes(manifests)
                 if not changes.replaced:
                     return 0
             kept = [it for it in manifests if it not in changes.replaced]
             if warehouse.commit_on(name, state, self._updates(state.metadata, changes, kept)):
                 return len(changes.replaced)
-            self._delete_temporary(-1)
+            self._writer.discard(-1)
         raise ConditionFailed("too many other writers are committing to the table")
 
     def _check_compatible(self, state: TableState, manifests: list[m.ManifestFile]) -> None:
@@ -327,9 +304,10 @@ class Compaction:
 
         if layout(state.metadata) != layout(self._metadata):
             raise ConditionFailed("another writer has changed the table's definition")
-        ancestors = snapshots.ancestors_of(state.metadata.current_snapshot(), state.metadata)
-        recent = islice(ancestors, len(state.metadata.snapshots))
-        if self._metadata.current_snapshot_id not in {it.snapshot_id for it in recent}:
+        # A busy table may have expired the start. `_changes` checks that the files are still there.
+        start = self._metadata.current_snapshot_id
+        is_ancestor = any(it.snapshot_id == start for it in main_branch(state.metadata))
+        if not is_ancestor and any(it.snapshot_id == start for it in state.metadata.snapshots):
             raise ConditionFailed("another writer has rolled the table back, or replaced it")
         # The new files would escape a new delete, and would lack the rows of one that was undone.
         now = self._live(manifests, m.ManifestContent.DELETES)
@@ -339,46 +317,8 @@ class Compaction:
     def _updates(
         self, base: TableMetadata, changes: _Changes, kept: list[m.ManifestFile]
     ) -> list[u.TableUpdate]:
+        facts = counts_of(self.added, [*self.removed, *changes.dropped_deletes])
+        facts |= {} if self._fully else {IN_BACKGROUND: "true"}
         parent, number = base.current_snapshot(), base.next_sequence_number()
-        assert parent is not None
-        location = self._new_location(f"snap-{self._snapshot_id}-0-{uuid.uuid4()}.avro")
-        file, ids = self._io.new_output(location), (self._snapshot_id, parent.snapshot_id)
-        with m.write_manifest_list(base.format_version, file, *ids, number, "deflate") as writer:
-            writer.add_manifests([*changes.written, *kept])
-        counts = snapshots.UpdateMetrics()
-        for added in self.added:
-            counts.add_file(added)
-        for removed in (*self.removed, *changes.dropped_deletes):
-            counts.remove_file(removed)
-        # pyiceberg adds up the totals of other operations only.
-        summary = snapshots.Summary(snapshots.Operation.OVERWRITE, **counts.to_dict())
-        if parent.summary:
-            summary = snapshots.update_snapshot_summaries(summary, parent.summary)
-        origin = {} if self._fully else {IN_BACKGROUND: "true"}
-        snapshot = {
-            "snapshot-id": self._snapshot_id,
-            "parent-snapshot-id": parent.snapshot_id,
-            "sequence-number": number,
-            "timestamp-ms": max(time.time_ns() // 10**6, parent.timestamp_ms),
-            "manifest-list": location,
-            "summary": {**summary.additional_properties, **origin, "operation": "replace"},
-            "schema-id": base.current_schema_id,
-        }
-        ref = {"ref-name": "main", "type": "branch", "snapshot-id": self._snapshot_id}
-        return [
-            u.AddSnapshotUpdate.model_validate({"snapshot": snapshot}),
-            u.SetSnapshotRefUpdate.model_validate(ref),
-        ]
-
-    def _new_location(self, name: str) -> str:
-        folder = properties.folder_of(self._metadata, self._io, "metadata")
-        self._temporary.append(self._io.location_of(f"{folder}/{name}"))
-        return self._temporary[-1]
-
-    def _delete_temporary(self, start: int) -> None:
-        self._delete(self._temporary[start:])
-        del self._temporary[start:]
-
-    def _delete(self, locations: Iterable[str]) -> None:
-        with suppress(HoldfastError):  # They are orphans then.
-            self._io.volume.batch.delete(map(self._io.path_of, locations), return_exceptions=True)
+        manifests = [*changes.written, *kept]
+        return on_main(self._writer.snapshot(parent, number, manifests, Operation.REPLACE, facts))

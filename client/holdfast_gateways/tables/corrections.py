@@ -1,29 +1,56 @@
-"""Changes to pyiceberg in a gateway's processes."""
+"""The adapter to pyiceberg: all patches, all uses of its private names, and their probes.
+
+A release of pyiceberg can rename what is patched or overridden here, and the correction would then
+stop working without an error. So each one has a probe, which checks the corrected behaviour.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import io
+import math
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
+from functools import cache
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 import pyiceberg.avro.file
-import pyiceberg.manifest
+import pyiceberg.io.pyarrow
 import pyiceberg.utils.concurrent
+import structlog
 from pydantic import BaseModel
-from pyiceberg.io.pyarrow import ArrowProjectionVisitor
-from pyiceberg.table import Table, Transaction
-from pyiceberg.table.metadata import TableMetadataCommonFields
-from pyiceberg.table.update import TableRequirement, TableUpdate
+from pyiceberg import manifest as m
+from pyiceberg.catalog import MetastoreCatalog, PropertiesUpdateSummary
+from pyiceberg.expressions import AlwaysTrue, EqualTo
+from pyiceberg.io import FileIO
+from pyiceberg.io.pyarrow import ArrowProjectionVisitor, ArrowScan
+from pyiceberg.partitioning import UNPARTITIONED_PARTITION_SPEC
+from pyiceberg.schema import Schema, assign_fresh_schema_ids
+from pyiceberg.table import (
+    CommitTableResponse,
+    FileScanTask,
+    ManifestGroupPlanner,
+    Table,
+    Transaction,
+)
+from pyiceberg.table import update as u
+from pyiceberg.table.metadata import TableMetadata, TableMetadataCommonFields, new_table_metadata
+from pyiceberg.table.snapshots import MetadataLogEntry, Snapshot, SnapshotLogEntry
+from pyiceberg.table.sorting import UNSORTED_SORT_ORDER
 from pyiceberg.transforms import TruncateTransform
-from pyiceberg.types import IcebergType, ListType, MapType, StructType
+from pyiceberg.typedef import Properties, Record
+from pyiceberg.types import BinaryType, IcebergType, ListType, MapType, StringType, StructType
 
+from holdfast.errors import ConfigInvalid
 from holdfast_gateways.tables.avro import CheckedDecoder
 
 _LIST, _MAP = ArrowProjectionVisitor.list, ArrowProjectionVisitor.map
 _STRUCT, _TRUNCATE = ArrowProjectionVisitor.struct, TruncateTransform.pyarrow_transform
+_LOG = structlog.get_logger("gateway")
+
+# ---------------------------------------------------------------------------- private names
 
 
 def table_of(transaction: Transaction) -> Table:
@@ -33,9 +60,86 @@ def table_of(transaction: Transaction) -> Table:
 
 def staged_in(
     transaction: Transaction,
-) -> tuple[tuple[TableUpdate, ...], tuple[TableRequirement, ...]]:
+) -> tuple[tuple[u.TableUpdate, ...], tuple[u.TableRequirement, ...]]:
     """Returns what a transaction would commit."""
     return transaction._updates, transaction._requirements
+
+
+def stage(transaction: Transaction, *updates: u.TableUpdate) -> None:
+    """Adds updates to a transaction."""
+    transaction._apply(updates)
+
+
+def iceberg_schema(schema: Schema | pa.Schema) -> Schema:
+    """Converts an Arrow schema. Its fields have no ids yet."""
+    return MetastoreCatalog._convert_schema_if_needed(schema)
+
+
+def version_of(metadata_location: str) -> int:
+    """Returns the number in the name of a metadata file, or -1."""
+    return MetastoreCatalog._parse_metadata_version(metadata_location)
+
+
+def write_files(metadata: TableMetadata, rows: pa.Table, files: FileIO) -> list[m.DataFile]:
+    """Stores rows as data files, and commits nothing."""
+    return list(pyiceberg.io.pyarrow._dataframe_to_data_files(metadata, rows, files))
+
+
+def deleted_positions(files: FileIO, task: FileScanTask) -> list[pa.ChunkedArray]:
+    """Returns the rows of a data file that position deletes have removed."""
+    return pyiceberg.io.pyarrow._read_all_delete_files(files, [task]).get(task.file.file_path, [])
+
+
+def read_batches(
+    scan: ArrowScan, file: m.DataFile, deleted: list[pa.ChunkedArray]
+) -> Iterator[pa.RecordBatch]:
+    """Yields the other rows of a file. The public method would hold them all in memory."""
+    deletes = {file.file_path: deleted} if deleted else {}
+    return scan._record_batches_from_scan_tasks_and_deletes([FileScanTask(file)], deletes)
+
+
+class BaseCatalog(MetastoreCatalog):
+    """pyiceberg's base of catalogs that store the metadata themselves."""
+
+    def changed_properties(
+        self, current: Properties, removals: set[str] | None, updates: Properties
+    ) -> tuple[PropertiesUpdateSummary, Properties]:
+        """Returns what changes in the properties of a namespace, and the new ones."""
+        return self._get_updated_props_and_update_summary(current, removals, updates)
+
+    @staticmethod
+    def _delete_old_metadata(io: FileIO, base: TableMetadata, metadata: TableMetadata) -> None:
+        """Keeps pyiceberg from deleting whatever the log names. The commit has done its work."""
+
+
+class Planner(ManifestGroupPlanner):
+    """Trusts the bounds of texts and bytes only in files that have one row group.
+
+    pyiceberg takes a file's bounds from those row groups that have any, and Arrow gives none to a
+    row group with a value above 4 KiB. The footer's statistics still prune such a file.
+    """
+
+    def _build_metrics_evaluator(self) -> Callable[[m.DataFile], bool]:
+        may_match = super()._build_metrics_evaluator()
+        fields = self.table_metadata.schema().fields
+        texts = [it.field_id for it in fields if it.field_type in (StringType(), BinaryType())]
+
+        def evaluate(file: m.DataFile) -> bool:
+            if len(file.split_offsets or ()) == 1:
+                return may_match(file)
+            lower, upper = (
+                {number: bound for number, bound in (it or {}).items() if number not in texts}
+                for it in (file.lower_bounds, file.upper_bounds)
+            )
+            bare = m.DataFile.from_args(
+                record_count=file.record_count, lower_bounds=lower, upper_bounds=upper
+            )
+            return may_match(bare)
+
+        return evaluate
+
+
+# ---------------------------------------------------------------------------- patches
 
 
 class _ThreadsWithContext(ThreadPoolExecutor):
@@ -48,10 +152,11 @@ class _ThreadsWithContext(ThreadPoolExecutor):
 def correct_pyiceberg() -> None:
     """Applies all changes."""
     # pyiceberg caches manifests by location for the whole process, and tenants can share one.
-    pyiceberg.manifest._manifest_cache._cache = None
+    m._manifest_cache._cache = None
     # With its decoder, a false length in a manifest would copy this process's memory into a table.
     vars(pyiceberg.avro.file)["new_decoder"] = CheckedDecoder
     vars(pyiceberg.utils.concurrent)["ThreadPoolExecutor"] = _ThreadsWithContext
+    u._apply_table_update.register(u.RemoveSnapshotsUpdate, _remove_snapshots)
     for owner, name, method in [
         (ArrowProjectionVisitor, "list", _list),
         (ArrowProjectionVisitor, "map", _map),
@@ -60,6 +165,29 @@ def correct_pyiceberg() -> None:
         (TableMetadataCommonFields, "__deepcopy__", _copy),
     ]:
         setattr(owner, name, method)
+
+
+def _remove_snapshots(update: Any, base: TableMetadata, context: Any) -> TableMetadata:
+    context.add_update(update)
+    return without_snapshots(base, set(update.snapshot_ids))
+
+
+def without_snapshots(metadata: TableMetadata, ids: Collection[int]) -> TableMetadata:
+    """Removes snapshots as Java does. pyiceberg takes quadratic time, and differs in two ways.
+
+    A child keeps the id of its parent, at which an incremental reader may stand. The log is cut
+    after its last gap, in which time travel would find the wrong snapshot.
+    """
+    log = metadata.snapshot_log
+    gap = max((at for at, it in enumerate(log) if it.snapshot_id in ids), default=-1)
+    changes: dict[str, Any] = {
+        name: [it for it in getattr(metadata, name) if it.snapshot_id not in ids]
+        for name in ("snapshots", "statistics", "partition_statistics")
+    }
+    changes["refs"] = {name: it for name, it in metadata.refs.items() if it.snapshot_id not in ids}
+    if metadata.current_snapshot_id in ids:
+        changes["current_snapshot_id"] = None
+    return metadata.model_copy(update=changes | {"snapshot_log": log[gap + 1 :]})
 
 
 def _copy(self: TableMetadataCommonFields, memo: dict[int, Any] | None = None) -> Any:
@@ -129,3 +257,201 @@ def _with_nulls(array: pa.Array, original: pa.Array) -> pa.Array:
         return array
     is_null = original.is_null().to_numpy(zero_copy_only=False)
     return array.take(pa.array(np.arange(len(array)), mask=is_null))
+
+
+# ---------------------------------------------------------------------------- probes
+
+
+def failed_probes() -> list[str]:
+    """Returns the names of the corrections that do not work. It uses no file and no network."""
+    failed = []
+    for name, probe in _PROBES.items():
+        try:
+            if not probe():
+                failed.append(name)
+        except Exception as error:
+            _LOG.error("a probe of pyiceberg raised an error", probe=name, reason=repr(error))
+            failed.append(name)
+    return failed
+
+
+@cache
+def require_sound_pyiceberg() -> None:
+    """Raises ConfigInvalid if a probe fails. Once all have passed, it does nothing."""
+    if failed := failed_probes():
+        raise ConfigInvalid(
+            f"pyiceberg {pyiceberg.__version__} fails Holdfast's probes ({', '.join(failed)}), and "
+            "could damage tables: install the version that the extra `tables` names"
+        )
+
+
+class _Memory:
+    """A `FileIO` that is also its only file."""
+
+    location, content = "memory", b""
+
+    def __len__(self) -> int:
+        return len(self.content)
+
+    def __bool__(self) -> bool:
+        return True
+
+    def new_input(self, location: str) -> _Memory:
+        return self
+
+    new_output = new_input
+
+    def open(self, seekable: bool = True) -> io.BytesIO:
+        return io.BytesIO(self.content)
+
+    def create(self, overwrite: bool = False) -> io.BytesIO:
+        memory = self
+
+        class Output(io.BytesIO):
+            def write(self, data: Any) -> int:
+                memory.content += bytes(data)
+                return super().write(data)
+
+        self.content = b""
+        return Output()
+
+    def delete(self, location: str) -> None:
+        self.content = b""
+
+
+def _memory() -> Any:
+    return _Memory()
+
+
+def _table(columns: pa.Schema, **properties: str) -> TableMetadata:
+    layout = iceberg_schema(columns), UNPARTITIONED_PARTITION_SPEC, UNSORTED_SORT_ORDER
+    return new_table_metadata(*layout, "memory", properties)
+
+
+def _manifest(metadata: TableMetadata, files: FileIO, **facts: Any) -> m.ManifestFile:
+    facts |= {"content": m.DataFileContent.DATA, "file_format": m.FileFormat.PARQUET}
+    facts |= {"file_path": "", "partition": Record(), "record_count": 1, "file_size_in_bytes": 1}
+    output = files.new_output("")
+    with m.write_manifest(2, metadata.spec(), metadata.schema(), output, 1, "null") as writer:
+        writer.add(m.ManifestEntry.from_args(data_file=m.DataFile.from_args(**facts)))
+    return writer.to_manifest_file()
+
+
+def _with_history() -> TableMetadata:
+    ids = (1, 2, 3)
+    snapshots = [{"snapshot-id": n, "parent-snapshot-id": n - 1, "manifest-list": ""} for n in ids]
+    log = [{"snapshot-id": it, "timestamp-ms": it} for it in ids]
+    history = {
+        "snapshots": [*map(Snapshot.model_validate, snapshots)],
+        "snapshot_log": [*map(SnapshotLogEntry.model_validate, log)],
+    }
+    return _table(pa.schema({"n": pa.int64()})).model_copy(update=history)
+
+
+def _caches_no_manifests() -> bool:
+    files, metadata = _memory(), _with_history()
+    manifest = _manifest(metadata, files)
+    with m.write_manifest_list(2, files, 1, None, 1, "null") as writer:
+        writer.add_manifests([manifest])
+    first, second = (metadata.snapshots[0].manifests(files)[0] for _ in range(2))
+    return first is not second
+
+
+def _checks_avro_lengths() -> bool:
+    files = _memory()
+    manifest = _manifest(_with_history(), files)
+    files.content = files.content[:-17]  # The sync marker, and one byte of the only block.
+    try:
+        manifest.fetch_manifest_entry(files)
+    except ValueError as error:
+        return "truncated or damaged" in str(error)
+    return False
+
+
+def _threads_get_the_context() -> bool:
+    variable, context = ContextVar("probe", default=False), copy_context()
+    context.run(variable.set, True)
+    threads = pyiceberg.utils.concurrent.ExecutorFactory.get_or_create()
+    return context.run(threads.submit, variable.get).result(60)
+
+
+def _copies_share_the_history() -> bool:
+    metadata = _with_history()
+    copied = metadata.model_copy(deep=True).snapshots
+    return copied is not metadata.snapshots and copied[0] is metadata.snapshots[0]
+
+
+def _removes_snapshots_as_java_does() -> bool:
+    update = u.RemoveSnapshotsUpdate.model_validate({"snapshot-ids": [2]})
+    new = u.update_table_metadata(_with_history(), (update,))
+    return [it.parent_snapshot_id for it in new.snapshots] == [0, 2] and len(new.snapshot_log) == 1
+
+
+def _projected(rows: pa.RecordBatch, *absent: pa.Field) -> pa.RecordBatch:
+    schema = assign_fresh_schema_ids(iceberg_schema(pa.schema([*rows.schema, *absent])))
+    stored = schema.select(*rows.schema.names)
+    return pyiceberg.io.pyarrow._to_requested_schema(schema, stored, rows)
+
+
+def _keeps_null(kind: pa.DataType) -> bool:
+    rows = pa.record_batch({"a": pa.array([None, []], kind)})
+    return bool(_projected(rows)["a"].to_pylist() == [None, []])
+
+
+def _fills_missing_structs() -> bool:
+    absent = pa.field("s", pa.struct([pa.field("n", pa.int64(), nullable=False)]))
+    column = _projected(pa.record_batch({"n": [1]}), absent)["s"]
+    return bool(column.null_count == 1 and column.field(0).null_count == 0)
+
+
+def _truncates_large_bytes() -> bool:
+    truncate = TruncateTransform(1).pyarrow_transform(BinaryType())
+    return bool(truncate(pa.array([b"ab"], pa.large_binary())).to_pylist() == [b"a"])
+
+
+def _distrusts_partial_bounds() -> bool:
+    files, metadata, bounds = _memory(), _table(pa.schema({"s": pa.string()})), {1: b"a"}
+    manifest = _manifest(
+        metadata, files, split_offsets=[4, 8], lower_bounds=bounds, upper_bounds=bounds
+    )
+    equal: Any = EqualTo
+    return len([*Planner(metadata, files, equal("s", "b")).plan_files([manifest])]) == 1
+
+
+def _writes_and_reads_files() -> bool:
+    """`data_files` asks for no bounds of a column with NaN. Deleted positions are left out."""
+    files, rows = _memory(), pa.table({"f": [1.0, math.nan]})
+    metadata = _table(rows.schema, **{"write.metadata.metrics.column.f": "counts"})
+    (file,) = write_files(metadata, rows, files)
+    file.spec_id = 0
+    scan = ArrowScan(metadata, files, metadata.schema(), AlwaysTrue())
+    (batch,) = read_batches(scan, file, [pa.chunked_array([[1]])])
+    return not file.upper_bounds and batch["f"].to_pylist() == [1.0]
+
+
+def _leaves_metadata_files_alone() -> bool:
+    files, properties = _memory(), {"write.metadata.delete-after-commit.enabled": "true"}
+    files.content, new = b"old", _table(pa.schema({"n": pa.int64()}), **properties)
+    log = [MetadataLogEntry.model_validate({"metadata-file": "old", "timestamp-ms": 1})]
+    reply = CommitTableResponse.model_validate({"metadata": new, "metadata-location": ""})
+    methods = dict.fromkeys(BaseCatalog.__abstractmethods__, lambda *_: reply)
+    catalog = type("Catalog", (BaseCatalog,), methods)("probe")
+    table = Table(("t",), new.model_copy(update={"metadata_log": log}), "", files, catalog)
+    table.transaction().set_properties(a="b").commit_transaction()
+    return bool(files.content)
+
+
+_PROBES: dict[str, Callable[[], bool]] = {
+    "manifest_cache": _caches_no_manifests,
+    "avro_lengths": _checks_avro_lengths,
+    "thread_context": _threads_get_the_context,
+    "shared_history": _copies_share_the_history,
+    "snapshot_removal": _removes_snapshots_as_java_does,
+    "null_list": lambda: _keeps_null(pa.list_(pa.struct({"n": pa.int64()}))),
+    "null_map": lambda: _keeps_null(pa.map_(pa.int64(), pa.struct({"n": pa.int64()}))),
+    "missing_struct": _fills_missing_structs,
+    "truncated_bytes": _truncates_large_bytes,
+    "partial_bounds": _distrusts_partial_bounds,
+    "data_files": _writes_and_reads_files,
+    "old_metadata_files": _leaves_metadata_files_alone,
+}

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyiceberg.io import FileIO
-from pyiceberg.io import pyarrow as iceberg_io
 from pyiceberg.manifest import DataFile
 from pyiceberg.schema import sanitize_column_names
 from pyiceberg.table import TableProperties
@@ -16,6 +15,7 @@ from pyiceberg.transforms import IdentityTransform, TruncateTransform
 from pyiceberg.types import DoubleType, FloatType, StructType
 
 from holdfast.errors import InvalidArgument
+from holdfast_gateways.tables.corrections import write_files
 
 _BOUND_BYTES_MAX = 4096
 """Arrow writes no bounds for a row group with a longer value."""
@@ -40,7 +40,7 @@ def write_data_files(metadata: TableMetadata, io: FileIO, rows: pa.Table) -> lis
         for it in unbounded
     }
     metadata = metadata.model_copy(update={"properties": metadata.properties | counted})
-    return list(iceberg_io._dataframe_to_data_files(metadata, rows, io))
+    return write_files(metadata, rows, io)
 
 
 def _check_truncation(rows: pa.Table, column: str | None, width: int) -> None:

@@ -103,8 +103,12 @@ def _ends(
     # The log knows when a rollback or a replacement has taken a snapshot off the main branch.
     log = metadata.snapshot_log
     left_ms = {it.snapshot_id: then.timestamp_ms for it, then in pairwise(log)}
-    for snapshot_id in parents.keys() - ends.keys():
-        ends[snapshot_id] = max(created[snapshot_id], left_ms.get(snapshot_id, 0)) + age_ms
+    # The log ends at a gap, before which the snapshots that undo a change are still kept.
+    followed_ms: dict[int | None, float] = {}
+    for child, parent in parents.items():
+        followed_ms[parent] = max(followed_ms.get(parent, 0), created[child])
+    for at in parents.keys() - ends.keys():
+        ends[at] = max(created[at], left_ms.get(at, 0), followed_ms.get(at, 0)) + age_ms
     if metadata.current_snapshot_id in parents:
         ends[metadata.current_snapshot_id] = math.inf
     return refs, ends

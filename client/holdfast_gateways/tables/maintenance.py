@@ -16,6 +16,7 @@ from pyiceberg.typedef import Identifier
 from holdfast.errors import ConditionFailed
 from holdfast_gateways.tables import properties
 from holdfast_gateways.tables.compaction import Compaction
+from holdfast_gateways.tables.corrections import require_sound_pyiceberg
 from holdfast_gateways.tables.expiry import expire_snapshots
 from holdfast_gateways.tables.orphans import SharedFilesError, remove_orphans
 from holdfast_gateways.tables.warehouse import Warehouse
@@ -58,6 +59,8 @@ def maintain_table(
         rewrite_s: After this time, compaction commits what it has, and leaves the rest.
         in_background: Merge only what is worth it, and do nothing if the table has turned it off.
     """
+    if in_background:
+        require_sound_pyiceberg()
     report, metadata = MaintenanceReport(), warehouse.state_of(name).metadata
     if in_background and not properties.flag(metadata, properties.MAINTENANCE_ENABLED, True):
         return report

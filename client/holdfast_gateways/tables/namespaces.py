@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, NoReturn
 
-from pyiceberg.catalog import MetastoreCatalog, PropertiesUpdateSummary
+from pyiceberg.catalog import PropertiesUpdateSummary
 from pyiceberg.exceptions import (
     NamespaceAlreadyExistsError,
     NamespaceNotEmptyError,
@@ -25,13 +25,14 @@ from holdfast.errors import (
     Unsupported,
 )
 from holdfast_gateways.tables import entries
+from holdfast_gateways.tables.corrections import BaseCatalog
 from holdfast_gateways.tables.entries import Marker, directory_of, marker_of, read_entry
 
 ATTEMPTS_MAX = 20
 """Of a compare-and-swap. Each failure means that another writer has succeeded."""
 
 
-class Namespaces(MetastoreCatalog):
+class Namespaces(BaseCatalog):
     """The base of `Warehouse`. Its public methods are those of pyiceberg's `Catalog`."""
 
     def __init__(self, volume: Volume) -> None:
@@ -62,9 +63,7 @@ class Namespaces(MetastoreCatalog):
         levels = self.identifier_to_tuple(namespace)
         for _ in range(ATTEMPTS_MAX):
             marker, etag = self._marker(levels)
-            summary, new = self._get_updated_props_and_update_summary(
-                marker.properties, removals, updates
-            )
+            summary, new = self.changed_properties(marker.properties, removals, updates)
             with suppress(ConditionFailed, NotFound):
                 self.volume.put(marker_of(levels), Marker(properties=new).encode(), if_match=etag)
                 return summary

@@ -19,15 +19,18 @@ from pyiceberg.manifest import ManifestFile
 from pyiceberg.typedef import Identifier
 
 from holdfast import Entry, Volume
-from holdfast.errors import ConditionFailed, NotFound, PermissionDenied
+from holdfast.errors import ConditionFailed, NotFound, PermissionDenied, QuotaExceeded
 from holdfast_gateways.tables import properties
 from holdfast_gateways.tables.entries import was_found
 from holdfast_gateways.tables.expiry import now_ms
+from holdfast_gateways.tables.metadata_files import METADATA_SUFFIXES
 from holdfast_gateways.tables.own_files import OwnFiles, entries_of, manifests_of, name_of
 from holdfast_gateways.tables.ownership import REGISTERED, UNREFERENCED
-from holdfast_gateways.tables.warehouse import METADATA_SUFFIXES, TableState, Warehouse
+from holdfast_gateways.tables.warehouse import TableState, Warehouse
 
 _HEAD_BYTES = 4096
+_RELISTED_FILES_MAX = 1000
+"""A young table with more files is not listed again by every pass."""
 _TABLE_UUID = re.compile(rb'"table-uuid"\s*:\s*"([^"]*)"')
 
 
@@ -49,6 +52,9 @@ def remove_orphans(warehouse: Warehouse, name: Identifier) -> tuple[list[Entry],
     files = [it for it in volume.list(state.directory, recursive=True) if it.is_file]
     owned = [it for it in files if own.owns(own.location_of(it.path))]
     if all(it.ctime_ns / 1e6 + grace_ms > time.time() * 1000 for it in owned):
+        if len(files) > _RELISTED_FILES_MAX:
+            with suppress(QuotaExceeded):
+                volume.put(marks_path, b"")  # The next look is due after a whole period.
         return [], grace_ms / 1000
     cutoff_ms = now_ms(state) - grace_ms
     if marked_ms > cutoff_ms:

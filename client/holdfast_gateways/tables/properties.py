@@ -20,12 +20,14 @@ SNAPSHOTS_KEPT = "history.expire.min-snapshots-to-keep"
 REF_AGE_MS = "history.expire.max-ref-age-ms"
 MERGE_ENABLED = "commit.manifest-merge.enabled"
 MERGE_COUNT = "commit.manifest.min-count-to-merge"
+SNAPSHOTS_MAX = "holdfast.history.max-snapshots"
 MAINTENANCE_ENABLED = "holdfast.maintenance.enabled"
 ORPHAN_AGE_MS = "holdfast.maintenance.orphan-age-ms"
 
 DAY_MS = 86_400_000
 _OF_NEW_TABLES = {"write.parquet.compression-codec": "zstd", SNAPSHOT_AGE_MS: str(5 * DAY_MS)}
 """Iceberg's defaults. They are stored, so that older and registered tables keep their history."""
+_SNAPSHOTS_OF_NEW_TABLES = 1000
 _RESERVED = {
     "format-version",
     "uuid",
@@ -47,7 +49,7 @@ _FORMS = {
     **dict.fromkeys([GC_ENABLED, MAINTENANCE_ENABLED, MERGE_ENABLED], _BOOLEAN),
     "write.metadata.delete-after-commit.enabled": _BOOLEAN,
     **dict.fromkeys([SNAPSHOT_AGE_MS, SNAPSHOTS_KEPT, REF_AGE_MS, ORPHAN_AGE_MS], _NUMBER),
-    **dict.fromkeys([TARGET_FILE_BYTES, MERGE_COUNT], _NUMBER),
+    **dict.fromkeys([TARGET_FILE_BYTES, MERGE_COUNT, SNAPSHOTS_MAX], _NUMBER),
     **{
         f"commit.retry.{name}": _NUMBER
         for name in ("num-retries", "min-wait-ms", "max-wait-ms", "total-timeout-ms")
@@ -75,7 +77,9 @@ def of_new_table(wanted: Mapping[str, str], schema: Schema) -> dict[str, str]:
         if column != name and column not in schema.column_names:
             raise InvalidArgument(f"the table property {name} names no column of the table")
     version = {"format-version": wanted.get("format-version", "2")}
-    return _OF_NEW_TABLES | storable(wanted, {}) | version
+    # Whoever asks for a history of some length must not get a shorter one.
+    count = {} if SNAPSHOT_AGE_MS in wanted else {SNAPSHOTS_MAX: str(_SNAPSHOTS_OF_NEW_TABLES)}
+    return _OF_NEW_TABLES | count | storable(wanted, {}) | version
 
 
 def flag(metadata: TableMetadata, name: str, default: bool) -> bool:
@@ -89,6 +93,11 @@ def number(metadata: TableMetadata, name: str, default: float) -> float:
         return default
     _check(name, value)
     return int(value)
+
+
+def is_tidied(metadata: TableMetadata) -> bool:
+    """Returns whether the table lets its snapshots expire, and its files go, without a request."""
+    return flag(metadata, GC_ENABLED, True) and flag(metadata, MAINTENANCE_ENABLED, True)
 
 
 def folder_of(metadata: TableMetadata, io: VolumeFileIO, kind: str) -> str:

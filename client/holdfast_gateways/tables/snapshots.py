@@ -44,13 +44,14 @@ class SnapshotWriter:
         """Writes the manifests of one partition spec. `removed` marks entries of `old`."""
         metadata, manifests = self._metadata, []
         new = [m.ManifestEntry.from_args(data_file=it) for it in added]
+        new_ids = set(map(id, new))  # A table can list one path twice.
         entries = sorted([*new, *old], key=lambda it: repr(it.data_file.partition))
         layout = metadata.format_version, metadata.specs()[spec_id], metadata.schema()
         for start in range(0, len(entries), MANIFEST_ENTRIES):
             file = self._io.new_output(self._new_location(f"{uuid.uuid4()}-m0.avro"))
             with m.write_manifest(*layout, file, self._snapshot_id, "deflate") as writer:
                 for entry in entries[start : start + MANIFEST_ENTRIES]:
-                    if entry.status is None:
+                    if id(entry) in new_ids:
                         writer.add(entry)
                     elif entry.data_file in removed:
                         writer.delete(entry)

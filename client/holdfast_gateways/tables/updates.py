@@ -73,27 +73,12 @@ def updated(
         new = u.update_table_metadata(start, adapted, base is None, base_location)
     except (ValueError, LookupError, AttributeError, StopIteration, ValidationError) as error:
         raise InvalidArgument(f"the commit cannot be applied to the table: {error}") from None
-    if removed := {it.snapshot_id for it in start.snapshots} - {
-        it.snapshot_id for it in new.snapshots
-    }:
-        new = _without_traces(start, new, removed)
     # A replacement that began before other commits must not lower the last sequence number.
     if (last := getattr(start, "last_sequence_number", 0)) > getattr(
         new, "last_sequence_number", 0
     ):
         return new.model_copy(update={"last_sequence_number": last})
     return new
-
-
-def _without_traces(base: TableMetadata, new: TableMetadata, removed: set[int]) -> TableMetadata:
-    """Cuts the log after its last gap, in which time travel would find the wrong snapshot."""
-    log = base.snapshot_log
-    gap = max((at for at, it in enumerate(log) if it.snapshot_id in removed), default=0)
-    before_gap = sum(it.snapshot_id not in removed for it in log[:gap])
-    statistics = [it for it in new.partition_statistics if it.snapshot_id not in removed]
-    return new.model_copy(
-        update={"snapshot_log": new.snapshot_log[before_gap:], "partition_statistics": statistics}
-    )
 
 
 def _completed(base: TableMetadata, updates: Iterable[Any]) -> Iterator[Any]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import uuid
-import zlib
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,10 +11,15 @@ from typing import Any
 
 import structlog
 from pyiceberg import exceptions as iceberg
-from pyiceberg.io import FileIO
 from pyiceberg.partitioning import UNPARTITIONED_PARTITION_SPEC, PartitionSpec
-from pyiceberg.table import CommitTableResponse, StagedTable, Table, TableProperties
-from pyiceberg.table.metadata import TableMetadata, TableMetadataUtil, new_table_metadata
+from pyiceberg.table import (
+    CommitTableResponse,
+    CreateTableTransaction,
+    StagedTable,
+    Table,
+    TableProperties,
+)
+from pyiceberg.table.metadata import TableMetadata, new_table_metadata
 from pyiceberg.table.sorting import UNSORTED_SORT_ORDER, SortOrder
 from pyiceberg.table.update import AssertCreate, TableRequirement, TableUpdate
 from pyiceberg.typedef import EMPTY_DICT, Identifier, Properties
@@ -30,10 +34,10 @@ from holdfast.errors import (
     OutcomeUnknown,
     PermissionDenied,
     QuotaExceeded,
-    Unsupported,
 )
 from holdfast_gateways.tables import ownership
 from holdfast_gateways.tables import properties as settings
+from holdfast_gateways.tables.corrections import iceberg_schema, version_of
 from holdfast_gateways.tables.entries import (
     Pointer,
     directory_of,
@@ -42,14 +46,21 @@ from holdfast_gateways.tables.entries import (
     was_found,
 )
 from holdfast_gateways.tables.file_io import VolumeFileIO
+from holdfast_gateways.tables.history import within_count
 from holdfast_gateways.tables.maintainer import report_commit
+from holdfast_gateways.tables.metadata_files import (
+    METADATA_SUFFIXES,
+    encoded,
+    read_metadata,
+    supported,
+)
 from holdfast_gateways.tables.namespaces import ATTEMPTS_MAX, Namespaces
 from holdfast_gateways.tables.relocation import Relocation
 from holdfast_gateways.tables.updates import check_requirements, updated
-from holdfast_gateways.tables.yielding import past_compactions
+from holdfast_gateways.tables.yielding import Rebase
 
-METADATA_BYTES_MAX = 16 << 20
-METADATA_SUFFIXES = (".metadata.json", ".metadata.json.gz")
+_BUSY_SNAPSHOTS = 100
+"""A table with more has large metadata files, which cannot wait for the removal of orphans."""
 _NOT_APPLIED = (
     *ownership.UNREADABLE,
     ConditionFailed,
@@ -91,7 +102,7 @@ class Warehouse(Namespaces):
                 raise _no_such_table(name)
             pointer, etag = found
             try:
-                metadata = self._read_metadata(pointer.metadata)
+                metadata = read_metadata(self.volume, pointer.metadata)
                 break
             except NotFound:  # Later commits may have deleted it.
                 if pointer.metadata == missing or not attempts_left:
@@ -117,7 +128,7 @@ class Warehouse(Namespaces):
         io, table_uuid = VolumeFileIO(self.volume), uuid.uuid4()
         default = directory_of(name).removesuffix("/") + ownership.suffix_of(table_uuid)
         location = io.location_of(io.path_of(location.rstrip("/")) if location else default)
-        schema = self._convert_schema_if_needed(schema)
+        schema = iceberg_schema(schema)
         properties = settings.of_new_table(properties, schema)
         try:
             metadata = new_table_metadata(
@@ -125,7 +136,7 @@ class Warehouse(Namespaces):
             )
         except (ValueError, iceberg.ValidationError) as error:
             raise InvalidArgument(f"the table's definition is invalid: {error}") from None
-        return TableState(_supported(metadata), "", io)
+        return TableState(supported(metadata), "", io)
 
     def create(self, name: Identifier, metadata: TableMetadata) -> TableState:
         """Stores the first version of a table. Raises TableAlreadyExistsError."""
@@ -153,10 +164,11 @@ class Warehouse(Namespaces):
             raise iceberg.CommitFailedException("Requirement failed: table already exists")
         for _ in range(ATTEMPTS_MAX):
             base = self.state_of(name)
-            checked, applied = past_compactions(base.metadata, required, updates, retries_appends)
-            check_requirements(base.metadata, checked)
-            if state := self.commit_on(name, base, applied):
+            rebase = Rebase(base, required, updates, retries_appends)
+            check_requirements(base.metadata, rebase.required)
+            if state := self.commit_on(name, base, rebase.updates()):
                 return state
+            rebase.discard()
         raise iceberg.CommitFailedException("Too many concurrent commits to the table")
 
     def commit_on(
@@ -167,20 +179,22 @@ class Warehouse(Namespaces):
         if metadata == base.metadata:
             return base
         try:
-            state = self._store(name, base, metadata)
+            state = self._store(name, base, within_count(metadata))
         except (ConditionFailed, NotFound):
             return None
-        if settings.flag(metadata, TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED, False):
-            is_at_home = state.directory.startswith(directory_of(name[:-1]))
-            if is_at_home or ownership.Neighbors(self, name, state).twin is None:
-                self._delete_unlogged(base, state)
+        try:
+            self._delete_unlogged(name, base, state)
+        except HoldfastError as error:
+            _LOG.warning(
+                "cannot delete old metadata files", table=metadata.location, reason=error.message
+            )
         return state
 
     def register(self, name: Identifier, location: str, overwrite: bool = False) -> TableState:
         """Makes an existing metadata file of the volume the current version of a table."""
         io = VolumeFileIO(self.volume)
         path = io.path_of(location)
-        metadata = self._read_metadata(path)
+        metadata = read_metadata(self.volume, path)
         directory = io.path_of(metadata.location.rstrip("/"))
         if not path.startswith(f"{directory}/"):
             raise InvalidArgument(f"{location} is outside its table's location {metadata.location}")
@@ -263,12 +277,13 @@ class Warehouse(Namespaces):
         staged = self.stage(name, *arguments, **options)
         return self._table(name, self.create(name, staged.metadata))
 
-    def _create_staged_table(
+    def create_table_transaction(
         self, identifier: str | Identifier, *arguments: Any, **options: Any
-    ) -> StagedTable:
+    ) -> CreateTableTransaction:
         name = self.identifier_to_tuple(identifier)
         state = self.stage(name, *arguments, **options)
-        return StagedTable(name, _without_code(state.metadata), "", state.io, self)
+        table = StagedTable(name, _without_code(state.metadata), "", state.io, self)
+        return CreateTableTransaction(table)
 
     def commit_table(
         self, table: Table, requirements: Sequence[TableRequirement], updates: Sequence[TableUpdate]
@@ -330,13 +345,12 @@ class Warehouse(Namespaces):
         """Writes a metadata file, and then swaps the pointer, which is the commit."""
         io = base.io if base else io or VolumeFileIO(self.volume)
         directory = io.path_of(new.location.rstrip("/"))
-        new = _supported(new).model_copy(update={"location": io.location_of(directory)})
-        number = self._parse_metadata_version(base.metadata_location) + 1 if base else 0
+        new = supported(new).model_copy(update={"location": io.location_of(directory)})
+        number = version_of(base.metadata_location) + 1 if base else 0
         folder = settings.folder_of(new, io, "metadata")
         is_compressed = new.properties.get(settings.METADATA_CODEC, "").lower() == "gzip"
         path = f"{folder}/{number:05}-{uuid.uuid4()}{'.gz' * is_compressed}.metadata.json"
-        content = new.model_dump_json().encode()
-        new = _parsed(content, "the new metadata")  # A table that cannot be loaded is never stored.
+        content, new = encoded(new, base.metadata if base else None)
         self.volume.put(path, gzip.compress(content, 1) if is_compressed else content)
         pointer = Pointer(metadata=path, directory=directory, origins=io.origins).encode()
         try:
@@ -353,52 +367,37 @@ class Warehouse(Namespaces):
         report_commit((self.volume.name, *name))
         return TableState(new, io.location_of(path), io, entry.etag)
 
-    @staticmethod
-    def _delete_old_metadata(io: FileIO, base: TableMetadata, metadata: TableMetadata) -> None:
-        """Keeps pyiceberg from deleting whatever the log names. The commit has done its work."""
-
-    def _delete_unlogged(self, base: TableState, new: TableState) -> None:
-        """Deletes the metadata files that a commit has dropped from the log. It never raises."""
-        before, after = (
-            {it.metadata_file for it in one.metadata.metadata_log} for one in (base, new)
-        )
-        try:
-            # An engine can write any location into the log.
-            paths = [
-                path
-                for path in map(new.io.path_of, before - after)
-                if path.startswith(new.directory) and path.endswith(METADATA_SUFFIXES)
-            ]
-            for outcome in self.volume.batch.delete(paths, return_exceptions=True):
-                was_found(outcome)
-        except HoldfastError as error:
-            _LOG.warning(
-                "cannot delete old metadata files",
-                table=new.metadata.location,
-                reason=error.message,
-            )
-
-    def _read_metadata(self, path: str) -> TableMetadata:
-        content = self.volume.get(path, length=METADATA_BYTES_MAX + 1)
-        if content.startswith(b"\x1f\x8b"):
-            with suppress(zlib.error):
-                content = zlib.decompressobj(wbits=31).decompress(content, METADATA_BYTES_MAX + 1)
-        return _supported(_parsed(content, path))
+    def _delete_unlogged(self, name: Identifier, base: TableState, new: TableState) -> None:
+        """Deletes the metadata files that have left the log, if the table asks or is busy."""
+        metadata, enabled = new.metadata, TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED
+        if settings.flag(metadata, enabled, False):
+            paths = _logged(base.metadata, new) - _logged(metadata, new)
+            may_be_shared = not new.directory.startswith(directory_of(name[:-1]))
+        elif (
+            enabled not in metadata.properties
+            and len(metadata.snapshots) > _BUSY_SNAPSHOTS
+            and version_of(new.metadata_location) % max(1, len(metadata.metadata_log)) == 0
+            and settings.is_tidied(metadata)
+            and not self.volume.exists(new.directory + ownership.REGISTERED)
+        ):
+            # The search for a twin is slow, so a whole log's worth of files goes at once.
+            paths, may_be_shared = _logged(base.metadata, new) - _logged(metadata, new), True
+            with suppress(NotFound):
+                paths |= _logged(read_metadata(self.volume, max(paths)), new) if paths else set()
+            paths -= {new.io.path_of(new.metadata_location), *_logged(metadata, new)}
+        else:
+            return
+        if paths and not (may_be_shared and ownership.Neighbors(self, name, new).twin):
+            self._delete_paths(paths)
 
 
-def _parsed(content: bytes, what: str) -> TableMetadata:
-    if len(content) > METADATA_BYTES_MAX:
-        raise InvalidArgument(f"{what} is larger than {METADATA_BYTES_MAX} bytes: expire snapshots")
-    try:
-        return TableMetadataUtil.parse_raw(content.decode("utf-8-sig"))
-    except (ValueError, LookupError, TypeError, iceberg.ValidationError) as error:
-        raise InvalidArgument(f"{what} is not Iceberg table metadata: {error}"[:1000]) from None
-
-
-def _supported(metadata: TableMetadata) -> TableMetadata:
-    if metadata.format_version > 2:
-        raise Unsupported("the catalog supports Iceberg's format versions 1 and 2, but not 3")
-    return metadata
+def _logged(metadata: TableMetadata, table: TableState) -> set[str]:
+    """Returns the paths in a metadata log that are the table's. An engine can write any there."""
+    paths = set()
+    for entry in metadata.metadata_log:
+        with suppress(InvalidArgument):
+            paths.add(table.io.path_of(entry.metadata_file))
+    return {it for it in paths if it.startswith(table.directory) and it.endswith(METADATA_SUFFIXES)}
 
 
 def _without_code(metadata: TableMetadata) -> TableMetadata:

@@ -77,6 +77,7 @@ def test_reserved_properties_act_and_are_not_stored(catalog):
     assert table.properties == {
         "write.parquet.compression-codec": "zstd",
         "history.expire.max-snapshot-age-ms": "432000000",
+        "holdfast.history.max-snapshots": "1000",
     }
 
 

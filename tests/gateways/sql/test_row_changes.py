@@ -118,6 +118,20 @@ def test_optimize_merges_files_also_when_maintenance_is_off(sql, volume):
     assert properties["holdfast.maintenance.enabled"] == "false"
 
 
+def test_inserts_merge_small_manifests(sql, volume):
+    sql(
+        "CREATE TABLE t TBLPROPERTIES ('commit.manifest.min-count-to-merge' = '2') AS SELECT 0 AS n"
+    )
+    first = Warehouse(volume).load_table("default.t").current_snapshot().snapshot_id
+    for number in (1, 2, 3):
+        sql("INSERT INTO t VALUES (?)", number)
+    table = Warehouse(volume).load_table("default.t")
+    assert [len(it.manifests(table.io)) for it in table.snapshots()] == [1, 2, 1, 2]
+    assert read_by_pyiceberg(volume) == [0, 1, 2, 3]
+    added = table.incremental_append_scan(from_snapshot_id_exclusive=first).to_arrow()
+    assert sorted(added["n"].to_pylist()) == [1, 2, 3]
+
+
 def test_time_travel(sql):
     sql("CREATE TABLE t AS SELECT 1 AS n")
     sql("UPDATE t SET n = 2")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import reduce
@@ -17,12 +17,11 @@ import pyarrow as pa
 from datafusion import DataFrame, col
 from pyiceberg import expressions
 from pyiceberg.expressions.visitors import bind
-from pyiceberg.io.pyarrow import ArrowScan, _read_all_delete_files, schema_to_pyarrow
-from pyiceberg.manifest import DataFile, DataFileContent, FileFormat, ManifestContent
+from pyiceberg.io.pyarrow import ArrowScan, schema_to_pyarrow
+from pyiceberg.manifest import DataFileContent, FileFormat, ManifestContent
 from pyiceberg.schema import Schema
-from pyiceberg.table import DataScan, FileScanTask, ManifestGroupPlanner, Table
+from pyiceberg.table import DataScan, FileScanTask, Table
 from pyiceberg.table.snapshots import Snapshot
-from pyiceberg.types import BinaryType, StringType
 
 from holdfast.errors import ConditionFailed, NotFound, Unsupported
 from holdfast_gateways.sql.sources import system
@@ -41,6 +40,7 @@ from holdfast_gateways.sql.sources.source import (
 )
 from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.tables import VolumeFileIO, Warehouse
+from holdfast_gateways.tables.corrections import Planner, deleted_positions, read_batches
 
 Names = tuple[str, ...]
 _FIELD_ID = b"PARQUET:field_id"
@@ -121,7 +121,7 @@ class TableReader:
                 if "." not in column:  # Iceberg would take it for a nested field.
                     scan = scan.filter(predicate)
         self._refuse_equality_deletes()
-        planner = _Planner(scan.table_metadata, scan.io, scan.row_filter)
+        planner = Planner(scan.table_metadata, scan.io, scan.row_filter)
         snapshot = scan.snapshot()
         tasks = list(planner.plan_files(snapshot.manifests(scan.io) if snapshot else []))
         if self._share is None:
@@ -193,37 +193,8 @@ class TableReader:
         scan = ArrowScan(metadata, io, Schema(*fields), expressions.AlwaysTrue())
         for task in tasks:
             self._scope.count(sum(it.file_size_in_bytes for it in (task.file, *task.delete_files)))
-            # The public method would hold all rows of a file in memory.
-            deletes = _read_all_delete_files(io, [task])
-            for batch in scan._record_batches_from_scan_tasks_and_deletes([task], deletes):
+            for batch in read_batches(scan, task.file, deleted_positions(io, task)):
                 yield from (batch.slice(at, BATCH_ROWS) for at in range(0, len(batch), BATCH_ROWS))
-
-
-class _Planner(ManifestGroupPlanner):
-    """Trusts the bounds of texts and bytes only in files that have one row group.
-
-    pyiceberg takes a file's bounds from those row groups that have any, and Arrow gives none to a
-    row group with a value above 4 KiB. The footer's statistics still prune such a file.
-    """
-
-    def _build_metrics_evaluator(self) -> Callable[[DataFile], bool]:
-        may_match = super()._build_metrics_evaluator()
-        fields = self.table_metadata.schema().fields
-        texts = [it.field_id for it in fields if it.field_type in (StringType(), BinaryType())]
-
-        def evaluate(file: DataFile) -> bool:
-            if len(file.split_offsets or ()) == 1:
-                return may_match(file)
-            lower, upper = (
-                {number: bound for number, bound in (it or {}).items() if number not in texts}
-                for it in (file.lower_bounds, file.upper_bounds)
-            )
-            bare = DataFile.from_args(
-                record_count=file.record_count, lower_bounds=lower, upper_bounds=upper
-            )
-            return may_match(bare)
-
-        return evaluate
 
 
 def _id_of(field: pa.Field) -> int | None:

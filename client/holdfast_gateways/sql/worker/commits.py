@@ -12,10 +12,11 @@ from pyiceberg.manifest import DataFile, ManifestContent, ManifestEntry, Manifes
 from pyiceberg.table import TableProperties, Transaction
 from pyiceberg.table import update as u
 from pyiceberg.table.metadata import TableMetadata
-from pyiceberg.table.snapshots import Operation, Snapshot, SnapshotSummaryCollector, ancestors_of
+from pyiceberg.table.snapshots import Operation, Snapshot, SnapshotSummaryCollector
 
 from holdfast_gateways.tables import VolumeFileIO, Warehouse, properties
 from holdfast_gateways.tables.corrections import staged_in, table_of
+from holdfast_gateways.tables.history import main_branch, operation_of
 from holdfast_gateways.tables.own_files import entries_of
 from holdfast_gateways.tables.snapshots import (
     MANIFEST_ENTRIES,
@@ -98,10 +99,10 @@ def _may_follow(base: TableMetadata, new: TableMetadata, allowed: Collection[Ope
     """Returns whether the layout is the same, and new snapshots are of `allowed` kinds, if any."""
     if new.table_uuid != base.table_uuid or _layout_of(new) != _layout_of(base):
         return False
-    for snapshot in ancestors_of(new.current_snapshot(), new):
+    for snapshot in main_branch(new):
         if snapshot.snapshot_id == base.current_snapshot_id:
             return True
-        if snapshot.summary is None or snapshot.summary.operation not in allowed:
+        if operation_of(snapshot) not in allowed:
             break
     return not allowed
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from itertools import count
 
 import pyarrow as pa
-from datafusion import SQLOptions
+from datafusion import SessionConfig, SQLOptions
 from pyiceberg import transforms
 from pyiceberg.schema import Schema, assign_fresh_schema_ids
 from pyiceberg.table import Transaction
@@ -19,7 +19,7 @@ from holdfast_gateways.sql.sources.iceberg import arrow_schema
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import plain_type
 from holdfast_gateways.sql.syntax.tokens import Tokens
-from holdfast_gateways.tables import Warehouse
+from holdfast_gateways.tables.corrections import iceberg_schema, stage
 
 _UNENFORCED = re.compile(
     "AS|CHECK|CONSTRAINT|DEFAULT|FOREIGN|PRIMARY|REFERENCES|UNIQUE|COLLATE|GENERATED|ON|"
@@ -52,8 +52,10 @@ def declared_schema(scope: Scope, columns: str) -> pa.Schema:
                 raise InvalidArgument(f"{_ALLOWED}, but not {word}")
     options = SQLOptions().with_allow_dml(False).with_allow_statements(False)
     declared = tokens.edited(dict.fromkeys(uuids, "BYTEA"))
-    scope.context.sql(f"CREATE TABLE declared ({declared})", options)
-    schema = scope.context.table("declared").schema()
+    # Without this setting, TIMESTAMPTZ would have no zone.
+    context = scope.engine.session(SessionConfig({"datafusion.execution.time_zone": "UTC"}))
+    context.sql(f"CREATE TABLE declared ({declared})", options)
+    schema = context.table("declared").schema()
     if len(schema) != len(definitions):
         raise InvalidArgument(f"{_ALLOWED}, but no constraint")
     fields = (it.with_type(pa.binary(16)) if it.name in uuids.values() else it for it in schema)
@@ -91,7 +93,7 @@ def redefine(
     A column of the same name and type stays, and without `partitioning` so do its partitions.
     """
     old = transaction.table_metadata.schema()
-    new = assign_fresh_schema_ids(Warehouse._convert_schema_if_needed(schema))
+    new = assign_fresh_schema_ids(iceberg_schema(schema))
     before, after = arrow_schema(old), arrow_schema(new)
     kept = {it.name for it in before if it in after}
     gone = [
@@ -129,7 +131,7 @@ def _set_columns(transaction: Transaction, new: Schema, kept: Collection[str]) -
     ]
     schema = Schema(*fields, schema_id=max(it.schema_id for it in metadata.schemas) + 1)
     added = AddSchemaUpdate.model_validate({"schema": schema})
-    transaction._apply((added, SetCurrentSchemaUpdate.model_validate({"schema-id": -1})))
+    stage(transaction, added, SetCurrentSchemaUpdate.model_validate({"schema-id": -1}))
 
 
 def _partition_field(tokens: Tokens) -> tuple[str, transforms.Transform[object, object]]:
