@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping
 from contextlib import suppress
@@ -80,6 +81,15 @@ def of_new_table(wanted: Mapping[str, str], schema: Schema) -> dict[str, str]:
     # Whoever asks for a history of some length must not get a shorter one.
     count = {} if SNAPSHOT_AGE_MS in wanted else {SNAPSHOTS_MAX: str(_SNAPSHOTS_OF_NEW_TABLES)}
     return _OF_NEW_TABLES | count | storable(wanted, {}) | version
+
+
+def outgrows_default_count(old: TableMetadata, new: TableMetadata) -> bool:
+    """Returns whether a commit asks for a longer history, which the default count would cut."""
+    return (
+        old.properties.get(SNAPSHOTS_MAX) == str(_SNAPSHOTS_OF_NEW_TABLES)
+        and old.properties.get(SNAPSHOT_AGE_MS) != new.properties.get(SNAPSHOT_AGE_MS)
+        and number(new, SNAPSHOT_AGE_MS, math.inf) > 5 * DAY_MS
+    )
 
 
 def flag(metadata: TableMetadata, name: str, default: bool) -> bool:

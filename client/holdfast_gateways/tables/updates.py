@@ -16,7 +16,7 @@ from pyiceberg.table.metadata import TableMetadata, TableMetadataV1
 from pyiceberg.table.refs import SnapshotRefType
 
 from holdfast.errors import InvalidArgument
-from holdfast_gateways.tables.properties import storable
+from holdfast_gateways.tables.properties import SNAPSHOTS_MAX, outgrows_default_count, storable
 
 _ADDED: dict[type, tuple[str, str, str]] = {
     u.AddSchemaUpdate: ("schema_", "schemas", "schema_id"),
@@ -73,6 +73,10 @@ def updated(
         new = u.update_table_metadata(start, adapted, base is None, base_location)
     except (ValueError, LookupError, AttributeError, StopIteration, ValidationError) as error:
         raise InvalidArgument(f"the commit cannot be applied to the table: {error}") from None
+    named = {name for it in adapted if isinstance(it, u.SetPropertiesUpdate) for name in it.updates}
+    if base is not None and SNAPSHOTS_MAX not in named and outgrows_default_count(base, new):
+        others = {name: it for name, it in new.properties.items() if name != SNAPSHOTS_MAX}
+        new = new.model_copy(update={"properties": others})
     # A replacement that began before other commits must not lower the last sequence number.
     if (last := getattr(start, "last_sequence_number", 0)) > getattr(
         new, "last_sequence_number", 0

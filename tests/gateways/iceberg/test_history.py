@@ -43,6 +43,11 @@ def test_a_new_table_keeps_a_thousand_snapshots_unless_it_asks_for_an_age(wareho
     add_ancestors(table, 1200)
     table.append(ROWS)
     assert history(table)[:-2] == list(range(203, 1201))
+    table.transaction().set_properties({AGE: str(DAY_MS)}).commit_transaction()
+    table.transaction().set_properties({AGE: str(9 * DAY_MS), COUNT: "1000"}).commit_transaction()
+    assert table.properties[COUNT] == "1000"
+    table.transaction().remove_properties(AGE).commit_transaction()
+    assert COUNT not in table.properties
 
 
 @pytest.mark.parametrize(
