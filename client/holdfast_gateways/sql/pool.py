@@ -128,6 +128,7 @@ class WorkerPool:
         """Workers that may not have exited. A killed one locks its directory until it has."""
         self._removing = Lock()
         self._stopping = Event()
+        self._is_probed = False
 
     def start(self) -> None:
         """Starts the fork server and the watchdog."""
@@ -165,6 +166,7 @@ class WorkerPool:
     def _attempt(self, job: Job, call: _Call) -> Generator[bytes, None, int]:
         with self._worker(job, call) as worker:
             try:
+                job = replace(job, is_probed=self._is_probed)
                 send(worker.connection, MESSAGE, json.dumps(asdict(job)).encode())
                 while (frame := receive(worker.connection))[0] != DONE:
                     if frame[0] in (RETRY, NO_RETRY):
@@ -181,6 +183,7 @@ class WorkerPool:
             except (EOFError, OSError):
                 raise worker.killed_for or worker.crash() from None
         outcome = json.loads(frame[1])
+        self._is_probed |= outcome["is_probed"]
         for table in outcome["committed"]:
             self._maintainer.note(job.tenant, job.key, tuple(table))
         if "error" in outcome:

@@ -73,6 +73,8 @@ class Job:
     wants_schema: bool
     attempt: int = 0
     """How often it has run out of memory."""
+    is_probed: bool = False
+    """Whether a worker of this gateway has found that the libraries pass their probes."""
 
 
 def send(connection: Connection, kind: bytes, payload: bytes = b"") -> None:

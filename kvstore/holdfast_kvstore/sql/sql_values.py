@@ -8,6 +8,7 @@ import json
 import math
 import re
 from collections.abc import Iterator
+from datetime import timedelta
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
@@ -60,7 +61,28 @@ def _values(column: pa.Array) -> list[Any]:
     # Python has neither nanoseconds nor years beyond 9999.
     if types.is_timestamp(column.type) or types.is_date(column.type) or types.is_time(column.type):
         column = column.cast(pa.string())
+    if "[ns" in str(column.type):
+        return [_plain(_with_nanoseconds(value)) for value in column]
     return [_plain(value) for value in column.to_pylist(maps_as_pydicts="lossy")]
+
+
+def _with_nanoseconds(value: pa.Scalar) -> Any:
+    """Returns a value in which nanoseconds are text. pyarrow would need pandas for them."""
+    import pyarrow as pa
+
+    if not value.is_valid or "[ns" not in str(value.type):
+        return value.as_py(maps_as_pydicts="lossy")
+    if pa.types.is_struct(value.type):
+        return {name: _with_nanoseconds(each) for name, each in value.items()}
+    if pa.types.is_map(value.type):
+        return dict(_with_nanoseconds(entry).values() for entry in value.values)
+    if pa.types.is_nested(value.type):
+        return [_with_nanoseconds(each) for each in value.values]
+    if not pa.types.is_duration(value.type):
+        return value.cast(pa.string()).as_py().replace(".000000000", "")
+    seconds, nanoseconds = divmod(value.value, 10**9)
+    fraction = f".{nanoseconds:09}".removesuffix("000") if nanoseconds else ""
+    return f"{timedelta(seconds=seconds)}{fraction}"
 
 
 def _plain(value: Any) -> Any:

@@ -61,7 +61,10 @@ mod _native {
     #[pymodule_export]
     use crate::operation::{KeyStatus, Operation, OperationKind};
     #[pymodule_export]
-    use crate::query::{intercept_engine_files, sound_parquet_footer};
+    use crate::query::{
+        intercept_engine_files, parquet_footer_with_required_keys, repaired_parquet_footer,
+        sound_parquet_footer,
+    };
     #[pymodule_export]
     use crate::raft::RaftCore;
     #[pymodule_export]

@@ -4,7 +4,7 @@ use std::ffi::CString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-use holdfast_query::{files, footer};
+use holdfast_query::{files, footer, repairs};
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -18,6 +18,20 @@ pub fn sound_parquet_footer(
 ) -> PyResult<Vec<u8>> {
     let wanted = columns.iter().map(String::as_bytes).collect();
     py.detach(|| footer::with_sound_statistics(footer, &wanted))
+        .ok_or_else(|| PyValueError::new_err("the footer is malformed"))
+}
+
+/// Returns a Parquet footer without the mistakes of some writers.
+#[pyfunction]
+pub fn repaired_parquet_footer(py: Python<'_>, footer: &[u8], data_end: i64) -> PyResult<Vec<u8>> {
+    py.detach(|| repairs::repaired(footer, data_end))
+        .ok_or_else(|| PyValueError::new_err("the footer is malformed"))
+}
+
+/// Returns a Parquet footer in which the keys of maps are required.
+#[pyfunction]
+pub fn parquet_footer_with_required_keys(footer: &[u8]) -> PyResult<Vec<u8>> {
+    repairs::with_required_map_keys(footer)
         .ok_or_else(|| PyValueError::new_err("the footer is malformed"))
 }
 

@@ -72,11 +72,13 @@ from holdfast_native._native import (
     flash_owner,
     inspect_batch,
     intercept_engine_files,
+    parquet_footer_with_required_keys,
     place_batches,
     raw_copy,
     raw_fill,
     rdma_devices,
     rdma_ports,
+    repaired_parquet_footer,
     sound_parquet_footer,
 )
 
@@ -152,10 +154,12 @@ __all__ = [
     "flash_owner",
     "inspect_batch",
     "intercept_engine_files",
+    "parquet_footer_with_required_keys",
     "place_batches",
     "raw_copy",
     "raw_fill",
     "rdma_devices",
     "rdma_ports",
+    "repaired_parquet_footer",
     "sound_parquet_footer",
 ]

@@ -1044,6 +1044,18 @@ class KeyMap:
 
 # --------------------------------------------------------------------------- data node
 
+def repaired_parquet_footer(footer: bytes, data_end: int) -> bytes:
+    """Returns a Parquet footer with the right number of rows and places of column chunks.
+
+    `data_end` is where it starts in its file. Raises ValueError if it is malformed.
+    """
+
+def parquet_footer_with_required_keys(footer: bytes) -> bytes:
+    """Returns a Parquet footer in which the keys of maps are required. It gives only the types.
+
+    Raises ValueError if the footer is malformed.
+    """
+
 def sound_parquet_footer(footer: bytes, columns: Sequence[str]) -> bytes:
     """Returns a Parquet footer with statistics only for those `columns` where they are sound.
 

@@ -17,7 +17,11 @@ from holdfast_kvstore.runtime.lru import LruCache
 _SETTINGS = {
     "execution.parquet.coerce_int96": "us",
     "execution.parquet.metadata_size_hint": str(64 << 10),
+    "execution.skip_physical_aggregate_schema_check": "true",
     "sql_parser.enable_subquery_sort_elimination": "false",
+    "sql_parser.recursion_limit": "10000",
+    "optimizer.enable_aggregate_dynamic_filter_pushdown": "false",
+    "optimizer.enable_window_limits": "false",
 }
 _SPILLING_SETTINGS = {
     "optimizer.prefer_hash_join": "false",

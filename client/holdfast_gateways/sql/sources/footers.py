@@ -1,4 +1,4 @@
-"""Gives DataFusion the footers of Parquet files without the statistics that would mislead it."""
+"""Gives DataFusion the footers of Parquet files without what would mislead it."""
 
 from __future__ import annotations
 
@@ -26,11 +26,16 @@ class Footer:
     """The metadata of a Parquet file."""
 
     content: bytes
+    """Without the mistakes that some writers have made."""
+    offset: int
+    """Where it starts in the file."""
+    for_pyarrow: bytes
+    """pyarrow refuses maps whose keys are not marked as required. DataFusion reads them."""
     schema: pa.Schema
 
     def metadata(self) -> pq.FileMetaData:
         """Parses it."""
-        return pq.read_metadata(pa.BufferReader(_MAGIC + _with_end(self.content)))
+        return pq.read_metadata(pa.BufferReader(_MAGIC + _with_end(self.for_pyarrow)))
 
 
 def _with_end(content: bytes) -> bytes:
@@ -56,9 +61,19 @@ def _read(file: OpenFile) -> Footer:
         if not end.endswith(_MAGIC) or length + len(_MAGIC) > file.size:
             raise ValueError("it is truncated, encrypted or in another format")
         end = end[-length:] if length <= len(end) else file.read(file.size - length, length)
-        return Footer(end[:-_END_BYTES], pq.read_schema(pa.BufferReader(_MAGIC + end)))
+        content = holdfast_native.repaired_parquet_footer(end[:-_END_BYTES], file.size - length)
+        try:
+            return _parsed(content, file.size - length, content)
+        except pa.ArrowInvalid:
+            keyed = holdfast_native.parquet_footer_with_required_keys(content)
+            return _parsed(content, file.size - length, keyed)
     except (pa.ArrowException, OSError, ValueError) as error:
         raise InvalidArgument(f"{file.url} is not a valid Parquet file: {error}") from None
+
+
+def _parsed(content: bytes, offset: int, for_pyarrow: bytes) -> Footer:
+    schema = pq.read_schema(pa.BufferReader(_MAGIC + _with_end(for_pyarrow)))
+    return Footer(content, offset, for_pyarrow, schema)
 
 
 class SoundFile:
@@ -69,7 +84,7 @@ class SoundFile:
             end = _with_end(holdfast_native.sound_parquet_footer(footer.content, columns))
             _sound_ends.put(key, end, len(end))
         self._file, self._end = file, end
-        self._data_bytes = file.size - len(footer.content) - _END_BYTES
+        self._data_bytes = footer.offset
         self.size = self._data_bytes + len(self._end)
 
     def pieces(self, start: int, end: int) -> list[memoryview]:

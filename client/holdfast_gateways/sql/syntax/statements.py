@@ -15,7 +15,6 @@ from holdfast.errors import InvalidArgument, Unsupported
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name
 from holdfast_gateways.sql.sources.files import SCHEME
 from holdfast_gateways.sql.sources.scope import refusal
-from holdfast_gateways.sql.syntax.casts import with_working_casts
 from holdfast_gateways.sql.syntax.clauses import refuse_ignored_clauses
 from holdfast_gateways.sql.syntax.tokens import (
     NAME,
@@ -26,6 +25,7 @@ from holdfast_gateways.sql.syntax.tokens import (
     quoted,
     tokens_of,
 )
+from holdfast_gateways.sql.syntax.tree import parsed
 
 TARGET, FILE, ROW = "#target", "#file", "#row"
 """In the query of a DELETE or UPDATE: the table, and its columns for the position of a row."""
@@ -86,8 +86,8 @@ def parse(text: str) -> Statement:
     statement = _Parser(tokens_of(sql)).statement()
     if statement.sql and statement.kind != "create":
         sql, versions = without_versions(tokens_of(statement.sql))
-        refuse_ignored_clauses(tokens_of(sql))
-        statement = replace(statement, sql=with_working_casts(tokens_of(sql)), versions=versions)
+        refuse_ignored_clauses(parsed(sql).tree)
+        statement = replace(statement, sql=sql, versions=versions)
     return replace(statement, parameter_count=parameter_count)
 
 

@@ -119,7 +119,7 @@ def _create(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
     else:
         query = Query(scope, statement).bind(values)
         batches = query.batches(result := query.schema())
-        schema = storable_schema(result, _uuid_columns(scope, statement, result))
+        schema = storable_schema(result, _uuid_columns(scope, query, result))
     replaces = "replace" in statement.clauses
     existing = "replace" if replaces else "fail"
     transaction = _open(scope, name, schema, True, existing, statement.options)
@@ -127,12 +127,10 @@ def _create(scope: Scope, name: Name, statement: Statement, values: Sequence[pa.
     return _store(scope, transaction, batches, replaces, must_be_new=not replaces)
 
 
-def _uuid_columns(scope: Scope, statement: Statement, result: pa.Schema) -> set[str]:
+def _uuid_columns(scope: Scope, query: Query, result: pa.Schema) -> set[str]:
     """Where a query meets UUIDs, 16 bytes are one, unless a table has such a column as bytes."""
     fields = [field for table in scope.tables.values() for field in table.schema().fields]
-    if "'FixedSizeBinary(16)')" in statement.sql or any(
-        it.field_type == UUIDType() for it in fields
-    ):
+    if query.casts_to_uuid or any(it.field_type == UUIDType() for it in fields):
         return set(result.names) - {it.name for it in fields if it.field_type == FixedType(16)}
     return set()
 

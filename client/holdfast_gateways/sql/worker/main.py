@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import re
+import resource
+import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from multiprocessing.connection import Connection
@@ -33,11 +35,15 @@ from holdfast_gateways.sql.protocol import (
 )
 from holdfast_gateways.sql.sources.engine import Engine
 from holdfast_gateways.sql.sources.scope import Scope
+from holdfast_gateways.sql.worker.advice import with_advice
 from holdfast_gateways.sql.worker.flight import FlightCall
+from holdfast_gateways.sql.worker.probes import require_sound_libraries
 from holdfast_gateways.tables.maintainer import TablePath, reporting_commits
 from holdfast_kvstore.errors import to_wire
 
 _CLIENTS_MAX = 8
+_STACK_BYTES = 100 << 20
+_RECURSION_MAX = 100_000
 _ENGINE_PREFIX = re.compile(r"^(DataFusion error: |Arrow error: |Execution error: )+")
 _DISK_FULL = re.compile(r"\(os error (28|122)\)|used disk space during the spilling")
 _ERRORS: dict[type[Exception], type[errors.HoldfastError]] = {
@@ -61,6 +67,7 @@ _LOG = structlog.get_logger("gateway")
 def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> None:
     """Serves calls until the gateway ends."""
     keep_freed_memory()
+    _allow_deep_recursion()
     engine = Engine(limits)
 
     def connect(tenant: str, key: str) -> Cluster:
@@ -83,15 +90,27 @@ def serve(connection: Connection, upstream: Upstream, limits: QueryLimits) -> No
                     clients.lease(job.tenant, job.key) as client,
                     Scope(client.cluster, job, engine, allow_retry) as scope,
                 ):
+                    if not job.is_probed:
+                        require_sound_libraries(scope)
+                        job = replace(job, is_probed=True)
                     call = FlightCall(scope)
                     for reply in call.run(_requests(connection)):
                         send(connection, MESSAGE, reply.SerializeToString())
                 outcome = {"scanned_bytes": scope.scanned_bytes}
             except Exception as error:
                 outcome = {"error": to_wire(_explained(error, engine))}
-            send(connection, DONE, json.dumps(outcome | {"committed": [*committed]}).encode())
+            outcome |= {"committed": [*committed], "is_probed": job.is_probed}
+            send(connection, DONE, json.dumps(outcome).encode())
     except (EOFError, ConnectionError):
         os._exit(0)
+
+
+def _allow_deep_recursion() -> None:
+    """A statement's tree is as deep as its longest chain of OR or UNION, which programs write."""
+    hard = resource.getrlimit(resource.RLIMIT_STACK)[1]
+    soft = _STACK_BYTES if hard == resource.RLIM_INFINITY else min(_STACK_BYTES, hard)
+    resource.setrlimit(resource.RLIMIT_STACK, (soft, hard))
+    sys.setrecursionlimit(_RECURSION_MAX)
 
 
 def _requests(connection: Connection) -> Iterator[bytes]:
@@ -114,7 +133,7 @@ def _explained(error: Exception, engine: Engine) -> errors.HoldfastError:
         why = "a part of it" if engine.can_spill else "this gateway"
         return out_of_memory(engine.limits, f", and {why} cannot spill to disk")
     if type(error) is Exception:  # DataFusion has no classes of its own.
-        return errors.InvalidArgument(message)
+        return errors.InvalidArgument(with_advice(message))
     for theirs, ours in _ERRORS.items():
         if isinstance(error, theirs):
             return ours(message)

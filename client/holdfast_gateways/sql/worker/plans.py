@@ -8,12 +8,12 @@ from contextlib import suppress
 from typing import Any
 
 import pyarrow as pa
-from datafusion import DataFrame, LogicalPlan, expr
+from datafusion import LogicalPlan, expr
 
 from holdfast_gateways.sql.sources.source import Bound
 
 _ROW_BY_ROW = (expr.Projection, expr.Filter, expr.SubqueryAlias, expr.TableScan)
-_CLOCK = re.compile(r"\b(now|today|current_\w+)\(")
+_HOLDING_ROWS = (expr.Sort, expr.Aggregate, expr.Distinct, expr.WindowExpr, expr.Join)
 _PREFIX_PATTERN = re.compile(r"[^%_\\]*")
 _EXACT = ("int", "string", "date32", "decimal", "timestamp[us", "timestamp[ms")
 """The starts of the names of types that Python and Iceberg compare as DataFusion does."""
@@ -82,14 +82,15 @@ def _exact_value(operand: Any) -> Any:
     return None
 
 
-def is_divisible(written: LogicalPlan, optimized: LogicalPlan) -> bool:
-    """Returns whether the result is that of each file on its own, in any order and at any time."""
-    return (
-        all(isinstance(node, _ROW_BY_ROW) for node, _ in _nodes(optimized))
-        and written.display_indent().count("TableScan: ") == 1
-        and bounds_of_scans(optimized).keys() in ({"source_0"}, {"?table?"})  # Not `range`.
-        and not _CLOCK.search(written.display_indent())
-    )
+def is_streaming(plan: LogicalPlan) -> bool:
+    """Returns whether no part of a plan holds rows, as a sort or a join does."""
+    return not any(isinstance(node, _HOLDING_ROWS) for node, _ in _nodes(plan))
+
+
+def is_divisible(optimized: LogicalPlan) -> bool:
+    """Returns whether the result is that of each file on its own, in any order."""
+    is_row_by_row = all(isinstance(node, _ROW_BY_ROW) for node, _ in _nodes(optimized))
+    return is_row_by_row and bounds_of_scans(optimized).keys() in ({"source_0"}, {"?table?"})
 
 
 def parameter_types(plan: LogicalPlan) -> dict[str, pa.DataType]:
@@ -117,16 +118,8 @@ def parameter_types(plan: LogicalPlan) -> dict[str, pa.DataType]:
                 visit(each)
         elif isinstance(node, expr.Join) and node.filter() is not None:
             visit(node.filter())
-        elif isinstance(node, expr.Limit):
-            found |= dict.fromkeys(re.findall(r"\$\d+", repr(node)), pa.int64())
         elif isinstance(node, expr.Values):
             for row in node.values():
                 for each in row:
                     visit(each)
     return found
-
-
-def has_empty_part(frame: DataFrame) -> bool:
-    """Returns whether the optimizer finds that a part of a query can have no rows."""
-    text = frame.optimized_logical_plan().display_indent()
-    return "EmptyRelation: rows=0" in text or "Boolean(false)" in text

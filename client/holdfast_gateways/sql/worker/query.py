@@ -6,7 +6,6 @@ bounds with which those sources then choose what to read.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import date
@@ -15,9 +14,12 @@ from itertools import chain
 from typing import Any
 
 import pyarrow as pa
-from datafusion import DataFrame, SessionConfig, SessionContext, SQLOptions, catalog, udf, udtf
+from datafusion import DataFrame, SessionConfig, catalog, udtf
 
 from holdfast.errors import InvalidArgument
+from holdfast_gateways.sql.rewriting.expression import Trait
+from holdfast_gateways.sql.rewriting.functions import READ_ONLY, with_added_functions
+from holdfast_gateways.sql.rewriting.statement import Rewritten, rewritten
 from holdfast_gateways.sql.sources import system
 from holdfast_gateways.sql.sources.catalog import DEFAULT, Name, find_source
 from holdfast_gateways.sql.sources.scope import Scope
@@ -29,13 +31,12 @@ from holdfast_gateways.sql.sources.source import (
     plain_schema,
 )
 from holdfast_gateways.sql.syntax.statements import MARK, TARGET, Statement
+from holdfast_gateways.sql.syntax.tree import parsed, walk
 from holdfast_gateways.sql.worker import plans
-from holdfast_gateways.sql.worker.rewriting import Rewriter, Values
+from holdfast_gateways.sql.worker.planner import Planner
 
-_CAN_SPILL = re.compile(r"(?m)^ *(Sort|Aggregate|Distinct\w*|WindowAggr|Subquery|[\w ]*Join):")
 _HELD_BYTES_MAX = 4 << 20
 _TABLE_FUNCTIONS = ("generate_series", "range", "vector_search")
-_READ_ONLY = SQLOptions().with_allow_ddl(False).with_allow_statements(False).with_allow_dml(False)
 
 
 class _Lookup(catalog.CatalogProviderList, catalog.CatalogProvider, catalog.SchemaProvider):
@@ -81,33 +82,33 @@ class Query:
         self._frames: dict[object, DataFrame] = {}
         self._stand_ins: dict[str, object] = {}
         self._values: dict[str, pa.Scalar] = {}
-        self._context = self._new_context()
+        self._precomputed: dict[str, DataFrame] = {}
+        self._looked_up: set[object] = set()
+        self._read: set[object] = set()
+        """The sources that it scans. An INSERT also looks up the table that it stores in."""
+        config = SessionConfig().with_default_catalog_and_schema(DEFAULT, DEFAULT)
+        session = scope.engine.session(config.with_information_schema(False), scope.job.attempt)
+        self._context = with_added_functions(session)
+        self._context.register_catalog_provider_list(_Lookup(self._table))
+        self._context.register_udtf(udtf(self._vector_search, "vector_search"))
+        self._planner = Planner(self._context, statement, {})
         # The session refers back to this object from Rust, where Python cannot see the cycle.
         scope.held.callback(self.__dict__.clear)
-
-    def _new_context(self) -> SessionContext:
-        config = SessionConfig().with_default_catalog_and_schema(DEFAULT, DEFAULT)
-        context = self._scope.engine.session(
-            config.with_information_schema(False), self._scope.job.attempt
-        )
-        context.register_catalog_provider_list(_Lookup(self._table))
-        context.register_udtf(udtf(self._vector_search, "vector_search"))
-        text = pa.string()
-        context.register_udf(udf(system.json_get, [text, text], text, "immutable"))
-        context.register_udf(udf(system.uuid_text, [pa.binary(16)], text, "immutable"))
-        return context
 
     def bind(self, values: Sequence[pa.Scalar]) -> Query:
         """Sets the parameters."""
         if len(values) != (count := self._statement.parameter_count):
             raise InvalidArgument(f"the statement has {count} parameters, and got {len(values)}")
         self._values = {str(number): value for number, value in enumerate(values, 1)}
-        self.__dict__.pop("_rewritten", None)
+        self._planner = Planner(self._context, self._statement, self._values)
+        self.__dict__.pop("_first", None)
         return self
 
     def _table(self, name: Name) -> catalog.Table | None:
         if name[:2] == (DEFAULT, DEFAULT) and name.table in _TABLE_FUNCTIONS:
             return None
+        if name.table in self._precomputed:
+            return catalog.Table(self._precomputed[name.table])
         return self._provide(name, lambda: self._find(name))
 
     def _find(self, name: Name) -> Source:
@@ -125,8 +126,11 @@ class Query:
         is_time, expression = self._statement.versions[number]
         if "$" in expression and len(self._values) < self._statement.parameter_count:
             return ""
-        result = self._scope.context.sql(f"SELECT {expression}", _READ_ONLY, self._values)
-        value = result.to_arrow_table()[0].to_pylist()[:1]
+        result = self._scope.context.sql(f"SELECT {expression}", READ_ONLY, self._values)
+        column = result.to_arrow_table()[0]
+        if pa.types.is_timestamp(column.type):  # Python has no nanoseconds.
+            column = column.cast(pa.timestamp("us", column.type.tz), safe=False)
+        value = column.to_pylist()[:1]
         if not value or not isinstance(value[0], date | str if is_time else int | str):
             wanted = "a time" if is_time else "a snapshot's id, a tag or a branch"
             raise InvalidArgument(f"AS OF {expression} is not {wanted}")
@@ -156,30 +160,46 @@ class Query:
             self._scope.context.deregister_table(name)  # That of an earlier attempt.
             return self._scope.context.from_arrow(source.schema.empty_table(), name)
 
+        self._looked_up.add(key)
         if key not in self._frames:  # DataFusion cannot be called from within its own callback.
             (self._frames[key],) = self._scope.in_threads(frame, [None])
         return catalog.Table(self._frames[key])
 
-    def _plan(self, sql: str, values: Values) -> DataFrame:
-        if self._statement.kind not in ("insert", "overwrite", "update"):
-            return self._context.sql(sql, _READ_ONLY, dict(values))
-        options = SQLOptions().with_allow_ddl(False).with_allow_statements(False)
-        change = self._context.sql(sql, options, dict(values))
-        (rows,) = change.logical_plan().inputs()  # They are cast to the table's columns.
-        return self._context.create_dataframe_from_logical_plan(rows)
+    def _schema_of(self, sql: str) -> pa.Schema:
+        self._looked_up = set()
+        schema = self._planner.query(sql).schema()
+        self._read |= self._looked_up
+        return schema
+
+    def _stored_columns(self) -> pa.Schema:
+        self._table(self._statement.target)
+        return self._sources[self._statement.target].schema
+
+    def _correct(self) -> tuple[Rewritten, DataFrame]:
+        is_bound = len(self._values) == self._statement.parameter_count
+        corrected = rewritten(
+            self._statement.sql,
+            self._values if is_bound else None,
+            self._schema_of,
+            self._stored_columns,
+            self._scope.job.attempt > 0,
+        )
+        for name, sql in corrected.precomputed.items():
+            self._precomputed[name] = self._planner.query(sql)
+        return corrected, self._planner.statement(corrected.sql)
 
     @cached_property
-    def _rewritten(self) -> tuple[str, DataFrame, list[str]]:
-        is_insert = self._statement.kind in ("insert", "overwrite")
-        return Rewriter(self._plan, self._values, is_insert).rewritten(self._statement.sql)
+    def _first(self) -> tuple[Rewritten, DataFrame]:
+        return self._planner.explained(self._correct)
 
     @property
-    def _first(self) -> DataFrame:
-        return self._rewritten[1]
+    def casts_to_uuid(self) -> bool:
+        """Whether it has such a cast. DataFusion knows a UUID only as 16 bytes."""
+        return Trait.UUID in self._first[0].traits
 
     def schema(self) -> pa.Schema:
         """Returns the columns of the result."""
-        _, frame, names = self._rewritten
+        names, frame = self._planner.names(*self._first), self._first[1]
         # Types are coerced only while optimizing, which may need the parameters' values.
         with suppress(Exception):
             frame = self._context.create_dataframe_from_logical_plan(frame.optimized_logical_plan())
@@ -187,41 +207,45 @@ class Query:
 
     def parameter_types(self) -> dict[str, pa.DataType]:
         """Returns the types of those parameters whose place gives them one."""
-        return plans.parameter_types(self._first.logical_plan())
+        limits = (
+            it for name, it in walk(parsed(self._statement.sql).tree) if name == "limit_clause"
+        )
+        counts = {it: pa.int64() for name, it in walk([*limits]) if name == "Placeholder"}
+        return plans.parameter_types(self._first[1].logical_plan()) | counts
 
     def divisible(self) -> Divisible | None:
         """Returns the files of a query whose result is the results of its files together."""
-        written, optimized = self._first.logical_plan(), self._first.optimized_logical_plan()
+        corrected, frame = self._first
+        if corrected.table_count != 1 or corrected.precomputed or Trait.CLOCK in corrected.traits:
+            return None
+        optimized = frame.optimized_logical_plan()
         source, *others = self._sources.values() or [None]
-        if others or not source or not source.files or not plans.is_divisible(written, optimized):
+        if others or not source or not source.files or not plans.is_divisible(optimized):
             return None
         return source.files(list(plans.bounds_of_scans(optimized).get("source_0", ())))
 
     def batches(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
         """Runs the query."""
-        frame, stand_ins = self._first, dict(self._frames)
-        written = frame.logical_plan().display_indent()
-        if self._sources or _CAN_SPILL.search(written):  # Smaller batches help a scan too.
-            self._scope.may_spill()
-        if scanned := [name for name in self._stand_ins if f"TableScan: {name}" in written]:
-            bounds = plans.bounds_of_scans(frame.optimized_logical_plan())
-            for name in scanned:
-                key = self._stand_ins[name]
-                self._frames[key] = self._sources[key].frame(list(bounds.get(name, ())))
-            frame = self._plan(self._rewritten[0], self._values)
-        self._frames = stand_ins
-        for batch in _started(self._folded(frame)):
+        corrected, frame = self._first
+        holds_rows = corrected.precomputed or not plans.is_streaming(frame.logical_plan())
+        if self._sources or holds_rows or Trait.SUBQUERY in corrected.traits:
+            self._scope.may_spill()  # Smaller batches help a scan too.
+        for name, sql in corrected.precomputed.items():
+            self._precomputed[name] = self._with_rows(self._planner.query, sql).cache()
+        if corrected.precomputed or self._read.intersection(self._stand_ins.values()):
+            frame = self._with_rows(self._planner.statement, corrected.sql)
+        for batch in _started(frame):
             yield conformed(batch, schema)
 
-    def _folded(self, frame: DataFrame) -> DataFrame:
-        """DataFusion finds `n = 1 AND 1 + 0 = n` false, unless a first pass computes constants."""
-        written = frame.logical_plan()
-        if ") = " not in written.display_indent() or not plans.has_empty_part(frame):
-            return frame
-        context = self._new_context()
-        context.remove_optimizer_rule("push_down_filter")
-        folded = context.create_dataframe_from_logical_plan(written).optimized_logical_plan()
-        return self._context.create_dataframe_from_logical_plan(folded)
+    def _with_rows(self, plan: Callable[[str], DataFrame], sql: str) -> DataFrame:
+        """Plans a text over the stand-ins, and then over the sources within its bounds."""
+        self._looked_up, stand_ins = set(), dict(self._frames)
+        bounds = plans.bounds_of_scans(plan(sql).optimized_logical_plan())
+        for name, key in self._stand_ins.items():
+            if key in self._looked_up & self._read:
+                self._frames[key] = self._sources[key].frame(list(bounds.get(name, ())))
+        frame, self._frames = plan(sql), stand_ins
+        return frame
 
 
 def _started(frame: DataFrame) -> Iterator[pa.RecordBatch]:

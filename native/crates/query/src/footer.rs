@@ -8,9 +8,9 @@ use std::collections::HashSet;
 
 use crate::thrift::{self, Field, fields, find, integer, items};
 
-const FILE_ROW_GROUPS: i16 = 4;
-const GROUP_CHUNKS: i16 = 1;
-const CHUNK_METADATA: i16 = 3;
+pub(crate) const FILE_ROW_GROUPS: i16 = 4;
+pub(crate) const GROUP_CHUNKS: i16 = 1;
+pub(crate) const CHUNK_METADATA: i16 = 3;
 const CHUNK_COLUMN_INDEX: [i16; 2] = [6, 7];
 const COLUMN_TYPE: i16 = 1;
 const COLUMN_PATH: i16 = 3;

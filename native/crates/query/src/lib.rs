@@ -4,5 +4,6 @@
 pub mod files;
 pub mod footer;
 mod imports;
+pub mod repairs;
 mod spill;
 mod thrift;

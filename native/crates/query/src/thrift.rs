@@ -1,4 +1,4 @@
-//! As much of Thrift's compact protocol as it takes to remove fields from a struct.
+//! As much of Thrift's compact protocol as it takes to edit the fields of a struct.
 //!
 //! Values stay encoded, so fields that this code does not know are copied unchanged. Every function
 //! returns `None` for malformed input.
@@ -25,6 +25,13 @@ pub struct Field<'a> {
     pub value: &'a [u8],
 }
 
+impl Field<'_> {
+    /// Returns whether it is an integer of 16 to 64 bits.
+    pub fn is_integer(&self) -> bool {
+        (I16..=I64).contains(&self.kind)
+    }
+}
+
 /// Returns the fields of the struct at the start of `input`.
 pub fn fields(mut input: &[u8]) -> Option<Vec<Field<'_>>> {
     let mut found = Vec::new();
@@ -46,6 +53,16 @@ pub fn items(mut input: &[u8]) -> Option<Vec<&[u8]>> {
 /// Decodes an integer of 16 to 64 bits.
 pub fn integer(mut input: &[u8]) -> Option<i64> {
     zigzag(&mut input)
+}
+
+/// Encodes an integer of 16 to 64 bits.
+pub fn encoded_integer(number: i64) -> Vec<u8> {
+    let mut output = Vec::new();
+    put_varint(
+        &mut output,
+        ((number << 1) ^ (number >> 63)).cast_unsigned(),
+    );
+    output
 }
 
 /// Decodes a string.

@@ -1,0 +1,235 @@
+"""Corrects calls of scalar, aggregate and window functions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pyarrow as pa
+from pyarrow.types import is_floating, is_interval
+
+from holdfast.errors import Unsupported
+from holdfast_gateways.sql.rewriting import numbers, times
+from holdfast_gateways.sql.rewriting.conversions import Conversions
+from holdfast_gateways.sql.rewriting.expression import (
+    Expression,
+    Trait,
+    cast,
+    composed,
+    container,
+    corrected,
+    hidden,
+    type_of,
+)
+from holdfast_gateways.sql.rewriting.functions import (
+    aggregate_functions,
+    constant_value,
+    result_type,
+)
+from holdfast_gateways.sql.rewriting.numbers import Operands
+from holdfast_gateways.sql.rewriting.scopes import Scope
+from holdfast_gateways.sql.syntax.clauses import clauses_of
+from holdfast_gateways.sql.syntax.tree import Node, name_of, operands_of, outline, variant, verbatim
+
+Bind = Callable[[Node, Scope], Expression]
+_CLOCKS = ("now", "current_timestamp", "current_date", "current_time", "today")
+_RANDOM = ("random", "rand", "uuid")
+_EXTREMES = ("min", "max", "least", "greatest")
+_UNIFYING = ("coalesce", "nvl", "ifnull", "nvl2", "nullif", "least", "greatest", "make_array")
+_PASSING_ON = (
+    *("abs", "round", "trunc", "min", "max", "any_value", "first_value", "last_value", "nth_value"),
+    *("lag", "lead", "array_agg", "struct", "named_struct", "unnest", *_UNIFYING),
+)
+_ORDER_DEPENDENT = (
+    *("row_number", "ntile", "lag", "lead", "first_value", "last_value", "nth_value"),
+    *("any_value", "array_agg", "string_agg"),
+)
+_SUMMING = ("sum", "avg", "mean", "var", "stddev")
+_NAN, _INFINITY = "CAST('NaN' AS REAL)", "CAST('inf' AS REAL)"
+_CONTAINS = ("array_has", "array_contains", "list_has", "list_contains")
+_NO_WINDOW: Node = {"WindowSpec": {"partition_by": [], "order_by": []}}
+
+
+class Call:
+    """One call of a function."""
+
+    def __init__(self, node: Node, scope: Scope, bind: Bind, conversions: Conversions) -> None:
+        self._node, self._scope, self._bind, self._conversions = node, scope, bind, conversions
+        self._name = name_of(node["name"][-1])
+        self._is_aggregate = self._name in aggregate_functions() and not node["over"]
+        listed = variant(node["args"])[1] or {"args": []}
+        self._clauses = clauses_of(node)
+        if self._is_aggregate:
+            self._scope = replace(scope, prefers_aliases=False)
+        bare: Node = {"filter": None, "over": None, "within_group": []}
+        bare |= {"args": {"List": listed | {"clauses": []}}}
+        self._arguments = [bind(it, self._scope) for it in operands_of({"Function": node | bare})]
+        others = self._other_nodes()
+        if "DISTINCT" in self._clauses:  # It can be sorted only by its arguments as they are.
+            others = [it.get("SortKey", it) for it in others]
+        self._others = [bind(it, self._scope) for it in others]
+
+    def _other_nodes(self) -> list[Node]:
+        """Returns the expressions of ORDER BY, FILTER and the window."""
+        return operands_of({"Function": self._node})[len(self._arguments) :]
+
+    def _built(self, arguments: Operands, name: str = "") -> Expression:
+        """Returns the call with other arguments, and perhaps of another function."""
+        node = self._node | {"name": [verbatim(name)]} if name else self._node
+        operands, template = [*arguments, *self._others], outline({"Function": node})[0]
+        if self._name == "grouping":
+            kind = pa.int32()
+        elif node["over"]:  # Its window may be defined elsewhere.
+            kind = type_of(outline({"Function": node | {"over": _NO_WINDOW}})[0], operands)
+        else:
+            kind = type_of(template, operands)
+        return replace(composed(template, operands, pa.null()), type=kind).marked(self._traits())
+
+    def _traits(self) -> Trait:
+        name, traits = self._name, Trait.NONE
+        if name in _CLOCKS:
+            return Trait.CLOCK
+        if name in _RANDOM:
+            return Trait.VARIABLE | Trait.RANDOM | Trait.UNREPEATABLE
+        if self._node["over"]:
+            traits = Trait.VARIABLE | Trait.WINDOW
+        elif self._is_aggregate:
+            traits = Trait.VARIABLE | Trait.AGGREGATE
+        elif name == "unnest":
+            return Trait.VARIABLE
+        is_ordered = self._window().get("order_by") or "ORDER BY" in self._clauses
+        rounds = name not in ("min", "max", "count") and any(
+            it.has(is_floating) for it in self._arguments
+        )
+        if traits and (not is_ordered if name in _ORDER_DEPENDENT else rounds):
+            traits |= Trait.UNREPEATABLE
+        return traits
+
+    def _window(self) -> Node:
+        kind, content = variant(self._node["over"] or "None")
+        if kind == "NamedWindow":
+            return self._scope.windows.get(name_of(content), {})
+        return content or {}
+
+    def corrected(self) -> Expression:
+        """Returns the call."""
+        name, arguments = self._name, self._arguments
+        if name in ("now", "current_timestamp"):
+            return times.in_utc(self._built(arguments))
+        is_float = len(arguments) == 1 and arguments[0].type in (pa.float32(), pa.float64())
+        is_moving = self._window().get("order_by") or self._window().get("window_frame")
+        if is_float and is_moving and name.startswith(_SUMMING):
+            return self._moving_float(arguments[0])
+        if name == "sum" and len(arguments) == 1:
+            if self._node["over"] and arguments[0].type in (pa.int16(), pa.int32()):
+                return self._built(arguments)  # Too few rows fit in memory to overflow this.
+            return numbers.checked_sum(self._built, arguments[0])
+        if name in _EXTREMES and any(it.type == times.INTERVAL for it in arguments):
+            return times.extreme(self._built, arguments)
+        if name in ("min", "max") and is_float and self._is_aggregate and self._scope.is_grouped:
+            return self._extreme_float(arguments[0])
+        if name in ("lag", "lead") and self._skips_nulls_ahead():
+            return self._reversed()
+        if name in _CONTAINS and arguments and not arguments[0].name:
+            arguments = [hidden(arguments[0]), *arguments[1:]]  # As IN, it would yield nulls.
+        elif name == "get_field" and arguments:
+            arguments = [container(arguments[0]), *arguments[1:]]
+        if name == "nullif" and len(arguments) == 2 and _needs_comparison(arguments):
+            return self._null_if(arguments)
+        if is_float and name == "count" and "DISTINCT" in self._clauses:
+            arguments = [numbers.without_negative_zero(numbers.ordered(arguments[0]))]
+        if name in _UNIFYING:
+            first = int(name == "nvl2")
+            arguments = [*arguments[:first], *self._conversions.unified(arguments[first:])]
+        if name in ("round", "trunc") and len(arguments) == 2:
+            return numbers.passed_on(self._rounded, arguments)
+        if name in _EXTREMES:
+            arguments = [numbers.ordered(it) for it in arguments]
+        if name in _PASSING_ON:
+            return numbers.passed_on(self._built, arguments)
+        return self._built(arguments)
+
+    def _null_if(self, arguments: Operands) -> Expression:
+        """nullif compares floats and intervals by their bits."""
+        left, right = self._conversions.compared(arguments)
+        unified = self._conversions.unified(arguments)
+        template = (
+            "CASE WHEN {} = {} THEN NULL WHEN true THEN {} ELSE {} END"  # Both give the type.
+        )
+        return numbers.passed_on(lambda each: corrected(template, left, right, *each), unified)
+
+    def _rounded(self, arguments: Operands) -> Expression:
+        """A rounded decimal would change its type while it is optimized, and so miss in a join."""
+        (number, places), result = arguments, self._built(arguments)
+        if not number.has(pa.types.is_decimal128) or not places.is_constant:
+            return result
+        count = places.value if isinstance(places.value, int) else constant_value(places.text)
+        kind = result_type(f"SELECT {self._name}(c0, {count}) FROM operands", (number.type,), True)
+        return hidden(cast(replace(result, type=None), kind)) if kind else result
+
+    def _extreme_float(self, number: Expression) -> Expression:
+        """With GROUP BY, the result would depend on where a NaN comes, and infinity be lost."""
+        special = f"WHEN 2 THEN {_NAN} WHEN 1 THEN {_INFINITY} WHEN -1 THEN -{_INFINITY}"
+        rank, finite = self._built([_rank(number)]), self._built([_finite(number)])
+        result = corrected(f"CASE {{}} {special} ELSE {{}} END", rank, finite)
+        return replace(result, is_single=number.is_single)
+
+    def _moving_float(self, number: Expression) -> Expression:
+        """A window subtracts the values that leave it, so a NaN or infinity would stay forever."""
+        least, greatest = (self._built([_rank(number)], name) for name in ("min", "max"))
+        special = f"WHEN {{0}} <> 0 OR {{1}} <> 0 THEN {_NAN}"
+        if not self._name.startswith(("var", "stddev")):
+            special = (
+                f"WHEN {{1}} = 2 OR {{0}} * {{1}} = -1 THEN {_NAN} "
+                f"WHEN {{1}} = 1 THEN {_INFINITY} WHEN {{0}} = -1 THEN -{_INFINITY}"
+            )
+        finite = self._built([_finite(number)])
+        return corrected(f"CASE {special} ELSE {{2}} END", least, greatest, finite)
+
+    def _skips_nulls_ahead(self) -> bool:
+        offset = self._arguments[1].value if self._arguments[1:] else 1
+        if "IGNORE NULLS" not in self._clauses or not isinstance(offset, int):
+            return False
+        return bool((offset if self._name == "lead" else -offset) > 1)
+
+    def _reversed(self) -> Expression:
+        """Looking ahead, DataFusion misses values beyond nulls. So it looks back instead."""
+        window = self._window()
+        if not window.get("order_by") or window["window_name"]:
+            raise Unsupported(
+                f"{self._name}() with IGNORE NULLS and this window is not supported: "
+                "write PARTITION BY and ORDER BY after OVER"
+            )
+        keys = [it | {"options": _opposite(it["options"])} for it in window["order_by"]]
+        over = {"WindowSpec": window | {"order_by": keys, "window_frame": None}}
+        self._node = self._node | {"over": over}
+        self._others = [  # For sorted input, the optimizer would reverse the call again.
+            hidden(self._bind(it, self._scope)) if "SortKey" in it else self._bind(it, self._scope)
+            for it in self._other_nodes()
+        ]
+        name = "lag" if self._name == "lead" else "lead"
+        return self._built(self._arguments, name).marked(Trait.CORRECTED)
+
+
+def _rank(number: Expression) -> Expression:
+    """Returns 2 for NaN, 1 for infinity, -1 for its negative, and 0 for all other numbers."""
+    infinite = f"WHEN {{0}} = {_INFINITY} THEN 1 WHEN {{0}} = -{_INFINITY} THEN -1"
+    return corrected(
+        f"CASE WHEN isnan({{0}}) THEN 2 {infinite} WHEN {{0}} IS NOT NULL THEN 0 END", number
+    )
+
+
+def _finite(number: Expression) -> Expression:
+    return corrected(f"CASE WHEN abs({{0}}) < {_INFINITY} THEN {{0}} END", number)
+
+
+def _needs_comparison(arguments: Operands) -> bool:
+    if Trait.RANDOM in arguments[0].traits:
+        return False
+    return any((it.has(is_floating) and not it.exact) or it.has(is_interval) for it in arguments)
+
+
+def _opposite(options: Node) -> Node:
+    is_descending = options["asc"] is False
+    nulls_first = is_descending if options["nulls_first"] is None else options["nulls_first"]
+    return {"asc": is_descending, "nulls_first": not nulls_first}

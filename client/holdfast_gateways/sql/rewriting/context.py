@@ -1,0 +1,98 @@
+"""What all parts of one statement share while it is rewritten."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import pyarrow as pa
+
+from holdfast_gateways.sql.rewriting.conversions import Conversions
+from holdfast_gateways.sql.rewriting.expression import Trait
+from holdfast_gateways.sql.rewriting.scopes import GENERATED, Column, Cte, Level, Relation
+from holdfast_gateways.sql.sources.source import plain_schema
+from holdfast_gateways.sql.syntax.tokens import quoted
+from holdfast_gateways.sql.syntax.tree import Node, as_query, printed, query_tree, walk
+
+
+@dataclass(slots=True)
+class Context:
+    """The state of one rewrite."""
+
+    schema_of: Callable[[str], pa.Schema]
+    """Plans a query."""
+    conversions: Conversions
+    will_run: bool
+    """False while a statement is prepared without its parameters."""
+    quotes_expressions: bool
+    """Whether it may name a column as DataFusion does without AS, such as "sum(t.n)"."""
+    stores_decimals: bool = False
+    table_count: int = 0
+    _names: int = 0
+    _precomputed: dict[str, tuple[Node, list[Cte], int]] = field(default_factory=dict)
+
+    def new_name(self, label: str = "") -> str:
+        """Returns a name that no other table or column has."""
+        return f"{label.partition(GENERATED)[0]}{GENERATED}{self.mark()}"
+
+    def table_schema(self, table: Node) -> pa.Schema:
+        """Returns the columns of a table that the statement reads."""
+        query = query_tree("SELECT * FROM t")
+        query["body"]["Select"]["from"][0]["relation"] = table
+        self.table_count += 1
+        return plain_schema(self.schema_of(printed({"Query": query})))
+
+    def given_names(self, select: Node, level: Level) -> list[str]:
+        """Returns the names that DataFusion gives to columns as written, if they may be used."""
+        with suppress(Exception):  # A correlated query cannot be planned alone.
+            if self.quotes_expressions:
+                query = as_query({"Select": select})
+                return list(self.schema_of(_standalone(query, level.ctes.values())).names)
+        return []
+
+    def misplans_limit(self, query: Relation, is_in_expression: bool) -> bool:
+        """A sort above OFFSET loses rows, and a correlated EXISTS drops each LIMIT within it."""
+        if is_in_expression and Trait.LIMITED in query.traits:
+            return True
+        limits = as_query(query.tree)["limit_clause"]
+        return {"limit", "offset"} <= {name for name, _ in walk(limits)}
+
+    def precomputed(self, query: Relation, level: Level, order: int = 0) -> Relation:
+        """Returns a query that reads the rows of another, which runs once and before it.
+
+        Args:
+            query: It stays as it is if it is correlated.
+            level: The query's own.
+            order: The number of names that had been given when it was bound, if that was earlier.
+        """
+        if query.is_correlated or not self.will_run:
+            return query
+        name = self.new_name()
+        visible = list(level.ctes.values())
+        self._precomputed[name] = as_query(query.tree), visible, order or self._names
+        tree = {"Query": query_tree(f"SELECT * FROM {quoted(name)}")}
+        columns = [Column((), it.name, it.source) for it in query.columns]
+        return Relation(tree, columns, query.traits & ~Trait.LIMITED)
+
+    def precomputed_queries(self) -> dict[str, str]:
+        """Returns their texts by name. Each one reads only those before it."""
+        ordered = sorted(self._precomputed.items(), key=lambda pair: pair[1][2])
+        return {
+            name: f"SELECT * FROM ({_standalone(query, ctes)}) AS {quoted(name)}"
+            for name, (query, ctes, _) in ordered
+        }
+
+    def mark(self) -> int:
+        """Returns the `order` of a query that has just been bound."""
+        self._names += 1
+        return self._names
+
+
+def _standalone(query: Node, ctes: Iterable[Cte]) -> str:
+    """Prints a query with the queries of WITH that it can name."""
+    for cte in reversed([it for it in ctes if not it.relation.is_correlated]):
+        outer = query_tree("WITH t AS (SELECT 1) SELECT 1")
+        outer["with"] |= {"recursive": cte.is_recursive, "cte_tables": [cte.tree]}
+        query = outer | {"body": {"Query": query}}
+    return printed({"Query": query})

@@ -1,0 +1,145 @@
+"""Converts values: in casts, where they are stored, and where they meet those of other types."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+import pyarrow as pa
+from pyarrow import types
+
+from holdfast_gateways.sql.rewriting import numbers, times
+from holdfast_gateways.sql.rewriting.expression import (
+    UNCORRELATED,
+    Expression,
+    Trait,
+    composed,
+    corrected,
+    hidden,
+    holds,
+)
+from holdfast_gateways.sql.rewriting.functions import result_type
+from holdfast_gateways.sql.rewriting.numbers import Operands
+from holdfast_gateways.sql.syntax.tree import Node, outline, variant, verbatim, walk
+from holdfast_kvstore.runtime.lru import LruCache
+
+UUID = pa.binary(16)
+_TO_UUID = "arrow_cast(decode(replace(CAST({} AS TEXT), '-', ''), 'hex'), 'FixedSizeBinary(16)')"
+_UUID_TEXT = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
+NULL = Expression("NULL", pa.null())
+_casts: LruCache[str, tuple[str, pa.DataType | None]] = LruCache(256)
+
+
+class Conversions:
+    """The conversions of one statement.
+
+    Args:
+        has_distant: Whether it has a constant time beyond the range of nanoseconds.
+        spills: Whether it runs with merge joins, which can spill to disk.
+    """
+
+    def __init__(self, has_distant: bool, spills: bool) -> None:
+        self.has_distant, self._spills = has_distant, spills
+
+    def unified(self, operands: Operands) -> Operands:
+        """Prepares values that get one type, as the branches of CASE do."""
+        return numbers.unified(self._typed(operands))
+
+    def compared(self, operands: Operands) -> Operands:
+        """Prepares values that are compared with one another."""
+        return times.compared(numbers.compared(self._typed(operands)))
+
+    def equated(self, operands: Operands) -> Operands:
+        """Prepares two values that may be the keys of a join.
+
+        On plain keys, a merge join claims the order of both sides, and tests its other conditions
+        on the wrong columns. The optimizer has no reason for either if the keys are computed.
+        """
+        left, right = self.compared(operands)
+        if self._spills and left.depth == right.depth != UNCORRELATED:
+            return [hidden(left), hidden(right)]
+        return [left, right]
+
+    def _typed(self, operands: Operands) -> Operands:
+        if any(it.type == UUID for it in operands):
+            return [_uuid_constant(it) for it in operands]
+        return times.unified(operands, self.has_distant)
+
+    def stored(self, operand: Expression, kind: pa.DataType | None) -> Expression:
+        """Prepares a value that DataFusion will cast to a type."""
+        if kind == UUID:
+            return _uuid_constant(operand)
+        if kind is not None and types.is_timestamp(kind):
+            operand = numbers.as_double(operand) if operand.was_double else operand
+            operand = times.distant(operand) if self.has_distant else operand
+            return operand if kind.tz else times.without_zone(operand)
+        return operand.exact if operand.exact and holds(kind, types.is_decimal) else operand
+
+    def cast(self, operand: Expression, data_type: Node, is_try: bool) -> Expression:
+        """Returns a cast that the user wrote."""
+        name, details = variant(data_type)
+        if name == "Uuid" and not is_try:
+            return _as_uuid(operand).marked(Trait.UUID)
+        is_zoned = name == "Timestamp" and details[1] in ("Tz", "WithTimeZone")
+        if name == "Timestamp" and details[0] is None and self.has_distant:
+            data_type = {name: (6, details[1])}
+        template, kind = _cast_template(data_type, is_try)
+        if kind == pa.string() and operand.type == UUID:
+            operand = corrected("uuid_text({})", operand, kind=kind)
+        elif kind and types.is_integer(kind) and operand.wide:
+            operand = operand.wide
+        result = composed(template, [self.stored(operand, kind)], kind)
+        if is_zoned:
+            result = times.in_utc(result)
+        if not operand.is_constant and not _keeps_comparisons(operand.type, kind, is_try):
+            result = hidden(result)
+        if kind == pa.string():
+            lengths = [it for field, it in walk(data_type) if field in ("length", "String")]
+            return corrected(f"left({{}}, {lengths[0]})", result) if lengths else result
+        if kind and types.is_integer(kind) and operand.has(types.is_integer):
+            limits = operand.limits or numbers.limits_of(operand.type)
+            return replace(result, limits=limits if numbers.fits(limits, kind) else None)
+        return replace(result, value=operand.value) if name == "Timestamp" else result
+
+
+def sort_key(operand: Expression) -> Expression:
+    """Returns what to sort by in the place of an expression."""
+    return times.length(operand) if operand.has(types.is_interval) else numbers.ordered(operand)
+
+
+def _cast_template(data_type: Node, is_try: bool) -> tuple[str, pa.DataType | None]:
+    """Returns a cast as a format string, and its type. A long VALUES has many of the same."""
+    if (found := _casts.get(key := repr((data_type, is_try)))) is None:
+        node = {"kind": "TryCast" if is_try else "Cast", "data_type": data_type, "array": False}
+        template, _ = outline({"Cast": node | {"expr": verbatim(""), "format": None}})
+        _casts.put(key, found := (template, result_type(f"SELECT {template.format('NULL')}", ())))
+    return found
+
+
+def _as_uuid(operand: Expression) -> Expression:
+    return operand if operand.type == UUID else corrected(_TO_UUID, operand, kind=UUID)
+
+
+def _uuid_constant(operand: Expression) -> Expression:
+    if isinstance(operand.value, str) and _UUID_TEXT.fullmatch(operand.value):
+        return _as_uuid(operand)
+    return NULL if is_null(operand) else operand
+
+
+def is_null(operand: Expression) -> bool:
+    """Returns whether it is NULL, or a parameter with that value."""
+    return operand.type == pa.null() or isinstance(operand.value, pa.NullScalar)
+
+
+def _keeps_comparisons(
+    source: pa.DataType | None, target: pa.DataType | None, is_try: bool
+) -> bool:
+    """The optimizer turns `CAST(price AS INT) = 1` into `price = 1`, and casts min and max."""
+    if source is None or target is None or source == target or types.is_nested(target):
+        return True
+    if is_try:
+        return False
+    if types.is_integer(source):
+        return bool(types.is_integer(target) or target == pa.float64())
+    is_utc = not getattr(source, "tz", None) or source.tz == "UTC"
+    return bool(types.is_timestamp(source) and types.is_date(target) and is_utc)

@@ -1,0 +1,138 @@
+"""Binds the list after SELECT."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import pyarrow as pa
+
+from holdfast_gateways.sql.rewriting.context import Context
+from holdfast_gateways.sql.rewriting.expression import Expression, Trait
+from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder
+from holdfast_gateways.sql.rewriting.scopes import Column, Scope
+from holdfast_gateways.sql.syntax.tree import (
+    Node,
+    expression_sql,
+    identifier,
+    name_of,
+    variant,
+    verbatim,
+)
+
+Wanted = Sequence[pa.DataType | None]
+"""The types of the columns in which an INSERT stores a query's."""
+
+
+class SelectList:
+    """The items of one SELECT, and the columns that they give.
+
+    Args:
+        context: That of the statement.
+        expressions: Binds each item.
+        scope: What the items can name.
+        wanted: The types in which they are stored.
+        given_names: The names of all columns, for those without AS, or nothing.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        expressions: ExpressionBinder,
+        scope: Scope,
+        wanted: Wanted = (),
+        given_names: Sequence[str] = (),
+    ) -> None:
+        self._context, self._expressions, self._scope = context, expressions, scope
+        self._wanted, self._given_names = wanted, given_names
+        self.items: list[Node] = []
+        self.columns: list[Column] = []
+        self._unqualified: set[str] = set()
+        self._qualified: list[tuple[int, int]] = []
+
+    def bind(self, items: Sequence[Node]) -> SelectList:
+        """Adds the items."""
+        for kind, content in map(variant, items):
+            if kind == "UnnamedExpr":
+                self._add(self._expressions.bind(content, self._scope), None, content)
+            elif kind == "ExprWithAlias":
+                alias = name_of(content["alias"])
+                self._add(self._expressions.bind(content["expr"], self._scope), alias)
+            else:
+                self._add_all(kind, content)
+        # DataFusion refuses `a.id` beside a column that is named only `id`, as a merged key is.
+        for item, column in self._qualified:
+            if self.columns[column].name in self._unqualified:
+                source = self.columns[column].source
+                name = self._context.new_name(source.name[-1])
+                self.items[item], self.columns[column] = (
+                    _named(source, name),
+                    Column((), name, source),
+                )
+        return self
+
+    def _add(self, expression: Expression, alias: str | None, node: Node = None) -> None:
+        number, context = len(self.columns), self._context
+        written = expression.name
+        if number < len(self._wanted):
+            expression = context.conversions.stored(expression, self._wanted[number])
+        elif context.stores_decimals:
+            expression = expression.exact or expression
+        name = alias or (written[-1] if written else None)
+        if name is None and number < len(self._given_names):
+            name = self._given_names[number]
+        if alias or Trait.CORRECTED in expression.traits:
+            self.items.append(_named(expression, name or context.new_name(expression_sql(node))))
+            self.columns.append(Column((), name, expression))
+            self._unqualified.update([name] if name and not alias else [])
+        else:
+            self._qualified.append((len(self.items), number))
+            self.items.append({"UnnamedExpr": verbatim(expression.text)})
+            self.columns.append(Column(written[:-1], name, expression))
+
+    def _add_all(self, kind: str, content: Node) -> None:
+        """Adds `*` or `t.*`. It is written out if it would not find renamed columns or keys."""
+        scope, options = self._scope, content if kind == "Wildcard" else content[1]
+        if kind == "Wildcard":
+            columns = [it for it in scope.columns if not it.is_hidden]
+        else:
+            table = name_of(content[0]["ObjectName"][-1])
+            columns = [replace(it, merged=None) for it in scope.columns if table in it.table[-1:]]
+        left_out = _identifiers(options["opt_exclude"]) + _identifiers(options["opt_except"])
+        items = (options["opt_replace"] or {}).get("items", [])
+        others = {
+            name_of(it["column_name"]): self._expressions.bind(it["expr"], scope) for it in items
+        }
+        is_renamed = any(it.alias or it.name != it.label for it in columns)
+        is_written_out = (kind == "Wildcard" and len(columns) < len(scope.columns)) or (
+            is_renamed and bool(kind != "Wildcard" or left_out or others)
+        )
+        for column in columns:
+            if column.label in left_out:
+                continue
+            other = others.get(column.label or "")
+            value = other or column.merged or column.reference(scope.level.depth)
+            if is_written_out:
+                self._add(value, column.name if other else None)
+            else:
+                self.columns.append(
+                    Column((), column.name, value) if other else replace(column, source=value)
+                )
+        if is_written_out:
+            return
+        if items:
+            texts = [verbatim(others[name_of(it["column_name"])].text) for it in items]
+            items = [it | {"expr": text} for it, text in zip(items, texts, strict=True)]
+            options = options | {"opt_replace": {"items": items}}
+        self.items.append({kind: options if kind == "Wildcard" else (content[0], options)})
+
+
+def _named(expression: Expression, name: str) -> Node:
+    return {"ExprWithAlias": {"expr": verbatim(expression.text), "alias": identifier(name)}}
+
+
+def _identifiers(node: Node) -> list[str]:
+    if isinstance(node, dict) and "quote_style" in node:
+        return [name_of(node)]
+    parts = node.values() if isinstance(node, dict) else node or ()
+    return [name for part in parts for name in _identifiers(part)]

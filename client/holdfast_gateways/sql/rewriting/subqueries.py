@@ -1,0 +1,178 @@
+"""Corrects subqueries in expressions, which DataFusion turns into joins."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from enum import IntEnum
+
+from holdfast.errors import Unsupported
+from holdfast_gateways.sql.rewriting import conditions
+from holdfast_gateways.sql.rewriting.conversions import Conversions
+from holdfast_gateways.sql.rewriting.expression import (
+    BOOLEAN,
+    UNCORRELATED,
+    Expression,
+    Trait,
+    composed,
+    corrected,
+)
+from holdfast_gateways.sql.rewriting.scopes import Column, Relation
+from holdfast_gateways.sql.syntax.tree import (
+    Node,
+    as_query,
+    identifier,
+    printed,
+    query_tree,
+    table_alias,
+    variant,
+    verbatim,
+    walk,
+)
+
+_PASSED_ON = Trait.CORRECTED | Trait.CLOCK | Trait.RANDOM | Trait.UNREPEATABLE | Trait.UUID
+_GROUPING_SETS = ("Rollup", "Cube", "GroupingSets")
+
+
+class Place(IntEnum):
+    """Where a condition stands."""
+
+    VALUE = 0
+    FILTER = 1
+    """Null and false have the same effect."""
+    CONJUNCT = 2
+    """It must be true for a row to pass WHERE or HAVING."""
+
+
+def numbered_columns(relation: Relation) -> list[Expression]:
+    """Returns the columns as `projected` names them."""
+    return [
+        Column((), f"#{number}", column.source).reference(UNCORRELATED)
+        for number, column in enumerate(relation.columns)
+    ]
+
+
+def projected(relation: Relation, expressions: Sequence[Expression]) -> Relation:
+    """Returns a query that computes these from the `numbered_columns` of another one."""
+    if not any(Trait.CORRECTED in it.traits for it in expressions):
+        return relation
+    select = query_tree("SELECT 1 FROM (SELECT 1)")["body"]["Select"]
+    names = [f"#{number}" for number in range(len(relation.columns))]
+    select["from"][0]["relation"]["Derived"] |= {
+        "subquery": as_query(relation.tree),
+        "alias": table_alias("#query", names),
+    }
+    columns = [
+        Column((), column.name, it)
+        for column, it in zip(relation.columns, expressions, strict=True)
+    ]
+    select["projection"] = [
+        {"ExprWithAlias": {"expr": verbatim(it.source.text), "alias": identifier(it.name or name)}}
+        for it, name in zip(columns, names, strict=True)
+    ]
+    traits = relation.traits | Trait.CORRECTED
+    return replace(relation, tree={"Select": select}, columns=columns, traits=traits)
+
+
+class Subquery:
+    """A query within an expression.
+
+    Args:
+        relation: The query.
+        depth: That of the outermost query whose columns it uses.
+    """
+
+    def __init__(self, relation: Relation, depth: int) -> None:
+        self._relation, self._depth = relation, depth if relation.is_correlated else UNCORRELATED
+        self._query = as_query(relation.tree)
+        while "Query" in self._query["body"] and not self._query["limit_clause"]:
+            self._query = self._query["body"]["Query"] | {"with": self._query["with"]}
+        self._select = self._query["body"].get("Select")
+
+    def scalar(self) -> Expression:
+        """Returns its only value."""
+        return self._expression(self._relation)
+
+    def _expression(self, relation: Relation) -> Expression:
+        kind = relation.columns[0].source.type if relation.columns else None
+        traits = (relation.traits & _PASSED_ON) | Trait.VARIABLE | Trait.SUBQUERY
+        text = f"({printed({'Query': as_query(relation.tree)})})"
+        return Expression(text, kind, traits, self._depth, frozenset([text]))
+
+    def exists(self, is_negated: bool) -> Expression:
+        """Returns EXISTS. As a join, it would miss the row that an aggregate of no rows has."""
+        self._refuse_miscounted("EXISTS")
+        if not self._is_correlated_total():
+            return composed(f"({'NOT ' * is_negated}EXISTS {{}})", [self.scalar()], BOOLEAN)
+        if not self._select["having"]:
+            raise Unsupported(
+                "a correlated EXISTS of an aggregate without GROUP BY is not supported, and would "
+                "always be true: compare (SELECT count(*) ...) with a number"
+            )
+        return corrected(f"({{}} IS {'NOT ' * is_negated}TRUE)", self._having(), kind=BOOLEAN)
+
+    def quantified(
+        self, operand: Expression, sign: str, word: str, place: Place, conversions: Conversions
+    ) -> Expression:
+        """Returns `operand sign ANY` or `operand sign ALL`, by `word`.
+
+        IN and NOT IN are faster, but only their simplest plans heed nulls.
+        """
+        self._refuse_miscounted("IN, ANY or ALL")
+        if self._is_correlated_total():
+            values = conversions.compared([operand, self._expression(self._with(having=None))])
+            result = conditions.comparison(sign, *values).marked(Trait.CORRECTED)
+            if not self._select["having"]:
+                return result
+            template = f"CASE WHEN {{}} THEN {{}} ELSE {word == 'ALL'} END"
+            return corrected(template, self._having(), result, kind=BOOLEAN)
+        operand, relation = self._compared(operand, conversions)
+        operands = [operand, self._expression(relation)]
+        is_simple = not self._relation.is_correlated and not operand.is_constant
+        if (sign, word) == ("=", "ANY") and place >= Place.FILTER:
+            return composed("({} IN {})", operands, BOOLEAN)
+        if (sign, word) == ("<>", "ALL") and place == Place.CONJUNCT and is_simple:
+            return composed("({} NOT IN {})", operands, BOOLEAN)
+        return corrected(f"({{}} {sign} {word} {{}})", *operands, kind=BOOLEAN)
+
+    def _compared(
+        self, operand: Expression, conversions: Conversions
+    ) -> tuple[Expression, Relation]:
+        """Prepares both sides. DataFusion could not plan a correlated query within another."""
+        items = [variant(it) for it in self._select["projection"]] if self._select else []
+        if not self._relation.is_correlated or len(items) != 1 or "Wildcard" in items[0][0]:
+            operand, *columns = conversions.compared([operand, *numbered_columns(self._relation)])
+            return operand, projected(self._relation, columns)
+        operand, value = conversions.compared([operand, self._relation.columns[0].source])
+        # Without AS, a cast of the value would have the same name as a correlated column.
+        item = {
+            "expr": verbatim(value.text),
+            "alias": items[0][1].get("alias", identifier("#value")),
+        }
+        return operand, self._with(projection=[{"ExprWithAlias": item}])
+
+    def _with(self, **clauses: Node) -> Relation:
+        body = {"Select": self._select | clauses}
+        return replace(self._relation, tree={"Query": self._query | {"body": body}})
+
+    def _is_correlated_total(self) -> bool:
+        return self._relation.is_correlated and self._relation.is_total and bool(self._select)
+
+    def _having(self) -> Expression:
+        condition = self._with(having=None, projection=[{"UnnamedExpr": self._select["having"]}])
+        return replace(self._expression(condition), type=BOOLEAN)
+
+    def _refuse_miscounted(self, operator: str) -> None:
+        if not self._relation.is_correlated:
+            return
+        if Trait.CORRELATED_TOTAL in self._relation.traits:
+            raise Unsupported(
+                f"a correlated {operator} with an aggregate without GROUP BY in its FROM is not "
+                "supported: compare (SELECT count(*) ...) with a number"
+            )
+        clauses = [self._query["limit_clause"], self._select and self._select["group_by"]]
+        if any(name in ("offset", *_GROUPING_SETS) for name, _ in walk(clauses)):
+            raise Unsupported(
+                f"a correlated {operator} with OFFSET, ROLLUP, CUBE or GROUPING SETS is not "
+                "supported: compare (SELECT count(*) ...) with a number, or use a join"
+            )

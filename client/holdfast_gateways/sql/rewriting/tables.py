@@ -1,0 +1,216 @@
+"""Binds FROM, and replaces USING and NATURAL, whose keys DataFusion takes from the wrong side."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from holdfast.errors import InvalidArgument, Unsupported
+from holdfast_gateways.sql.rewriting import conditions
+from holdfast_gateways.sql.rewriting.context import Context
+from holdfast_gateways.sql.rewriting.expression import (
+    Expression,
+    Trait,
+    corrected,
+    type_of,
+)
+from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder
+from holdfast_gateways.sql.rewriting.scopes import Column, Level, Relation, Scope
+from holdfast_gateways.sql.rewriting.subqueries import Place
+from holdfast_gateways.sql.syntax.tree import (
+    Node,
+    as_query,
+    name_of,
+    table_alias,
+    variant,
+    verbatim,
+)
+
+_PADS_LEFT = ("Right", "RightOuter", "FullOuter")
+_PADS_RIGHT = ("Left", "LeftOuter", "FullOuter")
+
+
+def renamed(columns: Sequence[Column], alias: Node) -> list[Column]:
+    """Returns the columns under an alias such as `AS t (a, b)`."""
+    names = [name_of(it["name"]) for it in alias["columns"]]
+    names += [it.name for it in columns[len(names) :]]  # type: ignore[misc]
+    table = (name_of(alias["name"]),)
+    return [Column(table, name, it.source) for it, name in zip(columns, names, strict=False)]
+
+
+class From:
+    """The FROM clause of one query."""
+
+    def __init__(
+        self,
+        context: Context,
+        expressions: ExpressionBinder,
+        bind_query: Callable[[Node, Level], Relation],
+        level: Level,
+    ) -> None:
+        self._context, self._expressions, self._bind_query = context, expressions, bind_query
+        self._level = level
+        self._merges = False
+
+    def bind(self, items: list[Node]) -> Relation:
+        """Returns the tables, with all their columns."""
+        trees, columns = [], list[Column]()
+        for item in items:
+            joined = self._joined(item, columns)
+            trees.append(joined.tree)
+            columns += joined.columns
+        return Relation(trees, columns)
+
+    def _joined(self, item: Node, before: Sequence[Column]) -> Relation:
+        constraints = [variant(it["join_operator"])[1] for it in item["joins"]]
+        self._merges |= any(it and variant(it)[0] in ("Using", "Natural") for it in constraints)
+        left = self._table(item["relation"], before)
+        first, joins = left.tree, []
+        for join in item["joins"]:
+            left = self.join(left, join, before)
+            joins.append(left.tree)
+        return replace(left, tree={"relation": first, "joins": joins})
+
+    def join(self, left: Relation, join: Node, before: Sequence[Column] = ()) -> Relation:
+        """Returns one join, with the columns of both sides."""
+        right = self._table(join["relation"], [*before, *left.columns])
+        operator, constraint = variant(join["join_operator"])
+        columns = [*left.columns, *right.columns]
+        kind, content = variant(constraint or "None")
+        if kind == "On":
+            condition = self._expressions.bind(content, Scope(self._level, columns), Place.FILTER)
+            is_outer = operator in (*_PADS_LEFT, *_PADS_RIGHT)
+            if is_outer and condition.depth < self._level.depth:
+                raise _correlated_outer_join()
+            constraint = {"On": verbatim(condition.text)}
+        elif kind in ("Using", "Natural"):
+            names = [name_of(it[-1]) for it in content] if content else _shared_names(left, right)
+            constraint, columns = self._merged(operator, names, left.columns, right.columns)
+        if (left.is_correlated and operator in _PADS_LEFT) or (
+            right.is_correlated and operator in _PADS_RIGHT
+        ):
+            raise _correlated_outer_join()
+        if "Semi" in operator or "Anti" in operator:
+            columns = list(right.columns if operator.startswith("Right") else left.columns)
+        rewritten = {"relation": right.tree}
+        if constraint:
+            rewritten["join_operator"] = {operator: constraint}
+        is_correlated = left.is_correlated or right.is_correlated
+        return Relation(join | rewritten, columns, is_correlated=is_correlated)
+
+    def _merged(
+        self, operator: str, names: list[str], left: Sequence[Column], right: Sequence[Column]
+    ) -> tuple[Node, list[Column]]:
+        """Returns the condition for USING, and columns in which each pair of keys is one."""
+        columns, equalities = [*left, *right], []
+        conversions, depth = self._context.conversions, self._level.depth
+        for name in names:
+            places = [_place_of(name, left), len(left) + _place_of(name, right)]
+            keys = [columns[at].merged or columns[at].reference(depth) for at in places]
+            equalities.append(conditions.comparison("=", *conversions.equated(keys)))
+            # DataFusion shows the key in the place of the table whose name sorts first.
+            shown, other = sorted(places, key=lambda at: columns[at].table)
+            if operator == "FullOuter":
+                merged = corrected("coalesce({}, {})", *conversions.unified(keys))
+                merged = replace(merged, name=(name,))
+            else:
+                merged = keys[operator in _PADS_LEFT]
+            columns[shown] = replace(columns[shown], merged=merged)
+            columns[other] = replace(columns[other], merged=None, is_hidden=True)
+        condition = conditions.connected("AND", equalities).text if names else "true"
+        return {"On": verbatim(condition)}, columns
+
+    def _table(self, node: Node, before: Sequence[Column]) -> Relation:
+        """Binds one table. It is correlated if it uses columns of a query around this one."""
+        kind, content = variant(node)
+        if kind == "NestedJoin":
+            table = self._joined(content["table_with_joins"], before)
+            table = replace(table, tree={kind: content | {"table_with_joins": table.tree}})
+        elif kind == "Derived":
+            table = self._derived(content, before)
+        elif kind == "UNNEST":
+            table = self._unnested(content, before)
+        else:
+            table = self._named(node)
+        kind, content = variant(table.tree)
+        alias = content["alias"]
+        columns = renamed(table.columns, alias) if alias else table.columns
+        table = replace(table, columns=columns)
+        return table if kind == "NestedJoin" and not alias else self._named_apart(table, before)
+
+    def _named_apart(self, table: Relation, before: Sequence[Column]) -> Relation:
+        """Renames the columns whose names an earlier table has, and names all for USING.
+
+        DataFusion moves filters through a join by the names of columns, and so to the wrong table.
+        """
+        taken = {it.name for it in before if it.name}
+        is_unnamed = self._merges and not all(it.table and it.name for it in table.columns)
+        if not is_unnamed and taken.isdisjoint(it.name for it in table.columns):
+            return table
+        (kind, content), new_name = variant(table.tree), self._context.new_name
+        is_named = content["alias"] or (kind == "Table" and table.columns[0].table)
+        alias = table.columns[0].table[-1] if is_named else new_name()
+        names = [
+            it.name if it.name and it.name not in taken else new_name(it.name or "column")
+            for it in table.columns
+        ]
+        columns = [
+            replace(column, name=name, alias="" if column.table == (alias,) else alias)
+            for column, name in zip(table.columns, names, strict=True)
+        ]
+        tree = {kind: content | {"alias": table_alias(alias, names)}}
+        return replace(table, tree=tree, columns=columns)
+
+    def _derived(self, content: Node, before: Sequence[Column]) -> Relation:
+        level = self._level.nested(Scope(self._level, before) if content["lateral"] else None)
+        query = self._bind_query(content["subquery"], level)
+        self._level.include(level.traits, level.outermost)
+        is_correlated = level.outermost < self._level.depth
+        if is_correlated and query.is_total:
+            self._level.traits |= Trait.CORRELATED_TOTAL
+        if self._context.misplans_limit(query, level.is_in_expression):
+            query = self._context.precomputed(query, level)
+        tree = {"Derived": content | {"subquery": as_query(query.tree)}}
+        return Relation(tree, query.columns, is_correlated=is_correlated)
+
+    def _unnested(self, content: Node, before: Sequence[Column]) -> Relation:
+        scope = Scope(self._level, before)
+        lists = [self._expressions.bind(it, scope) for it in content["array_exprs"]]
+        columns = [Column((), None, Expression("", type_of("unnest({})", [it]))) for it in lists]
+        tree = {"UNNEST": content | {"array_exprs": [verbatim(it.text) for it in lists]}}
+        return Relation(tree, columns)
+
+    def _named(self, node: Node) -> Relation:
+        """Binds a table, a query that WITH has named, or the call of a table function."""
+        kind, content = variant(node)
+        name = tuple(name_of(it) for it in content.get("name", ()))
+        is_call = kind != "Table" or content["args"] is not None
+        if is_call or len(name) > 1 or not (cte := self._level.ctes.get(name[0])):
+            schema = self._context.table_schema({kind: content | {"alias": None}})
+            table = (f"{name[0]}()",) if is_call and name else name
+            return Relation(
+                node, [Column(table, it.name, Expression("", it.type)) for it in schema]
+            )
+        cte.uses += 1
+        cte.is_used_in_expression |= self._level.is_in_expression
+        self._level.include(cte.relation.traits, cte.depth)
+        return Relation(node, cte.relation.columns, is_correlated=cte.relation.is_correlated)
+
+
+def _shared_names(left: Relation, right: Relation) -> list[str]:
+    names = {it.label for it in left.columns}
+    return [it.label for it in right.columns if it.label in names and it.label and not it.is_hidden]
+
+
+def _place_of(name: str, columns: Sequence[Column]) -> int:
+    places = [at for at, it in enumerate(columns) if it.label == name and not it.is_hidden]
+    if len(places) != 1:
+        raise InvalidArgument(f"each side of a join must have one column {name!r}: use ON")
+    return places[0]
+
+
+def _correlated_outer_join() -> Unsupported:
+    return Unsupported(
+        "an outer join within a subquery cannot use columns of the query around it: "
+        "compare them in the subquery's WHERE, or join all tables in one query"
+    )

@@ -1,0 +1,157 @@
+"""Keeps times exact: their units, their zones, distant years and the lengths of intervals."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+import pyarrow as pa
+from pyarrow.types import is_date, is_duration, is_integer, is_interval, is_string, is_timestamp
+
+from holdfast_gateways.sql.rewriting.expression import (
+    Expression,
+    Trait,
+    cast,
+    composed,
+    corrected,
+    hidden,
+)
+from holdfast_gateways.sql.rewriting.functions import DAY_NS, constant_value
+from holdfast_gateways.sql.rewriting.numbers import Operands
+
+_TIME = re.compile(r"(\d{4})-\d\d-\d\d(?:[ T][-+:.\dZ ]+)?")
+_NANOSECOND_YEARS = range(1678, 2262)
+_UNIT_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+INTERVAL = pa.month_day_nano_interval()
+_UTC = (None, "UTC", "+00:00")
+
+
+def is_distant(text: str | None) -> bool:
+    """Returns whether a text is a time that nanoseconds, DataFusion's default, cannot hold."""
+    found = _TIME.fullmatch(text or "")
+    return found is not None and int(found[1]) not in _NANOSECOND_YEARS
+
+
+def _zone(time: Expression) -> str | None:
+    return str(time.type.tz) if time.type and is_timestamp(time.type) and time.type.tz else None
+
+
+def _step_ns(time: Expression) -> int:
+    """Returns the smallest difference that a date or a timestamp can express."""
+    return _UNIT_NS[time.type.unit] if time.type and is_timestamp(time.type) else DAY_NS
+
+
+def _in_microseconds(time: Expression) -> Expression:
+    return cast(time, pa.timestamp("us", _zone(time)))
+
+
+def distant(operand: Expression) -> Expression:
+    """Reads a time in a text as microseconds, which reach from the year 1 to 9999."""
+    is_time = operand.has(is_string) and _TIME.fullmatch(operand.value or "")
+    return _in_microseconds(operand) if is_time else operand
+
+
+def unified(operands: Operands, has_distant: bool) -> Operands:
+    """Prepares times that get one type, for which DataFusion would choose the coarser unit."""
+    if not any(it.has(is_timestamp) for it in operands):
+        return operands
+    if has_distant:  # One time in nanoseconds would draw all that it meets into that unit.
+        operands = [_in_microseconds(it) if it.has(is_date) else distant(it) for it in operands]
+    needed_ns = max(min(map(_needed_step_ns, operands)), _UNIT_NS["us"])
+    finer = "ms" if needed_ns == _UNIT_NS["ms"] else "us"
+    zone = next((zone for zone in map(_zone, operands) if zone not in _UTC), None)
+
+    def converted(time: Expression) -> Expression:
+        """The optimizer would drop the cast, and round the other operand instead."""
+        assert time.type is not None
+        is_coarse = _step_ns(time) > needed_ns
+        kind = pa.timestamp(finer if is_coarse else time.type.unit, _zone(time) or zone)
+        return time if kind == time.type else hidden(cast(time, kind))
+
+    return [converted(it) if it.has(is_timestamp) else it for it in operands]
+
+
+def _needed_step_ns(time: Expression) -> int:
+    """A column is left as it is beside whole seconds and the clock, so that it can skip files."""
+    if time.value is not None:
+        return 1 if "." in str(time.value) else DAY_NS
+    return DAY_NS if Trait.CLOCK in time.traits else _step_ns(time)
+
+
+def _is_span(operand: Expression) -> bool:
+    return operand.has(is_interval) or operand.has(is_duration)
+
+
+def length(span: Expression) -> Expression:
+    """Returns what to compare in the place of an interval or a difference of times."""
+    return corrected("interval_length(CAST({} AS INTERVAL))", span, kind=INTERVAL)
+
+
+def compared(operands: Operands) -> Operands:
+    """Prepares intervals for a comparison, in which 25 hours would be less than a day."""
+    kinds = {it.type for it in operands if it.type != pa.null()}
+    if None in kinds or not any(map(_is_span, operands)):
+        return operands
+    if len(kinds) == 1 and is_duration(*kinds):
+        return operands
+    return [length(it) if _is_span(it) or it.has(is_string) else it for it in operands]
+
+
+def extreme(build: Callable[[Operands], Expression], spans: Operands) -> Expression:
+    """Returns the shortest or the longest interval, as `build` chooses it among pairs."""
+    pair = (
+        "CASE WHEN {1} IS NOT NULL THEN named_struct('length', {0}, 'v', CAST({1} AS INTERVAL)) END"
+    )
+    chosen = build([corrected(pair, length(it), it) for it in spans])
+    return corrected("get_field({}, 'v')", chosen)
+
+
+def shifted(operands: Operands) -> Operands:
+    """Prepares a sum or difference. A date would drop the hours that are added to it."""
+    spans = [it for it in operands if _is_span(it)]
+
+    def prepared(operand: Expression) -> Expression:
+        is_time = operand.has(is_date) or operand.has(is_timestamp)
+        if spans and is_time and (step_ns := _step_ns(operand)) > _UNIT_NS["us"]:
+            value = spans[0].value or (spans[0].is_constant and constant_value(spans[0].text))
+            if not isinstance(value, pa.MonthDayNano) or value.nanoseconds % step_ns:
+                return hidden(_in_microseconds(operand))
+        return operand
+
+    return [prepared(it) for it in operands]
+
+
+def with_days(sign: str, left: Expression, right: Expression) -> Expression | None:
+    """Returns a date plus or minus days. As an interval, many days would wrap around."""
+    day, days = (right, left) if sign == "+" and left.has(is_integer) else (left, right)
+    if day.type != pa.date32() or not days.has(is_integer):
+        return None
+    template = f"CAST(CAST(CAST({{}} AS INT) {sign} CAST({{}} AS BIGINT) AS INT) AS DATE)"
+    return hidden(corrected(template, day, days, kind=day.type))
+
+
+def in_utc(time: Expression) -> Expression:
+    """Makes an instant of a time in UTC. For DataFusion, now() and TIMESTAMPTZ have no zone."""
+    if time.type is None or not is_timestamp(time.type):
+        return time
+    return replace(cast(time, pa.timestamp(time.type.unit, "UTC")), value=time.value)
+
+
+def at_time_zone(template: str, operands: Sequence[Expression], has_distant: bool) -> Expression:
+    """Returns `time AT TIME ZONE zone`, which is an instant with that zone as its label."""
+    time, result = operands[0], composed(f"({template})", operands)
+    if result.type and (has_distant or Trait.LOCAL_TIME in time.traits):
+        local = pa.timestamp("us" if has_distant else "ns", result.type.tz)
+        result = cast(without_zone(time), local)
+    is_instant = _zone(time) and Trait.LOCAL_TIME not in time.traits
+    traits = result.traits | Trait.LOCAL_TIME if is_instant else result.traits & ~Trait.LOCAL_TIME
+    return replace(result if time.is_constant else hidden(result), traits=traits | Trait.CORRECTED)
+
+
+def without_zone(time: Expression) -> Expression:
+    """Prepares the cast to TIMESTAMP of an instant AT TIME ZONE, which would give UTC's clock."""
+    if Trait.LOCAL_TIME not in time.traits or not _zone(time):
+        return time
+    local = corrected("to_local_time({})", time)
+    return replace(local, traits=local.traits & ~Trait.LOCAL_TIME)

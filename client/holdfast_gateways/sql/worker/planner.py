@@ -1,0 +1,85 @@
+"""Plans one statement with one row of parameters, after correcting it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from contextlib import suppress
+
+import pyarrow as pa
+from datafusion import DataFrame, SessionContext, SQLOptions
+
+from holdfast.errors import HoldfastError, Unsupported
+from holdfast_gateways.sql.rewriting.expressions import Values
+from holdfast_gateways.sql.rewriting.functions import READ_ONLY
+from holdfast_gateways.sql.rewriting.scopes import GENERATED
+from holdfast_gateways.sql.rewriting.statement import Rewritten
+from holdfast_gateways.sql.syntax.statements import Statement
+from holdfast_gateways.sql.syntax.tokens import PARAMETER, Edits, Tokens
+from holdfast_gateways.sql.syntax.tree import string_literal
+
+_STORING = SQLOptions().with_allow_ddl(False).with_allow_statements(False)
+
+
+class Planner:
+    """Gives texts to DataFusion."""
+
+    def __init__(self, context: SessionContext, statement: Statement, values: Values) -> None:
+        self._context, self._statement, self._values = context, statement, dict(values)
+
+    def query(self, sql: str) -> DataFrame:
+        """Plans a text that can only read."""
+        return self._plan(sql, READ_ONLY)
+
+    def statement(self, sql: str) -> DataFrame:
+        """Plans a form of the statement. For one that stores rows, those are the result."""
+        if self._statement.kind not in ("insert", "overwrite", "update"):
+            return self.query(sql)
+        (rows,) = self._plan(sql, _STORING).logical_plan().inputs()  # They have the table's types.
+        return self._context.create_dataframe_from_logical_plan(rows)
+
+    def _plan(self, sql: str, options: SQLOptions) -> DataFrame:
+        try:
+            return self._context.sql(sql, options, self._values)
+        except Exception:
+            if not self._values:
+                raise
+        return self._context.sql(self._with_typed_parameters(Tokens(sql)), options, self._values)
+
+    def _with_typed_parameters(self, tokens: Tokens) -> str:
+        """DataFusion plans before it binds, but some functions must know their arguments' types."""
+        edits: Edits = {}
+        for at in tokens.find(re.escape(PARAMETER)):
+            value = self._values.get(tokens.texts[at][1:].lstrip("0"), pa.scalar(None))
+            if pa.types.is_integer(value.type) and value.is_valid:
+                edits[at] = f"({value})"
+            elif value.type == pa.null():
+                edits[at] = "NULL"
+            else:
+                frame = self._context.sql("SELECT arrow_typeof($1)", READ_ONLY, {"1": value})
+                kind = string_literal(frame.collect()[0][0][0].as_py())
+                edits[at] = f"arrow_cast({tokens.texts[at]}, {kind})"
+        return tokens.edited(edits)
+
+    def explained(
+        self, correct: Callable[[], tuple[Rewritten, DataFrame]]
+    ) -> tuple[Rewritten, DataFrame]:
+        """Returns `correct()`. If that fails, it prefers the error of the statement as written."""
+        try:
+            return correct()
+        except Exception as error:
+            self.statement(self._statement.sql)
+            if isinstance(error, HoldfastError):
+                raise
+            raise Unsupported(
+                "the statement needs corrections that DataFusion does not take in this form: "
+                f"compute its expressions in a subquery, and name them with AS ({error})"
+            ) from error
+
+    def names(self, rewritten: Rewritten, frame: DataFrame) -> list[str]:
+        """Returns the names of the result's columns, which no correction may change."""
+        names = frame.schema().names
+        if not rewritten.has_own_names or any(GENERATED in it for it in names):
+            with suppress(Exception):  # Only the corrections may make it valid.
+                return list(self.statement(self._statement.sql).schema().names)
+        return [it.partition(GENERATED)[0] for it in names]

@@ -1,0 +1,96 @@
+"""Random statements give DuckDB's answer, or a refusal that names a way round.
+
+A failure prints its seed. HOLDFAST_SEED=seed repeats a run.
+"""
+
+import re
+from collections import Counter
+from random import Random
+
+import duckdb
+import pyarrow as pa
+import pytest
+
+from holdfast.errors import InvalidArgument
+from tests.support.rounds import draw_seed
+from tests.support.sql.dialects import DUCKDB, HOLDFAST, for_engine
+from tests.support.sql.sample_tables import same_rows, store_tables
+from tests.support.sql.statements import Statements
+
+QUERIES, CHANGES = 110, 8
+WAY_ROUND = re.compile(
+    r"CAST an operand to a wider one|or write a join|compare \(SELECT count|use min or max|"
+    "compute expressions that differ only in a CAST in a subquery"
+)
+
+
+class Comparison:
+    def __init__(self, library, volume):
+        self._library, self._volume = library, volume
+        self.outcomes, self.faults = Counter(), []
+
+    def _ours(self, statement):
+        text = for_engine(statement, HOLDFAST).replace("//./", f"//{self._volume.name}/")
+        return self._library.sql(text, volume=self._volume.name)
+
+    def round(self, seed):
+        random = Random(seed)
+        statements = Statements(random)
+        with store_tables(random, self._volume) as duck:
+            for _ in range(QUERIES):
+                self._compare(seed, duck, statements.query())
+            copy = "CREATE OR REPLACE TABLE w AS SELECT * FROM a"
+            self._ours(copy)
+            duck.execute(copy)
+            for _ in range(CHANGES):
+                duck.begin()
+                if self._compare(seed, duck, statements.change(), "SELECT * FROM w"):
+                    duck.commit()
+                else:
+                    duck.rollback()
+
+    def _compare(self, seed, duck, statement, check=None):
+        """Returns whether both engines have run it. A change is judged by the rows that remain."""
+        fault = None
+        try:
+            if check:
+                count = duck.execute(for_engine(statement, DUCKDB)).fetchall()[0]
+                theirs = pa.table({"count": count})
+            else:
+                theirs = duck.sql(for_engine(statement, DUCKDB)).to_arrow_table()
+        except (duckdb.OutOfRangeException, duckdb.ConversionException, duckdb.BinderException):
+            self.outcomes["beyond DuckDB"] += 1
+            return False
+        try:
+            ours = self._ours(statement)
+        except InvalidArgument as error:
+            ours, fault = None, None if WAY_ROUND.search(str(error)) else f"fails: {error}"
+        if ours is not None:
+            pairs = [(ours, theirs)]
+            pairs += [(self._ours(check), duck.sql(check).to_arrow_table())] if check else []
+            for one, other in pairs:
+                if not same_rows(one, other, is_ordered=statement.startswith("/**/")):
+                    fault = f"gives {one.to_pylist()[:30]}\n  and not {other.to_pylist()[:30]}"
+        if fault:
+            self.faults.append(f"round {seed}: {for_engine(statement, HOLDFAST)}\n  {fault}")
+        self.outcomes["refused" if ours is None else "answered"] += 1
+        return ours is not None
+
+
+def check_rounds(library, volume, seed, count):
+    comparison = Comparison(library, volume)
+    for number in range(count):
+        comparison.round(seed * 1000 + number)
+    print(f"HOLDFAST_SEED={seed}", dict(comparison.outcomes))
+    assert not comparison.faults, "\n".join(sorted(comparison.faults, key=len)[:10])
+    assert comparison.outcomes["answered"] > 0.85 * comparison.outcomes.total()
+
+
+def test_half_a_minute_of_statements(gateway, library, volume):
+    check_rounds(library, volume, 0, 3)
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(3600)
+def test_ten_minutes_of_statements(gateway, library, volume):
+    check_rounds(library, volume, draw_seed(1), 60)
