@@ -20,7 +20,7 @@ from tests.support.sql.statements import Statements
 QUERIES, CHANGES = 110, 8
 WAY_ROUND = re.compile(
     r"CAST an operand to a wider one|or write a join|compare \(SELECT count|use min or max|"
-    "compute expressions that differ only in a CAST in a subquery"
+    "(compute the keys|differ only in a CAST) in a subquery"
 )
 
 

@@ -15,7 +15,7 @@ RIGHT = {
     24702: "SELECT count(*) = 1 FROM (VALUES (9), (70000)) t(n) WHERE TRY_CAST(n AS SMALLINT) > 2",
     25095: (
         "SELECT count(*) = 1 FROM (VALUES (TIMESTAMP '2022-02-02 09:00:00')) t(s) "
-        f"WHERE s AT TIME ZONE 'Asia/Tokyo' = {TOKYO} AND s = {TOKYO}"
+        f"WHERE s AT TIME ZONE 'Asia/Tokyo' = {TOKYO}"
     ),
     25284: (
         "SELECT count(*) = 1 FROM (VALUES (1), (2)) p(a) WHERE EXISTS (SELECT 1 FROM "

@@ -112,6 +112,7 @@ PRODUCTIONS = {
         *((10, "CAST(<date:9> + <span_literal> AS TIMESTAMP)"), (10, "CAST(<date> AS TIMESTAMP)")),
         *((10, "CAST(<instant> AS TIMESTAMP)"), (10, "CAST(<date> AS TIMESTAMP(0))")),
         (10, "CAST(<instant:10> AT TIME ZONE <zone> AS TIMESTAMP)"),
+        *((8, "<date_column> + INTERVAL '9 hours'"), (8, "<date:8> - INTERVAL '25 hours'")),
     ],
     "instant": [
         *((8, "<instant:8> + <span_literal>"), (10, "CAST(<time> AS TIMESTAMPTZ)")),

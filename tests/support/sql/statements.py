@@ -143,8 +143,9 @@ class Statements:
         depth = self.random.randrange(2)
         items = [terms.fill(it, depth) for it in self.random.sample(AGGREGATES, 3)]
         listed = ", ".join(keys)
+        rollup = f"ROLLUP ({', '.join(map('({})'.format, keys))})"
         positions = ", ".join(str(number + 1) for number in range(len(keys)))
-        grouping = self.random.choice([listed, listed, positions, "ALL", f"ROLLUP ({listed})"])
+        grouping = self.random.choice([listed, listed, positions, "ALL", rollup])
         group_by = f"GROUP BY {grouping}" if keys else ""
         having = self._maybe(terms.fill("HAVING sum(<int>) <comparison> <int_literal>", 1), 0.2)
         where = self._where(terms, 0.4)

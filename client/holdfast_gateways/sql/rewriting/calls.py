@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import reduce
 
 import pyarrow as pa
 from pyarrow.types import is_floating, is_interval
 
-from holdfast.errors import Unsupported
+from holdfast.errors import InvalidArgument, Unsupported
 from holdfast_gateways.sql.rewriting import numbers, times
 from holdfast_gateways.sql.rewriting.conversions import Conversions
 from holdfast_gateways.sql.rewriting.expression import (
@@ -16,8 +17,8 @@ from holdfast_gateways.sql.rewriting.expression import (
     Trait,
     cast,
     composed,
-    container,
     corrected,
+    field_of,
     hidden,
     type_of,
 )
@@ -47,20 +48,21 @@ _ORDER_DEPENDENT = (
 _SUMMING = ("sum", "avg", "mean", "var", "stddev")
 _NAN, _INFINITY = "CAST('NaN' AS REAL)", "CAST('inf' AS REAL)"
 _CONTAINS = ("array_has", "array_contains", "list_has", "list_contains")
-_NO_WINDOW: Node = {"WindowSpec": {"partition_by": [], "order_by": []}}
 
 
 class Call:
     """One call of a function."""
 
     def __init__(self, node: Node, scope: Scope, bind: Bind, conversions: Conversions) -> None:
+        self._window = _whole_window(node["over"], scope.windows) if node["over"] else {}
+        node = node | {"over": {"WindowSpec": self._window}} if self._window else node
         self._node, self._scope, self._bind, self._conversions = node, scope, bind, conversions
         self._name = name_of(node["name"][-1])
         self._is_aggregate = self._name in aggregate_functions() and not node["over"]
         listed = variant(node["args"])[1] or {"args": []}
         self._clauses = clauses_of(node)
         if self._is_aggregate:
-            self._scope = replace(scope, prefers_aliases=False)
+            self._scope = replace(scope, prefers_aliases=False, group_keys=frozenset())
         bare: Node = {"filter": None, "over": None, "within_group": []}
         bare |= {"args": {"List": listed | {"clauses": []}}}
         self._arguments = [bind(it, self._scope) for it in operands_of({"Function": node | bare})]
@@ -77,12 +79,7 @@ class Call:
         """Returns the call with other arguments, and perhaps of another function."""
         node = self._node | {"name": [verbatim(name)]} if name else self._node
         operands, template = [*arguments, *self._others], outline({"Function": node})[0]
-        if self._name == "grouping":
-            kind = pa.int32()
-        elif node["over"]:  # Its window may be defined elsewhere.
-            kind = type_of(outline({"Function": node | {"over": _NO_WINDOW}})[0], operands)
-        else:
-            kind = type_of(template, operands)
+        kind = pa.int32() if self._name == "grouping" else type_of(template, operands)
         return replace(composed(template, operands, pa.null()), type=kind).marked(self._traits())
 
     def _traits(self) -> Trait:
@@ -97,7 +94,7 @@ class Call:
             traits = Trait.VARIABLE | Trait.AGGREGATE
         elif name == "unnest":
             return Trait.VARIABLE
-        is_ordered = self._window().get("order_by") or "ORDER BY" in self._clauses
+        is_ordered = self._window.get("order_by") or "ORDER BY" in self._clauses
         rounds = name not in ("min", "max", "count") and any(
             it.has(is_floating) for it in self._arguments
         )
@@ -105,19 +102,13 @@ class Call:
             traits |= Trait.UNREPEATABLE
         return traits
 
-    def _window(self) -> Node:
-        kind, content = variant(self._node["over"] or "None")
-        if kind == "NamedWindow":
-            return self._scope.windows.get(name_of(content), {})
-        return content or {}
-
     def corrected(self) -> Expression:
         """Returns the call."""
         name, arguments = self._name, self._arguments
         if name in ("now", "current_timestamp"):
             return times.in_utc(self._built(arguments))
         is_float = len(arguments) == 1 and arguments[0].type in (pa.float32(), pa.float64())
-        is_moving = self._window().get("order_by") or self._window().get("window_frame")
+        is_moving = self._window.get("order_by") or self._window.get("window_frame")
         if is_float and is_moving and name.startswith(_SUMMING):
             return self._moving_float(arguments[0])
         if name == "sum" and len(arguments) == 1:
@@ -132,8 +123,8 @@ class Call:
             return self._reversed()
         if name in _CONTAINS and arguments and not arguments[0].name:
             arguments = [hidden(arguments[0]), *arguments[1:]]  # As IN, it would yield nulls.
-        elif name == "get_field" and arguments:
-            arguments = [container(arguments[0]), *arguments[1:]]
+        if name == "get_field" and len(arguments) > 1:
+            return reduce(lambda whole, key: field_of(whole, "{0}[{1}]", key), arguments)
         if name == "nullif" and len(arguments) == 2 and _needs_comparison(arguments):
             return self._null_if(arguments)
         if is_float and name == "count" and "DISTINCT" in self._clauses:
@@ -194,11 +185,11 @@ class Call:
 
     def _reversed(self) -> Expression:
         """Looking ahead, DataFusion misses values beyond nulls. So it looks back instead."""
-        window = self._window()
-        if not window.get("order_by") or window["window_name"]:
+        window = self._window
+        if not window.get("order_by"):
             raise Unsupported(
-                f"{self._name}() with IGNORE NULLS and this window is not supported: "
-                "write PARTITION BY and ORDER BY after OVER"
+                f"{self._name}() with IGNORE NULLS is not supported in a window "
+                "without an order: add ORDER BY"
             )
         keys = [it | {"options": _opposite(it["options"])} for it in window["order_by"]]
         over = {"WindowSpec": window | {"order_by": keys, "window_frame": None}}
@@ -209,6 +200,19 @@ class Call:
         ]
         name = "lag" if self._name == "lead" else "lead"
         return self._built(self._arguments, name).marked(Trait.CORRECTED)
+
+
+def _whole_window(window: Node, named: Mapping[str, Node]) -> Node:
+    """Writes a window out. DataFusion would ignore the named one that it extends."""
+    kind, content = variant(window)
+    name = content if kind == "NamedWindow" else content["window_name"]
+    if not name:
+        return content
+    others = dict(named)
+    if (definition := others.pop(name_of(name), None)) is None:
+        raise InvalidArgument(f"the window {name['value']} is not defined")
+    own = {clause: it for clause, it in content.items() if it and kind == "WindowSpec"}
+    return _whole_window(definition, others) | own | {"window_name": None}
 
 
 def _rank(number: Expression) -> Expression:

@@ -11,7 +11,6 @@ import pyarrow as pa
 from holdfast_gateways.sql.rewriting.conversions import Conversions
 from holdfast_gateways.sql.rewriting.expression import Trait
 from holdfast_gateways.sql.rewriting.scopes import GENERATED, Column, Cte, Level, Relation
-from holdfast_gateways.sql.sources.source import plain_schema
 from holdfast_gateways.sql.syntax.tokens import quoted
 from holdfast_gateways.sql.syntax.tree import Node, as_query, printed, query_tree, walk
 
@@ -41,7 +40,7 @@ class Context:
         query = query_tree("SELECT * FROM t")
         query["body"]["Select"]["from"][0]["relation"] = table
         self.table_count += 1
-        return plain_schema(self.schema_of(printed({"Query": query})))
+        return self.schema_of(printed({"Query": query}))
 
     def given_names(self, select: Node, level: Level) -> list[str]:
         """Returns the names that DataFusion gives to columns as written, if they may be used."""

@@ -55,6 +55,11 @@ class Conversions:
         On plain keys, a merge join claims the order of both sides, and tests its other conditions
         on the wrong columns. The optimizer has no reason for either if the keys are computed.
         """
+        left, right = operands
+        if UNCORRELATED != left.depth != right.depth != UNCORRELATED:
+            # A subquery becomes a join only on a column or its cast.
+            operands = self.compared([left.visible or left, right.visible or right])
+            return [it.visible or it for it in operands]
         left, right = self.compared(operands)
         if self._spills and left.depth == right.depth != UNCORRELATED:
             return [hidden(left), hidden(right)]
@@ -141,5 +146,11 @@ def _keeps_comparisons(
         return False
     if types.is_integer(source):
         return bool(types.is_integer(target) or target == pa.float64())
-    is_utc = not getattr(source, "tz", None) or source.tz == "UTC"
-    return bool(types.is_timestamp(source) and types.is_date(target) and is_utc)
+    if types.is_decimal(source):
+        return bool(target == pa.float64())
+    if types.is_date(source):
+        return bool(types.is_timestamp(target))
+    if not types.is_timestamp(source) or source.tz not in (None, "UTC"):
+        return False
+    is_finer = types.is_timestamp(target) and (source.unit, target.unit) == ("us", "ns")
+    return bool(is_finer or types.is_date(target))

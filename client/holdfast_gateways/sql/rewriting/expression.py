@@ -37,8 +37,6 @@ class Trait(Flag):
     CORRECTED = auto()
     VARIABLE = auto()
     """It is no constant."""
-    MOVABLE = auto()
-    """It uses a column of a subquery, or one that may be in the key of a join."""
     AGGREGATE = auto()
     SUBQUERY = auto()
     CLOCK = auto()
@@ -82,6 +80,10 @@ class Expression:
 
     That is the cast that checks an integer for an overflow, or what drops the sign of a NaN.
     """
+    visible: Expression | None = None
+    """The same without the call around it that only matters beside a constant."""
+    is_read_by_field: bool = False
+    """Whether it is a struct in Parquet files, of which a scan can safely read single fields."""
     limits: tuple[int, int] | None = None
     """The least and the greatest value of an integer, if they are narrower than its type's."""
     listed: frozenset[str] | None = None
@@ -152,19 +154,20 @@ def cast(operand: Expression, kind: pa.DataType) -> Expression:
 
 def hidden(operand: Expression) -> Expression:
     """Hides an expression from the optimizer. `least` returns its only argument unchanged."""
-    return corrected("least({})", operand, kind=operand.type)
+    return replace(corrected("least({})", operand, kind=operand.type), visible=operand)
 
 
-def container(operand: Expression) -> Expression:
-    """Prepares a struct or a map for the access to a field.
+def field_of(whole: Expression, template: str, *keys: Expression) -> Expression:
+    """Returns the field of a struct, or an item of a map or list. `{0}` stands for the whole.
 
-    The optimizer would move that into a subquery, and lose or repeat what the subquery computes.
-    In the key of a join, it would then not find the field.
+    The optimizer moves the access into a subquery, and loses or repeats what that computes. And a
+    required field of a null struct would be 0. Both need the whole struct to be read.
     """
-    is_moved = operand.name and Trait.MOVABLE in operand.traits
-    return (
-        hidden(operand) if is_moved and (operand.has(is_struct) or operand.has(is_map)) else operand
-    )
+    if not (whole.has(is_struct) or whole.has(is_map)) or whole.is_read_by_field:
+        result = composed(f"({template.replace('{0}', '({0})')})", [whole, *keys])
+        return replace(result, is_read_by_field=whole.is_read_by_field)
+    access = template.replace("{0}", "least({0})")
+    return corrected(f"CASE WHEN {{0}} IS NOT NULL THEN {access} END", whole, *keys)
 
 
 def holds(kind: pa.DataType | None, is_kind: Callable[[pa.DataType], bool]) -> bool:

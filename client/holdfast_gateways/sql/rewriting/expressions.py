@@ -20,7 +20,7 @@ from holdfast_gateways.sql.rewriting.expression import (
     Expression,
     Trait,
     composed,
-    container,
+    field_of,
     hidden,
 )
 from holdfast_gateways.sql.rewriting.numbers import Operands
@@ -100,7 +100,7 @@ class ExpressionBinder:
         else:
             result = self._operand(node, scope, place)
         if result.leaves in scope.group_keys:
-            result = replace(result, exact=None, wide=None)
+            result = replace(result, exact=None, wide=None, visible=None)
         scope.level.include(result.traits, result.depth)
         return result
 
@@ -200,14 +200,12 @@ class ExpressionBinder:
             dots = list(takewhile(lambda it: "Identifier" in it.get("Dot", ()), chain))
             names = [root["Identifier"], *(it["Dot"]["Identifier"] for it in dots)]
             root, chain = {"CompoundIdentifier": names}, chain[len(dots) :]
-        access = {"root": {"Nested": root}, "access_chain": chain}
-        template, nodes = outline({"CompoundFieldAccess": access})
-        whole, *keys = (self.bind(it, scope) for it in nodes)
-        return (
-            composed(template.replace("{0}", "({0})"), [container(whole), *keys])
-            if chain
-            else whole
-        )
+        result = self.bind(root, scope)
+        for step in chain:
+            access = {"root": verbatim(""), "access_chain": [step]}
+            template, (_, *keys) = outline({"CompoundFieldAccess": access})
+            result = field_of(result, template, *(self.bind(it, scope) for it in keys))
+        return result
 
     def _case(self, content: Node, scope: Scope) -> Expression:
         cases = content["conditions"]

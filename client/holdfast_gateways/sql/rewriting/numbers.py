@@ -90,7 +90,9 @@ def ordered(number: Expression) -> Expression:
     if number.type not in (pa.float32(), pa.float64()) or number.wide or number.value is not None:
         return number
     result = corrected("nanvl({}, CAST('NaN' AS REAL))", number, kind=number.type)
-    return replace(result, exact=number.exact, is_single=number.is_single, wide=number)
+    return replace(
+        result, exact=number.exact, is_single=number.is_single, wide=number, visible=number
+    )
 
 
 def without_negative_zero(number: Expression) -> Expression:

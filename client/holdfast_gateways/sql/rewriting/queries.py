@@ -48,8 +48,7 @@ class QueryBinder:
             body, scope = self._select(query["body"]["Select"], level, wanted)
         else:
             body = self._body(query["body"], level, wanted)
-            results = [replace(it, source=it.reference(level.depth)) for it in body.columns]
-            scope = Scope(level, body.columns, results)
+            scope = Scope(level, body.columns, body.columns, prefers_aliases=True)
         tree = query | {"body": body.tree, "order_by": self._order(query, scope)}
         if query["limit_clause"] or query["fetch"]:
             level.traits |= Trait.LIMITED | Trait.UNREPEATABLE
@@ -165,10 +164,10 @@ class QueryBinder:
         """Also returns the scope of its ORDER BY."""
         expressions, tables = self.expressions, self.tables(level).bind(node["from"])
         kind, grouping = variant(node["group_by"])
-        windows = {name_of(name): it.get("WindowSpec", {}) for name, it in node["named_window"]}
+        windows = {name_of(name): it for name, it in node["named_window"]}
         is_grouped = kind == "All" or bool(grouping[0])
         scope = Scope(level, tables.columns, windows=windows, is_grouped=is_grouped)
-        tree = node | {"from": tables.tree}
+        tree = node | {"from": tables.tree, "named_window": []}  # Each call has its window in it.
         tree["selection"] = expressions.rewritten(node["selection"], scope, Place.CONJUNCT)
         is_correlated = level.outermost < level.depth
         written = node["projection"] or (_ALL_COLUMNS if node["flavor"] != "Standard" else [])
@@ -179,7 +178,6 @@ class QueryBinder:
             listed = SelectList(self._context, expressions, scope, wanted, names).bind(written)
         if written:
             tree |= {"projection": listed.items, "flavor": "Standard"}
-        tree["named_window"] = expressions.rewritten(node["named_window"], scope)
         scope = replace(scope, aliases=listed.columns)
         tree["group_by"] = replaced(node["group_by"], lambda it: self._group_key(it, scope))
         outputs = [it.source for it in listed.columns]
@@ -206,7 +204,7 @@ class QueryBinder:
             keys.append(_by_position(self.expressions.bind(node, scope), outputs))
 
         replaced(group_by, note)
-        return frozenset(it.leaves for it in keys if it.exact or it.wide)
+        return frozenset(it.leaves for it in keys if (it.exact or it.wide) and not it.is_constant)
 
     def _group_key(self, node: Node, scope: Scope) -> Node:
         key = self.expressions.bind(node, scope)
@@ -215,13 +213,15 @@ class QueryBinder:
         return verbatim(key.text)
 
     def _order(self, query: Node, scope: Scope) -> Node:
-        outputs = [it.source for it in scope.aliases]
+        outputs = [it.reference(scope.level.depth) for it in scope.aliases]
         is_distinct = query["body"].get("Select", {}).get("distinct") not in (None, "All")
 
         def key(node: Node) -> Node:
             written = self.expressions.bind(node["SortKey"], scope)
             meant = _by_position(written, outputs)
-            meant = written if meant.name == ("",) else meant  # It has no name to be called by.
+            meant = (
+                written if meant.name[-1:] == ("",) else meant
+            )  # It has no name to be called by.
             changed = meant if is_distinct else sort_key(meant)  # It takes only selected keys.
             return verbatim((written if changed is meant else changed).text)
 
@@ -271,7 +271,9 @@ def _by_position(key: Expression, outputs: Sequence[Expression]) -> Expression:
 def _of_one_type(values: Sequence[Expression]) -> Expression:
     """Returns what stands for a column that has all these values."""
     kinds = tuple(dict.fromkeys(it.type for it in values))
+    kind = kinds[0] if len(kinds) == 1 else None
     if len(kinds) > 1 and None not in kinds:
         union = " UNION ALL ".join(f"SELECT c{n} FROM operands" for n in range(len(kinds)))
-        return Expression("", result_type(union, kinds))
-    return Expression("", kinds[0] if len(kinds) == 1 else None)
+        kind = result_type(union, kinds)
+    is_local = any(Trait.LOCAL_TIME in it.traits for it in values)
+    return Expression("", kind, Trait.LOCAL_TIME if is_local else Trait.NONE)

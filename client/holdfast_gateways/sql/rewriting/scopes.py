@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-import pyarrow as pa
-
 from holdfast.errors import InvalidArgument
-from holdfast_gateways.sql.rewriting.expression import UNCORRELATED, Expression, Trait, container
+from holdfast_gateways.sql.rewriting.expression import UNCORRELATED, Expression, Trait, field_of
 from holdfast_gateways.sql.syntax.tokens import quoted
-from holdfast_gateways.sql.syntax.tree import Node, string_literal
+from holdfast_gateways.sql.syntax.tree import Node, escaped, string_literal
 
 GENERATED = " #generated "
 """Stands between the label and the number of a name that the user did not give."""
@@ -44,12 +42,11 @@ class Column:
         name, source = (*table, self.name or ""), self.source
         text = "" if self.alias or self.name != self.label else text
         traits = Trait.VARIABLE | (source.traits & Trait.LOCAL_TIME)
-        traits |= Trait.MOVABLE if source.text else Trait.NONE
         text = text or ".".join(map(quoted, name))
         leaves = frozenset(name[-1:])
-        return Expression(
-            text, source.type, traits, depth, leaves, name=name, is_single=source.is_single
-        )
+        result = Expression(text, source.type, traits, depth, leaves, name=name)
+        is_stored = source.is_read_by_field and not source.text
+        return replace(result, is_single=source.is_single, is_read_by_field=is_stored)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,10 +117,13 @@ class Scope:
         scope: Scope | None = self
         while scope is not None:
             for count in range(min(len(parts), 4), 0, -1):
-                if found := scope._column(parts[:count], text):
-                    if self.is_in_equality and len({it.table for it in scope.columns}) > 1:
-                        found = found.marked(Trait.MOVABLE)
-                    return _field(found, parts[count:], text)
+                if found := scope._column(parts[:count], "" if parts[count:] else text):
+                    is_joined = len({it.table for it in scope.columns}) > 1
+                    if self.is_in_equality and is_joined:  # A join's key would lose the field.
+                        found = replace(found, is_read_by_field=False)
+                    for name in parts[count:]:
+                        found = field_of(found, f"{{0}}[{escaped(string_literal(name))}]")
+                    return found
             scope = scope.level.outer
         return Expression(text, None, Trait.VARIABLE, name=tuple(parts))
 
@@ -148,18 +148,3 @@ def _is_in(column: Column, table: Sequence[str]) -> bool:
         return not column.is_hidden
     pairs = zip(reversed(table), reversed(column.table), strict=False)
     return bool(column.table) and all(one == other for one, other in pairs)
-
-
-def _field(column: Expression, path: Sequence[str], text: str) -> Expression:
-    if not path:
-        return column
-    kind = column.type
-    for name in path:
-        if kind is not None and pa.types.is_struct(kind) and kind.get_field_index(name) >= 0:
-            kind = kind.field(name).type
-        else:
-            kind = getattr(kind, "item_type", None)
-    whole = container(replace(column, text=".".join(map(quoted, column.name))))
-    if column.text != text or Trait.CORRECTED in whole.traits:
-        text = whole.text + "".join(f"[{string_literal(name)}]" for name in path)
-    return Expression(text, kind, whole.traits, column.depth, column.leaves)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 import pyarrow as pa
+from pyarrow.types import is_floating, is_interval
 
 from holdfast_gateways.sql.rewriting.context import Context
 from holdfast_gateways.sql.rewriting.expression import Expression, Trait
@@ -81,10 +82,14 @@ class SelectList:
         name = alias or (written[-1] if written else None)
         if name is None and number < len(self._given_names):
             name = self._given_names[number]
-        if alias or Trait.CORRECTED in expression.traits:
-            self.items.append(_named(expression, name or context.new_name(expression_sql(node))))
+        # ORDER BY needs a name in the place of a position, if it must change the key.
+        needs_name = not name and (expression.has(is_floating) or expression.has(is_interval))
+        if alias or needs_name or Trait.CORRECTED in expression.traits:
+            is_new = name is None
+            name = name or context.new_name(expression_sql(node))
+            self.items.append(_named(expression, name))
             self.columns.append(Column((), name, expression))
-            self._unqualified.update([name] if name and not alias else [])
+            self._unqualified.update([name] if not is_new and not alias else [])
         else:
             self._qualified.append((len(self.items), number))
             self.items.append({"UnnamedExpr": verbatim(expression.text)})

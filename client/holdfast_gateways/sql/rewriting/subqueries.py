@@ -94,10 +94,11 @@ class Subquery:
         return self._expression(self._relation)
 
     def _expression(self, relation: Relation) -> Expression:
-        kind = relation.columns[0].source.type if relation.columns else None
+        value = relation.columns[0].source if relation.columns else Expression("", None)
         traits = (relation.traits & _PASSED_ON) | Trait.VARIABLE | Trait.SUBQUERY
+        traits |= value.traits & Trait.LOCAL_TIME
         text = f"({printed({'Query': as_query(relation.tree)})})"
-        return Expression(text, kind, traits, self._depth, frozenset([text]))
+        return Expression(text, value.type, traits, self._depth, frozenset([text]))
 
     def exists(self, is_negated: bool) -> Expression:
         """Returns EXISTS. As a join, it would miss the row that an aggregate of no rows has."""

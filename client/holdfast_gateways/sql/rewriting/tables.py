@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
 from holdfast.errors import InvalidArgument, Unsupported
 from holdfast_gateways.sql.rewriting import conditions
@@ -17,6 +18,7 @@ from holdfast_gateways.sql.rewriting.expression import (
 from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder
 from holdfast_gateways.sql.rewriting.scopes import Column, Level, Relation, Scope
 from holdfast_gateways.sql.rewriting.subqueries import Place
+from holdfast_gateways.sql.sources.source import READ_BY_FIELD, plain_type
 from holdfast_gateways.sql.syntax.tree import (
     Node,
     as_query,
@@ -188,9 +190,11 @@ class From:
         if is_call or len(name) > 1 or not (cte := self._level.ctes.get(name[0])):
             schema = self._context.table_schema({kind: content | {"alias": None}})
             table = (f"{name[0]}()",) if is_call and name else name
-            return Relation(
-                node, [Column(table, it.name, Expression("", it.type)) for it in schema]
-            )
+            sources = [
+                Expression("", plain_type(it.type), is_read_by_field=it.metadata == READ_BY_FIELD)
+                for it in schema
+            ]
+            return Relation(node, [*map(partial(Column, table), schema.names, sources)])
         cte.uses += 1
         cte.is_used_in_expression |= self._level.is_in_expression
         self._level.include(cte.relation.traits, cte.depth)

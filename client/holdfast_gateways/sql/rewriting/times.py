@@ -60,16 +60,26 @@ def unified(operands: Operands, has_distant: bool) -> Operands:
         operands = [_in_microseconds(it) if it.has(is_date) else distant(it) for it in operands]
     needed_ns = max(min(map(_needed_step_ns, operands)), _UNIT_NS["us"])
     finer = "ms" if needed_ns == _UNIT_NS["ms"] else "us"
-    zone = next((zone for zone in map(_zone, operands) if zone not in _UTC), None)
+    if any((it.has(is_timestamp) and not _zone(it)) or it.has(is_date) for it in operands):
+        operands = [_beside_plain_time(it) for it in operands]
+
+    has_columns = sum(not it.is_constant for it in operands) > 1
 
     def converted(time: Expression) -> Expression:
         """The optimizer would drop the cast, and round the other operand instead."""
-        assert time.type is not None
-        is_coarse = _step_ns(time) > needed_ns
-        kind = pa.timestamp(finer if is_coarse else time.type.unit, _zone(time) or zone)
-        return time if kind == time.type else hidden(cast(time, kind))
+        if has_columns and time.has(is_date) and not time.name:
+            return hidden(time)  # Its estimate of the matching rows would fail on a cast.
+        is_coarse = time.has(is_timestamp) and _step_ns(time) > needed_ns
+        return hidden(cast(time, pa.timestamp(finer, _zone(time)))) if is_coarse else time
 
-    return [converted(it) if it.has(is_timestamp) else it for it in operands]
+    return [converted(it) for it in operands]
+
+
+def _beside_plain_time(time: Expression) -> Expression:
+    """A time without a zone is in UTC. DataFusion would read it in the other operand's zone."""
+    if Trait.LOCAL_TIME in time.traits:
+        return without_zone(time)
+    return time if _zone(time) in _UTC or time.name else in_utc(time)
 
 
 def _needed_step_ns(time: Expression) -> int:
@@ -146,7 +156,9 @@ def at_time_zone(template: str, operands: Sequence[Expression], has_distant: boo
         result = cast(without_zone(time), local)
     is_instant = _zone(time) and Trait.LOCAL_TIME not in time.traits
     traits = result.traits | Trait.LOCAL_TIME if is_instant else result.traits & ~Trait.LOCAL_TIME
-    return replace(result if time.is_constant else hidden(result), traits=traits | Trait.CORRECTED)
+    if not time.is_constant and not is_instant:  # The optimizer would drop the shift.
+        result = hidden(result)
+    return replace(result, traits=traits | Trait.CORRECTED)
 
 
 def without_zone(time: Expression) -> Expression:

@@ -18,6 +18,7 @@ from holdfast_gateways.sql.sources.open_file import OpenFile
 from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_gateways.sql.sources.source import (
     BATCH_ROWS,
+    READ_BY_FIELD,
     Bound,
     Divisible,
     Share,
@@ -150,7 +151,18 @@ def _merged_schema(scope: Scope, files: Sequence[OpenFile], texts: Texts) -> pa.
             )
     if len(examples) > 1:
         scope.in_threads(lambda pair: _check_fit(*pair, wide), zip(files, found, strict=True))
-    return pa.schema(wide)
+    required = {it.name for schema in examples.values() for it in schema if _requires(it.type)}
+    by_field = {name for name, kind in wide.items() if types.is_struct(kind)} - required
+    return pa.schema(
+        pa.field(name, kind, metadata=READ_BY_FIELD if name in by_field else None)
+        for name, kind in wide.items()
+    )
+
+
+def _requires(kind: pa.DataType) -> bool:
+    """Returns whether a type has a struct with a required field, which has no nulls of its own."""
+    fields = [kind.field(number) for number in range(kind.num_fields)]
+    return any((types.is_struct(kind) and not it.nullable) or _requires(it.type) for it in fields)
 
 
 def _check_fit(file: OpenFile, schema: pa.Schema, wide: Mapping[str, pa.DataType]) -> None:

@@ -17,6 +17,8 @@ from holdfast_gateways.sql.sources.scope import Scope
 from holdfast_kvstore.runtime.lru import LruCache
 
 BATCH_ROWS = 8192
+READ_BY_FIELD = {b"holdfast.read_by_field": b"true"}
+"""The metadata of a struct column whose fields are all null where it is null itself."""
 _NO_LIMIT = 2**62
 T = TypeVar("T")
 _REMEMBERED_MAX = 4096

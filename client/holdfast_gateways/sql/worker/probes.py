@@ -108,6 +108,11 @@ PROBES = {
     "lead with IGNORE NULLS": _count(
         f"(SELECT lead(n, 2) IGNORE NULLS OVER (ORDER BY i) AS m FROM {_GAPS}) WHERE m = 7", 1
     ),
+    "windows that extend another": _count(
+        "(SELECT count(*) OVER (w ORDER BY n) AS c FROM t WINDOW w AS (PARTITION BY n)) "
+        "WHERE c = 1",
+        4,
+    ),
     "LIMIT above a window": Probe(
         f"SELECT lag(i, -2) OVER (ORDER BY i ROWS 1 PRECEDING) = 3 FROM {_GAPS} ORDER BY i LIMIT 1"
     ),
@@ -116,7 +121,7 @@ PROBES = {
         "(SELECT s, s['r'] AS f FROM (SELECT {r: random()} AS s FROM range(9)))"
     ),
     "dynamic filters of aggregates": Probe(
-        "SELECT min(n) + max(n * 2) = 7 FROM t WHERE n > 0", files=(0,) * 8 + (1,)
+        "SELECT min(n) + max(n * 2) = 7 FROM t", files=(0,) * 8 + (1,)
     ),
     "conditions of merge joins": Probe(
         "SELECT count(a.k + a.y + b.k + b.y) = 1 FROM (VALUES (1, 1, 2)) a(k, x, y) "
