@@ -97,3 +97,8 @@ def test_one_field_of_a_struct_is_read_alone(sql, volume):
     size, stats = put_parquet(volume, "t.parquet", {"image": images}), SqlStats()
     assert sql("SELECT max(image.path) FROM 'holdfast://./t.parquet'", stats=stats) == [("99",)]
     assert stats.scanned_bytes < size / 5
+
+
+def test_the_star_of_one_table_has_its_key_of_using(sql):
+    joined = "SELECT z.* FROM t z JOIN (SELECT 1 AS id) a USING (id)"
+    assert sql(f"{ROWS} SELECT * FROM ({joined})") == [(1, "a", 1.5)]

@@ -77,9 +77,9 @@ class Comparison:
         return ours is not None
 
 
-def check_rounds(library, volume, seed, count):
+def check_rounds(library, volume, seed, numbers):
     comparison = Comparison(library, volume)
-    for number in range(count):
+    for number in numbers:
         comparison.round(seed * 1000 + number)
     print(f"HOLDFAST_SEED={seed}", dict(comparison.outcomes))
     assert not comparison.faults, "\n".join(sorted(comparison.faults, key=len)[:10])
@@ -87,10 +87,10 @@ def check_rounds(library, volume, seed, count):
 
 
 def test_half_a_minute_of_statements(gateway, library, volume):
-    check_rounds(library, volume, 0, 3)
+    check_rounds(library, volume, 0, range(3))
 
 
 @pytest.mark.heavy
-@pytest.mark.timeout(3600)
-def test_ten_minutes_of_statements(gateway, library, volume):
-    check_rounds(library, volume, draw_seed(1), 60)
+@pytest.mark.parametrize("part", range(6))
+def test_ten_minutes_of_statements(gateway, library, volume, part):
+    check_rounds(library, volume, draw_seed(1), range(10 * part, 10 * part + 10))

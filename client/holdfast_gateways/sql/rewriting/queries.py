@@ -8,7 +8,7 @@ from dataclasses import replace
 from holdfast.errors import Unsupported
 from holdfast_gateways.sql.rewriting.context import Context
 from holdfast_gateways.sql.rewriting.conversions import sort_key
-from holdfast_gateways.sql.rewriting.expression import Expression, Trait
+from holdfast_gateways.sql.rewriting.expression import UNCORRELATED, Expression, Trait
 from holdfast_gateways.sql.rewriting.expressions import ExpressionBinder, Values
 from holdfast_gateways.sql.rewriting.functions import result_type
 from holdfast_gateways.sql.rewriting.scopes import Column, Cte, Level, Relation, Scope
@@ -70,12 +70,12 @@ class QueryBinder:
         visible, working = level.nested(), None
         if is_recursive and "SetOperation" in query["body"] and not query["with"]:
             first = self._body(query["body"]["SetOperation"]["left"], level.nested(), ())
-            rows = Relation(None, renamed(first.columns, node["alias"]), is_correlated=False)
+            rows = Relation(None, renamed(first.columns, node["alias"]))
             working = own.ctes[name] = Cte(node, rows, True, own.depth)
         relation = self.bind(query, own)
         columns = (working.relation if working and working.uses else relation).columns
         relation = replace(relation, columns=renamed(columns, node["alias"]))
-        depth = own.outermost if relation.is_correlated else Level().outermost
+        depth = own.outermost if relation.is_correlated else UNCORRELATED
         tree = node | {"query": as_query(relation.tree)}
         level.ctes[name] = cte = Cte(tree, relation, bool(working and working.uses), depth)
         return cte, visible, self._context.mark()
@@ -219,9 +219,8 @@ class QueryBinder:
         def key(node: Node) -> Node:
             written = self.expressions.bind(node["SortKey"], scope)
             meant = _by_position(written, outputs)
-            meant = (
-                written if meant.name[-1:] == ("",) else meant
-            )  # It has no name to be called by.
+            if meant.name[-1:] == ("",):  # It has no name to be called by.
+                meant = written
             changed = meant if is_distinct else sort_key(meant)  # It takes only selected keys.
             return verbatim((written if changed is meant else changed).text)
 

@@ -102,7 +102,11 @@ class SelectList:
             columns = [it for it in scope.columns if not it.is_hidden]
         else:
             table = name_of(content[0]["ObjectName"][-1])
-            columns = [replace(it, merged=None) for it in scope.columns if table in it.table[-1:]]
+            columns = [
+                replace(it, merged=None, is_hidden=False)
+                for it in scope.columns
+                if table in it.table[-1:]
+            ]
         left_out = _identifiers(options["opt_exclude"]) + _identifiers(options["opt_except"])
         items = (options["opt_replace"] or {}).get("items", [])
         others = {
