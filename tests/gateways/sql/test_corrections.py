@@ -102,3 +102,23 @@ def test_one_field_of_a_struct_is_read_alone(sql, volume):
 def test_the_star_of_one_table_has_its_key_of_using(sql):
     joined = "SELECT z.* FROM t z JOIN (SELECT 1 AS id) a USING (id)"
     assert sql(f"{ROWS} SELECT * FROM ({joined})") == [(1, "a", 1.5)]
+
+
+def test_a_long_difference_of_times_keeps_its_seconds(sql):
+    span = "TIMESTAMP '2026-01-01 00:00:00.5' - TIMESTAMP '1900-01-01'"
+    seconds = (dt.date(2026, 1, 1) - dt.date(1900, 1, 1)).total_seconds() + 0.5
+    assert sql(f"SELECT extract(epoch FROM {span}), date_part('epoch', {span}) AS e") == [
+        (seconds, seconds)
+    ]
+    short = "TIMESTAMP '2026-01-01 00:00:03.25' - TIMESTAMP '2026-01-01'"
+    assert sql(f"SELECT extract(millisecond FROM {short})") == [(3250,)]
+    with pytest.raises(InvalidArgument, match="CAST"):
+        sql(f"SELECT extract(millisecond FROM {span})")
+
+
+def test_lag_and_lead_skip_nulls_beside_the_reverse_order(sql):
+    rows = "(VALUES (1, 1), (2, 2), (3, NULL), (4, NULL), (5, 5), (6, 6), (7, 7), (8, 8)) t(i, n)"
+    items = "lag(n, 2) IGNORE NULLS OVER w AS a, lead(n, 2) IGNORE NULLS OVER w AS b"
+    query = f"SELECT {items}, min(i) OVER (ORDER BY i DESC) FROM {rows} WINDOW w AS (ORDER BY i)"
+    back, ahead, _ = zip(*sql(f"{query} ORDER BY i"), strict=True)
+    assert (back, ahead) == ((None, None, 1, 1, 1, 2, 5, 6), (5, 6, 6, 6, 7, 8, None, None))

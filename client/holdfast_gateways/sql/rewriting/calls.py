@@ -107,6 +107,9 @@ class Call:
         name, arguments = self._name, self._arguments
         if name in ("now", "current_timestamp"):
             return times.in_utc(self._built(arguments))
+        is_part = name in ("date_part", "datepart") and len(arguments) == 2
+        if is_part and (total := times.total_of(str(arguments[0].value), arguments[1])):
+            return total
         is_float = len(arguments) == 1 and arguments[0].type in (pa.float32(), pa.float64())
         is_moving = self._window.get("order_by") or self._window.get("window_frame")
         if is_float and is_moving and name.startswith(_SUMMING):
@@ -119,8 +122,8 @@ class Call:
             return times.extreme(self._built, arguments)
         if name in ("min", "max") and is_float and self._is_aggregate and self._scope.is_grouped:
             return self._extreme_float(arguments[0])
-        if name in ("lag", "lead") and self._skips_nulls_ahead():
-            return self._reversed()
+        if name in ("lag", "lead") and abs(distance := self._values_ahead()) > 1:
+            return self._looking_back(is_reversed=distance > 0)
         if name in _CONTAINS and arguments and not arguments[0].name:
             arguments = [hidden(arguments[0]), *arguments[1:]]  # As IN, it would yield nulls.
         if name == "get_field" and len(arguments) > 1:
@@ -177,28 +180,29 @@ class Call:
         finite = self._built([_finite(number)])
         return corrected(f"CASE {special} ELSE {{2}} END", least, greatest, finite)
 
-    def _skips_nulls_ahead(self) -> bool:
+    def _values_ahead(self) -> int:
+        """Returns how far lag or lead with IGNORE NULLS looks ahead, or else 0."""
         offset = self._arguments[1].value if self._arguments[1:] else 1
         if "IGNORE NULLS" not in self._clauses or not isinstance(offset, int):
-            return False
-        return bool((offset if self._name == "lead" else -offset) > 1)
+            return 0
+        return offset if self._name == "lead" else -offset
 
-    def _reversed(self) -> Expression:
-        """Looking ahead, DataFusion misses values beyond nulls. So it looks back instead."""
-        window = self._window
-        if not window.get("order_by"):
-            raise Unsupported(
-                f"{self._name}() with IGNORE NULLS is not supported in a window "
-                "without an order: add ORDER BY"
-            )
-        keys = [it | {"options": _opposite(it["options"])} for it in window["order_by"]]
-        over = {"WindowSpec": window | {"order_by": keys, "window_frame": None}}
+    def _looking_back(self, is_reversed: bool) -> Expression:
+        """Looking ahead, DataFusion misses values beyond nulls."""
+        keys, name = self._window.get("order_by") or [], self._name
+        if is_reversed and not keys:
+            raise Unsupported(f"{name}() with IGNORE NULLS needs ORDER BY in its window")
+        if is_reversed:
+            keys = [it | {"options": _opposite(it["options"])} for it in keys]
+            name = "lag" if name == "lead" else "lead"
+        over = {"WindowSpec": self._window | {"order_by": keys, "window_frame": None}}
         self._node = self._node | {"over": over}
-        self._others = [  # For sorted input, the optimizer would reverse the call again.
-            hidden(self._bind(it, self._scope)) if "SortKey" in it else self._bind(it, self._scope)
-            for it in self._other_nodes()
-        ]
-        name = "lag" if self._name == "lead" else "lead"
+        self._others = [self._bind(it, self._scope) for it in self._other_nodes()]
+        if keys:  # The optimizer reverses a call if another one sorts by the same key.
+            first = hidden(hidden(self._others[-len(keys)]))
+            self._others[-len(keys)] = (
+                hidden(first) if keys[0]["options"]["asc"] is False else first
+            )
         return self._built(self._arguments, name).marked(Trait.CORRECTED)
 
 

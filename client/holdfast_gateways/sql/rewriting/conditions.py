@@ -35,9 +35,15 @@ def in_list(operands: Operands, is_negated: bool) -> Expression:
     """Returns `value IN (items)`."""
     _refuse_random(operands[0], "IN")
     value, *items = map(without_negative_zero, operands)
+    constants = [it for it in items if it.is_constant]
+    if len(constants) < len(items):  # In a list, a CASE would be taken for a constant.
+        tests = [in_list([operands[0], *constants], False)] if constants else []
+        tests += (comparison("=", value, it) for it in items if not it.is_constant)
+        result = connected("OR", [hidden(it) for it in tests])
+        return negation(result) if is_negated else result
     template = f"({{}} {'NOT ' * is_negated}IN ({', '.join(['{}'] * len(items))}))"
     result = composed(template, [value, *items], BOOLEAN)
-    if any(is_null(it) or not it.is_constant for it in items):
+    if any(map(is_null, items)):
         return hidden(result)
     return replace(result, listed=value.leaves, is_negated=is_negated)
 

@@ -153,6 +153,8 @@ class ExpressionBinder:
                 return self._subquery(content["subquery"], scope).exists(content["negated"])
         template, nodes = outline(node)
         operands: Operands = [self.bind(it, scope) for it in nodes]
+        if kind == "Extract" and (total := times.total_of(variant(content["field"])[0], *operands)):
+            return total
         if kind == "AtTimeZone":
             return times.at_time_zone(template, operands, self._conversions.has_distant)
         if kind in _CONTAINERS:

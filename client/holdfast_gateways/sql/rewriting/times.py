@@ -23,6 +23,7 @@ from holdfast_gateways.sql.rewriting.numbers import Operands
 _TIME = re.compile(r"(\d{4})-\d\d-\d\d(?:[ T][-+:.\dZ ]+)?")
 _NANOSECOND_YEARS = range(1678, 2262)
 _UNIT_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+_FIELD_NS = {"second": 10**9, "millisecond": 10**6, "microsecond": 10**3, "nanosecond": 1}
 INTERVAL = pa.month_day_nano_interval()
 _UTC = (None, "UTC", "+00:00")
 
@@ -54,6 +55,8 @@ def distant(operand: Expression) -> Expression:
 
 def unified(operands: Operands, has_distant: bool) -> Operands:
     """Prepares times that get one type, for which DataFusion would choose the coarser unit."""
+    if sum(not it.is_constant for it in operands) > 1:  # Its estimate of rows fails on a cast.
+        operands = [hidden(it) if it.has(is_date) and not it.name else it for it in operands]
     if not any(it.has(is_timestamp) for it in operands):
         return operands
     if has_distant:  # One time in nanoseconds would draw all that it meets into that unit.
@@ -63,12 +66,8 @@ def unified(operands: Operands, has_distant: bool) -> Operands:
     if any((it.has(is_timestamp) and not _zone(it)) or it.has(is_date) for it in operands):
         operands = [_beside_plain_time(it) for it in operands]
 
-    has_columns = sum(not it.is_constant for it in operands) > 1
-
     def converted(time: Expression) -> Expression:
         """The optimizer would drop the cast, and round the other operand instead."""
-        if has_columns and time.has(is_date) and not time.name:
-            return hidden(time)  # Its estimate of the matching rows would fail on a cast.
         is_coarse = time.has(is_timestamp) and _step_ns(time) > needed_ns
         return hidden(cast(time, pa.timestamp(finer, _zone(time)))) if is_coarse else time
 
@@ -139,6 +138,19 @@ def with_days(sign: str, left: Expression, right: Expression) -> Expression | No
         return None
     template = f"CAST(CAST(CAST({{}} AS INT) {sign} CAST({{}} AS BIGINT) AS INT) AS DATE)"
     return hidden(corrected(template, day, days, kind=day.type))
+
+
+def total_of(field: str, span: Expression) -> Expression | None:
+    """Returns a difference of times in seconds or finer units. DataFusion counts in 32 bits."""
+    field = field.lower().removesuffix("s")
+    if span.type is None or not is_duration(span.type) or field not in ("epoch", *_FIELD_NS):
+        return None
+    step_ns = _UNIT_NS[span.type.unit]
+    if field == "epoch":
+        steps, count = 10**9 // step_ns, "CAST({0} AS BIGINT)"  # It has too many for a double.
+        return corrected(f"({count} / {steps} + {count} % {steps} / {steps}e0)", span)
+    count = f"CAST(CAST({{}} AS BIGINT) AS DECIMAL(20, 0)) * {step_ns} / {_FIELD_NS[field]}"
+    return corrected(f"CAST({count} AS {'BIGINT' if field == 'nanosecond' else 'INT'})", span)
 
 
 def in_utc(time: Expression) -> Expression:

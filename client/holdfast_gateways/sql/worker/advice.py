@@ -17,6 +17,7 @@ _ADVICE = {
         "use min or max in the window, or compute the aggregate in a subquery with GROUP BY"
     ),
     r"No field named [\s\S]*(ROLLUP|CUBE|GROUPING SETS) \(": "compute the keys in a subquery",
+    r"Selectivity is out of limit": "write the condition as (CONDITION) IS TRUE",
     r"duplicate (un)?qualified field name|require unique expression names": (
         "name the columns with AS, and compute expressions that differ only in a CAST in a subquery"
     ),

@@ -82,6 +82,10 @@ PROBES = {
     "UUIDs": _all(f"CAST(CAST({_UUID} AS UUID) AS TEXT) = {_UUID}"),
     "constants on the left": _count("t WHERE s = '5' AND '5' = s", 1),
     "merged IN lists": _count("t WHERE n NOT IN (4, 5, 6, 7) OR n NOT IN (8, 9, 10, 11)", 3),
+    "CASE in a list": _count("t WHERE n + 0 IN (7, CASE WHEN n = 1 THEN NULL ELSE n END)", 2),
+    "seconds of a difference": _all(
+        f"extract(epoch FROM {_NOON} + INTERVAL '9.5 seconds' - {_NOON}) = 9.5"
+    ),
     "negative zero in a list": _all("-(x * 0) IN (0, 5, 6, 7, 8)"),
     "nulls in array_has": _count("t WHERE NOT array_has([n, 8], 9)", 4),
     "lengths of intervals": _all(f"{_NOON} - TIMESTAMP '2025-01-01' > INTERVAL '1 day'"),
