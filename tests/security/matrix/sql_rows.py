@@ -98,6 +98,12 @@ def _small_files(cell):
         table.append(ROWS)
 
 
+def _emptied_after_a_tag(cell):
+    table = Warehouse(cell.tenant.lake).load_table("in.table")
+    table.manage_snapshots().create_tag(table.metadata.current_snapshot_id, "full").commit()
+    table.delete()
+
+
 _OPENED = ("read in/file", "Open in/file")
 _ROWS = {
     "Handshake": Row(lambda cell: send(cell, "Handshake", pb.Empty())),
@@ -192,6 +198,12 @@ _ROWS = {
     "drop": Row(statement(f"DROP TABLE {_TABLE}"), _DROP, "Delete in/table.iceberg", "in/table"),
     "set_properties": Row(
         statement(f"ALTER TABLE {_TABLE} SET TBLPROPERTIES ('a' = 'b')"), _WRITE, *_COMMITTED
+    ),
+    "restore": Row(
+        statement(f"RESTORE TABLE {_TABLE} TO VERSION AS OF 'full'"),
+        _WRITE,
+        *_COMMITTED,
+        given=_emptied_after_a_tag,
     ),
     "optimize": Row(statement(f"OPTIMIZE {_TABLE}"), _WRITE, *_COMMITTED, given=_small_files),
     "create_schema": Row(
