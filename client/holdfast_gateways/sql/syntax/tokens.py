@@ -99,12 +99,6 @@ class Tokens:
         """Returns the whole text with the edits."""
         return self.text(0, len(self), edits) if edits else self.sql
 
-    def wrap(self, edits: Edits, first: int, last: int, template: str) -> None:
-        """Adds the edits that put a range of tokens in the place of a template's `{}`."""
-        before, _, after = template.partition("{}")
-        edits[first] = before + edits.get(first, self.texts[first])
-        edits[last] = edits.get(last, self.texts[last]) + after
-
 
 tokens_of = lru_cache(2)(Tokens)
 
