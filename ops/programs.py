@@ -41,7 +41,7 @@ class CondaForge:
     package: str
     version: str
     companions: tuple[str, ...] = ()
-    """Further packages of the same version."""
+    """Further packages, as `name=version`, or as `name` for the same version."""
 
     def __str__(self) -> str:
         return f"{self.package} {self.version} from conda-forge"
@@ -66,7 +66,10 @@ class CondaForge:
         cache = FOLDER / "cache"
         records = await rattler.solve(
             [CHANNEL],
-            [f"{name}={self.version}" for name in (self.package, *self.companions)],
+            [
+                it if "=" in it else f"{it}={self.version}"
+                for it in (self.package, *self.companions)
+            ],
             gateway=rattler.Gateway(cache_dir=cache / "index"),
             virtual_packages=rattler.VirtualPackage.detect(),
         )
@@ -126,6 +129,8 @@ class Wheel:
 
     package: str
     version: str
+    is_built_here: bool = False
+    """Whether its makers publish only a source archive."""
 
     def __str__(self) -> str:
         return f"{self.package} {self.version} from PyPI"
@@ -137,7 +142,8 @@ class Wheel:
     def install(self) -> None:
         """Unpacks the wheel into the folder."""
         pip = (sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--upgrade")
-        wheel = ("--only-binary", ":all:", f"{self.package}=={self.version}")
+        form = "--no-binary" if self.is_built_here else "--only-binary"
+        wheel = (form, self.package, f"{self.package}=={self.version}")
         run((*pip, "--target", str(self._folder()), *wheel), INSTALL_LIMIT_S)
         (self._folder() / "installed").touch()
 
@@ -249,6 +255,8 @@ _KAFKA_APPLICATIONS = (
 _KAFKA = Maven(
     "kafka-4.4.0", ("org.apache.kafka:kafka_2.13:4.4.0", "org.apache.kafka:kafka-tools:4.4.0")
 )
+_OUR_PYTHON = f"python={sys.version_info.major}.{sys.version_info.minor}"
+"""An environment with this version can import the wheels that are installed here."""
 _KUBECTL = ("kubernetes-client",)
 _SPARK = (
     "org.apache.spark:spark-sql_2.13:4.1.4",
@@ -282,12 +290,17 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "kcat": ("test", CondaForge("kafkacat", "1.7.1")),
     "kube-apiserver": ("test", CondaForge("kubernetes-server", "1.33.4", _KUBECTL)),
     "kube-apiserver@1.34": ("full", CondaForge("kubernetes-server", "1.34.3", _KUBECTL)),
+    "mc": ("full", CondaForge("minio-client", "2025.08.13.08.35.41")),
     "minio": ("peers", CondaForge("minio-server", "2025.01.20.14.49.07")),
     "prometheus": ("test", CondaForge("prometheus", "2.34.0")),
     "promtool": ("test", UnpackedDebian("prometheus")),
     "nixl": ("full", Wheel("nixl-cu12", "1.5.1")),
+    "python@torch": ("full", CondaForge("pytorch-cpu", "2.13.0", (_OUR_PYTHON, "numpy=2"))),
     "rclone": ("test", CondaForge("rclone", "1.73.3")),
     "rsync": ("test", CondaForge("rsync", "3.4.4")),
+    "s3fs": ("full", CondaForge("s3fs-fuse", "1.97")),
+    "s3torchconnector": ("full", Wheel("s3torchconnector", "1.5.0", is_built_here=True)),
+    "s3torchconnectorclient": ("full", Wheel("s3torchconnectorclient", "1.5.0")),
     "s5cmd": ("test", CondaForge("s5cmd", "2.3.0")),
     "sarama": ("full", GoModules("sarama-1.62.0", ("github.com/IBM/sarama@v1.62.0",))),
     "sarama-old": ("full", GoModules("sarama-1.30.0", ("github.com/Shopify/sarama@v1.30.0",))),
@@ -296,6 +309,7 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
         Maven("flight-jdbc-18.3.0", ("org.apache.arrow:flight-sql-jdbc-driver:18.3.0",)),
     ),
     "spark": ("full", Maven("spark-4.1.4", _SPARK)),
+    "tofu": ("full", CondaForge("opentofu", "1.11.5", ("terraform-provider-aws=6.46.0",))),
     "weed": ("peers", CondaForge("seaweedfs", "4.18")),
 }
 OPTIONAL = ("fusermount3", "promtool")

@@ -90,6 +90,7 @@ class Reason(StrEnum):
     OFFSET_OUT_OF_RANGE = "offset_out_of_range"
     OUT_OF_ORDER_SEQUENCE = "out_of_order_sequence"
     PRODUCER_FENCED = "producer_fenced"
+    UNKNOWN_PRODUCER = "unknown_producer"
 
     @property
     def detail(self) -> tuple[str, str]:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import struct
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
@@ -24,6 +25,7 @@ from holdfast_kvstore.runtime.waiting import off_loop
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import (
     CONTENTS,
+    PRODUCER,
     SUMMARY,
     Contents,
     Data,
@@ -94,8 +96,9 @@ class Appender:
         """Drops what is known of a topic that may have been deleted."""
         self._topics.pop(name, None)
 
-    def stage(self, items: Sequence[Item]) -> StagedBatches:
-        """Validates and stores batches."""
+    def stage(self, items: Sequence[Item], pipelined: Collection[int]) -> StagedBatches:
+        """Validates and stores batches. See `Streams.append` for `pipelined`."""
+        pipelined = {*pipelined, *_followers(items)}
         staged = StagedBatches(len(items))
         check = partial(_checked, items, staged._failed)
         compressed = sum(len(it) for *_, it in items if is_compressed(it))
@@ -107,6 +110,11 @@ class Appender:
             operation, batches = part.operation, part.batches
             operation.batches = b"".join([SUMMARY.pack(*it.summary) for it in batches])
             operation.batch_contents = b"".join([CONTENTS.pack(*it.contents) for it in batches])
+            operation.pipelined_batches.extend(
+                index
+                for index, it in enumerate(batches)
+                if it.summary.sequence > 0 and it.item in pipelined
+            )
             if part.nbytes > limits.INLINE_BYTES_MAX:
                 large.append(part)
             else:
@@ -224,6 +232,16 @@ def check_partition(name: str, partition: int) -> None:
     check_integer("partition", partition, -(2**63), 2**63 - 1)
     if not 0 <= partition < limits.PARTITIONS_MAX:
         raise NotFound(f"topic {name!r} has no partition {partition!r}", reason=Reason.NO_PARTITION)
+
+
+def _followers(items: Sequence[Item]) -> Iterator[int]:
+    """Yields the index of each item whose producer has an earlier one for the same partition."""
+    seen = set()
+    for index, (name, partition, data) in enumerate(items):
+        with suppress(TypeError, struct.error):  # An item that is not valid is reported later.
+            if (place := (name, partition, PRODUCER.unpack_from(data)[0])) in seen:
+                yield index
+            seen.add(place)
 
 
 def _checked(items: Sequence[Item], failed: dict[int, HoldfastError]) -> dict[str, list[_Batch]]:

@@ -22,6 +22,8 @@ LENGTH_END = 12
 """The length of a batch counts the bytes from here on."""
 CRC_END = 21
 """The checksum covers the bytes from here on, so the offset can be set without changing it."""
+PRODUCER = struct.Struct(">43xqhi")
+"""The producer id, epoch and first sequence number in the header of a batch."""
 CODEC_MASK = 0x07
 _CODEC_MAX = 4
 LOG_APPEND_TIME, _TRANSACTIONAL = 0x08, 0x30

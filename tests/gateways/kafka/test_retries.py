@@ -1,7 +1,6 @@
 """Idempotent producers that have several batches in flight when one of them fails."""
 
 import asyncio
-import itertools
 
 from kio.schema.errors import ErrorCode
 
@@ -16,20 +15,19 @@ def inject(monkeypatch, errors, in_flight=1):
     append, write, arrived, errors = Flusher.append, Flusher._write, [], iter(errors)
     all_arrived = asyncio.Event()
 
-    def counting(flusher, items):
+    def counting(flusher, items, is_pipelined):
         arrived.extend(items)
         if len(arrived) >= in_flight:
             all_arrived.set()
-        return append(flusher, items)
+        return append(flusher, items, is_pipelined)
 
-    async def failing(flusher, items, previous):
+    async def failing(flusher, items, pipelined, previous):
         await asyncio.wait_for(all_arrived.wait(), WAIT_S)
         outcomes = []
-        for item, error in zip(
-            items, itertools.chain(errors, itertools.repeat(None)), strict=False
-        ):
+        for index, item in enumerate(items):
+            error, flags = next(errors, None), [0] if index in pipelined else []
             is_stored = error is None or isinstance(error, OutcomeUnknown)
-            stored = await write(flusher, [item], previous) if is_stored else []
+            stored = await write(flusher, [item], flags, previous) if is_stored else []
             outcomes.append(error or stored[0])
         return outcomes
 

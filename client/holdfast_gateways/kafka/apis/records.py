@@ -39,13 +39,30 @@ async def produce(call: Call, request: Request) -> Response | None:
         for topic in request.topic_data
         for partition in topic.partition_data
     ]
+    order = call.session.batch_order
+    # An id that could not be looked up has a made-up name, so the id identifies the topic.
+    arrivals = [
+        order.arrive(getattr(topic, "topic_id", None) or topic.name, it.index, it.records or 0)
+        if call.version >= 3
+        else None
+        for topic in request.topic_data
+        for it in topic.partition_data
+    ]
     refused = [_refusal(call, request, batch) for _, _, batch in items]
     if call.version < 3:
         await _convert_sets(call, items, refused)
     accepted = [item for item, refusal in zip(items, refused, strict=True) if not refusal]
-    outcomes = iter(await _finished(call.session.flusher.append(accepted)) if accepted else ())
+    is_pipelined = [
+        not (it and it.starts_over)
+        for it, refusal in zip(arrivals, refused, strict=True)
+        if not refusal
+    ]
+    flusher = call.session.flusher
+    outcomes = iter(await _finished(flusher.append(accepted, is_pipelined)) if accepted else ())
     results = [{"base_offset": -1, **(it or _appended(call, next(outcomes)))} for it in refused]
-    call.session.failed_batches.revise(items, results)
+    for arrival, result in zip(arrivals, results, strict=True):
+        if arrival is not None:
+            order.settle(arrival, result)
     if request.acks != 0:
         return {"responses": by_topic(items, results)}
     if call.code:  # It is the only way to tell the producer.

@@ -373,6 +373,8 @@ class AppendRecords(OnTopic):
     """A packed `SUMMARY` for each batch."""
     contents: bytes
     """A packed `CONTENTS` for each batch. A client of an earlier release sends none."""
+    pipelined: Sequence[int]
+    """The indexes of the batches that may follow an earlier one that has failed."""
 
 
 @dataclass(slots=True)

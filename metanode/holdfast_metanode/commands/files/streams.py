@@ -48,7 +48,9 @@ def allocate(batch: Batch, operation: ops.AllocateRecords, result: ns.OperationR
 
 @declare(
     ops.AppendRecords,
-    lambda m, t, c: ops.AppendRecords(t, c, m.topic, data_of(m), m.batches, m.batch_contents),
+    lambda m, t, c: ops.AppendRecords(
+        t, c, m.topic, data_of(m), m.batches, m.batch_contents, m.pipelined_batches
+    ),
     needs=(),
 )
 def append(batch: Batch, operation: ops.AppendRecords, result: ns.OperationResult) -> None:
@@ -60,7 +62,7 @@ def append(batch: Batch, operation: ops.AppendRecords, result: ns.OperationResul
     summaries, stored = _checked(batch, log.topic, operation)
     log.check_room(sum(summary.nbytes for summary in summaries), is_inline=stored is None)
     appender = _Appender(batch, log, operation.data.inline, stored)
-    position = 0
+    position, pipelined = 0, set(operation.pipelined)
     has_rules = log.topic.HasField("settings") and len(operation.contents) == CONTENTS.size * len(
         summaries
     )
@@ -72,7 +74,7 @@ def append(batch: Batch, operation: ops.AppendRecords, result: ns.OperationResul
                     *CONTENTS.unpack_from(operation.contents, index * CONTENTS.size)
                 )
                 _check_records(log.topic, summary, contents, batch.now_ms)
-            appender.add(summary, position, appended)
+            appender.add(summary, position, appended, is_pipelined=index in pipelined)
         except HoldfastError as error:
             code, message, details = to_wire(error)
             appended.error.CopyFrom(ns.OperationError(code=code, message=message, details=details))
@@ -213,7 +215,9 @@ class _Appender:
         self._stored = stored
         self._open: _OpenSegment | None = None
 
-    def add(self, summary: Summary, position: int, appended: ns.AppendedBatch) -> None:
+    def add(
+        self, summary: Summary, position: int, appended: ns.AppendedBatch, *, is_pipelined: bool
+    ) -> None:
         """Gives a batch its offset, or raises why it gets none."""
         topic, current = self._log.topic, self._open
         if current and (
@@ -234,7 +238,8 @@ class _Appender:
         appended.start_offset = partition.start_offset
         appended.is_log_append_time = topic.settings.timestamp_type == LOG_APPEND_TIME
         if summary.producer_id >= 0:
-            known = producers.admit(self._batch.writer, topic, summary, offset, self._batch.now_ms)
+            change = self._batch.change
+            known = producers.admit(change, topic, summary, offset, is_pipelined=is_pipelined)
             if known is not None:
                 appended.offset, appended.is_duplicate = known, True
                 return

@@ -6,7 +6,8 @@ from holdfast_kvstore.errors import FailedPrecondition, QuotaExceeded
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.batches import Summary
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace.layers import next_id
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.store.interface import Writer
@@ -21,17 +22,21 @@ _COUNTER_BITS = 31
 
 def new_producer_id(writer: Writer, now_ms: int) -> int:
     """Returns a unique id, whose high bits say in which second it was issued."""
-    return now_ms // 1000 << _COUNTER_BITS | next_id(writer) % (1 << _COUNTER_BITS)
+    return _id_at(now_ms, next_id(writer))
 
 
 def admit(
-    writer: Writer, topic: pb.TopicRecord, batch: Summary, offset: int, now_ms: int
+    change: Change, topic: pb.TopicRecord, batch: Summary, offset: int, *, is_pipelined: bool
 ) -> int | None:
     """Notes that a batch gets `offset`, or returns the offset that it already has.
 
     Raises FailedPrecondition for an old epoch, and for a batch that is not the next one, and
     QuotaExceeded. The caller stores the topic's record afterwards.
+
+    A producer whose state is gone may continue at any sequence number, but not with a batch that
+    `is_pipelined`: nothing here would show that the batch before it has failed.
     """
+    writer, now_ms = change.writer, change.now_ms
     producer = batch.producer_id.to_bytes(8)
     key = topics.rows_key(topic.id, topics.PRODUCERS, batch.partition) + producer
     stored = writer.get(key)
@@ -47,11 +52,17 @@ def admit(
         if recent[at] == batch.sequence and recent[at + 1] == last:
             return recent[at + 2]
     expected = (recent[-2] + 1) % _SEQUENCES if recent else 0
-    if batch.sequence != expected and (stored or _is_new(batch.producer_id, topic, now_ms)):
+    if batch.sequence != expected and (stored or _is_new(change, batch.producer_id, topic)):
         raise FailedPrecondition(
             f"producer {batch.producer_id} sent sequence {batch.sequence} to partition "
             f"{batch.partition} of topic {topic.name!r}, and the next one is {expected}",
             reason=Reason.OUT_OF_ORDER_SEQUENCE,
+        )
+    if batch.sequence != expected and is_pipelined and change.hot.level >= levels.DISK_FAULTS:
+        raise FailedPrecondition(
+            f"partition {batch.partition} of topic {topic.name!r} has no state of producer "
+            f"{batch.producer_id}: send its unacknowledged batches again, oldest first",
+            reason=Reason.UNKNOWN_PRODUCER,
         )
     if stored is None and topic.producers >= limits.PRODUCERS_MAX:
         raise QuotaExceeded(
@@ -82,12 +93,20 @@ def expire(writer: Writer, queue_key: bytes, topic_id: int, partition: int, now_
         topics.put_topic(writer, topic)
 
 
-def _is_new(producer_id: int, topic: pb.TopicRecord, now_ms: int) -> bool:
+def _is_new(change: Change, producer_id: int, topic: pb.TopicRecord) -> bool:
     """Whether a producer cannot have had state that expired, or that a deleted topic took along.
 
-    Its first batch must then have sequence 0, so that the second cannot overtake a lost one.
+    Its first batch must then have sequence 0.
     """
-    return producer_id >> _COUNTER_BITS >= max(topic.created_at_ms, now_ms - EXPIRY_MS) // 1000
+    horizon_ms = change.now_ms - EXPIRY_MS
+    if change.hot.level < levels.DISK_FAULTS:
+        return producer_id >> _COUNTER_BITS >= max(topic.created_at_ms, horizon_ms) // 1000
+    # Topics and producers share a counter, which orders those of the same second.
+    return producer_id > max(_id_at(topic.created_at_ms, topic.id), _id_at(horizon_ms, -1))
+
+
+def _id_at(time_ms: int, counter: int) -> int:
+    return time_ms // 1000 << _COUNTER_BITS | counter % (1 << _COUNTER_BITS)
 
 
 def _queue(writer: Writer, used_at_ms: int, topic_id: int, partition: int, producer: bytes) -> None:
