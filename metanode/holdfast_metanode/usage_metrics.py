@@ -73,6 +73,8 @@ METRICS = (
         bytes="Sizes of the topic's record batches",
         inline_bytes="The part of them that is still in the metadata store",
         segments="Rows in the topic's index",
+        groups="Consumer groups that have committed offsets in the topic",
+        offset_bytes="Sizes of those offsets, which are in the metadata store",
     ),
     *_gauges(
         "function",
@@ -189,8 +191,10 @@ def _topics(view: StateView, names: dict[int, str]) -> Iterator[_Row]:
                     "bytes": topic.used_bytes,
                     "inline_bytes": topic.inline_bytes,
                     "segments": topic.segments,
+                    "groups": topic.groups,
+                    "offset_bytes": topic.offset_bytes,
                 }
-                yield _Row((False, topic.used_bytes), (tenant, name), values)
+                yield _Row((False, topic.used_bytes + topic.offset_bytes), (tenant, name), values)
 
 
 def _topic_functions(view: StateView, names: dict[int, str]) -> Iterator[TopicRecord]:

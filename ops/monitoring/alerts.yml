@@ -138,7 +138,7 @@ groups:
         annotations:
           summary: "The metadata has no recent backup: see `holdfast doctor`"
       - alert: HoldfastCheckFails
-        expr: holdfast_metanode_problem{check!~"lost_data|degraded_data|backup|metadata_forked|metadata_rolled_back|second_cluster|unexplained_orphans"} > 0
+        expr: holdfast_metanode_problem{check!~"lost_data|degraded_data|backup|metadata_forked|metadata_rolled_back|metadata_store|second_cluster|unexplained_orphans"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -173,6 +173,12 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Tenant {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its quota"
+      - alert: HoldfastTenantMetadataNearLimit
+        expr: holdfast_metanode_tenant_metadata_bytes / (holdfast_metanode_tenant_metadata_limit_bytes > 0) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tenant {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its metadata limit, at which new consumer groups cannot commit: look for abandoned groups in holdfast_metanode_topic_groups"
       - alert: HoldfastVolumeNearQuota
         expr: holdfast_metanode_volume_bytes / (holdfast_metanode_volume_quota_bytes > 0) > 0.9 or holdfast_metanode_volume_files / (holdfast_metanode_volume_quota_files > 0) > 0.9
         for: 15m

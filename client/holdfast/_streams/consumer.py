@@ -22,6 +22,8 @@ _DECODED_BYTES = 64 << 20
 """A poll ends after this much, because a batch can expand thousands of times."""
 _RECORD_BYTES = 200
 _REFRESH_S = 10.0
+_EARLIEST = -2
+"""What a Kafka client commits to reset a group to the start of a partition."""
 
 
 class Consumer:
@@ -58,9 +60,10 @@ class Consumer:
             raise InvalidArgument("partitions is empty: name at least one, or leave it out")
         for partition, offset in () if isinstance(start, str) else start.items():
             self.seek(partition, offset)
-        for stored in streams.committed(group, topic) if group is not None else ():
-            if stored.partition in self._positions:
-                self.seek(stored.partition, stored.offset)
+        for stored in () if group is None else streams.committed(group, topic, with_negative=True):
+            offset = stored.start_offset if stored.offset == _EARLIEST else stored.offset
+            if stored.partition in self._positions and offset >= 0:
+                self.seek(stored.partition, offset)
         self._turn = 0
 
     @property

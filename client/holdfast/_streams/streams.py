@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import fields
 from typing import Any
 
 from holdfast._meta import metadata_methods as methods
 from holdfast._streams import fetching
 from holdfast._streams.appending import Appender, Item, StagedBatches, check_partition
-from holdfast._streams.values import Appended, Fetched, GroupOffset, TopicInfo, info_of
+from holdfast._streams.values import (
+    Appended,
+    Fetched,
+    GroupOffset,
+    TopicInfo,
+    group_offset_of,
+    info_of,
+)
 from holdfast._volumes.namespace import Namespace
 from holdfast._volumes.reencoding import check_redundancy_taken, set_redundancy
 from holdfast.errors import HoldfastError, InvalidArgument, NotFound, VersionSkew
@@ -20,6 +26,7 @@ from holdfast_kvstore.security.audit import AUDIT_LEVELS, check_choice
 from holdfast_kvstore.streams.limits import (
     FETCH_ITEMS_MAX,
     METADATA_BYTES_MAX,
+    OFFSET_END,
     check_group_name,
     check_membership,
     check_topic_name,
@@ -69,6 +76,7 @@ class Streams:
         timestamp_type: str | None = None,
         timestamp_before_max_ms: int | None = None,
         timestamp_after_max_ms: int | None = None,
+        offsets_retention_ms: int | None = None,
     ) -> TopicInfo:
         """Creates a topic. Raises AlreadyExists.
 
@@ -93,6 +101,8 @@ class Streams:
                 the append replaces the timestamps of records.
             timestamp_before_max_ms: How far in the past a record's timestamp may lie: no limit.
             timestamp_after_max_ms: How far in the future it may lie: no limit.
+            offsets_retention_ms: How long a group's offsets are kept after its last commit, and
+                after its last member has left: no limit.
         """
         settings = {
             "partitions": partitions,
@@ -107,6 +117,7 @@ class Streams:
             "timestamp_type": timestamp_type,
             "timestamp_before_max_ms": timestamp_before_max_ms,
             "timestamp_after_max_ms": timestamp_after_max_ms,
+            "offsets_retention_ms": offsets_retention_ms,
         }
         request = _request(name, properties, settings, audit)
         request.exist_ok = bool(exist_ok)
@@ -223,28 +234,34 @@ class Streams:
         offsets: Mapping[tuple[str, int], int | tuple[int, str]],
         *,
         topic_id: int = 0,
+        with_negative: bool = False,
     ) -> dict[tuple[str, int], HoldfastError]:
         """Stores an offset, or an offset and its metadata, for each (topic, partition).
 
-        Returns the failures. With `topic_id`, an offset in a topic with another id is one.
+        Returns the failures. With `topic_id`, an offset in a topic with another id is one. With
+        `with_negative`, an offset can be negative: Kafka's clients commit -2 for the start of a
+        partition, and -1 for no position. That needs feature level 10.
         """
         failed: dict[tuple[str, int], HoldfastError] = {}
         operations: dict[tuple[str, int], ns.WriteOperation] = {}
         for place, value in offsets.items():
             try:
-                operations[place] = _commit(group, *place, value)
+                operations[place] = _commit(group, *place, value, with_negative)
                 operations[place].topic = topic_id
             except HoldfastError as error:
                 failed[place] = error
         outcomes = zip(operations, self._namespace.write_all([*operations.values()]), strict=True)
         return failed | {place: it for place, it in outcomes if isinstance(it, HoldfastError)}
 
-    def committed(self, group: str, topics: Iterable[str] | None = None) -> list[GroupOffset]:
-        """Returns a group's offsets in these topics, or in all that this client's key covers."""
+    def committed(
+        self, group: str, topics: Iterable[str] | None = None, *, with_negative: bool = False
+    ) -> list[GroupOffset]:
+        """Returns a group's offsets in these topics, or in all that this client's key covers.
+
+        Negative offsets are no positions, and are left out unless `with_negative` is set.
+        """
         check_group_name(group)
-        names = [field.name for field in fields(GroupOffset)]
-        offsets = self._offsets(group, topics)
-        return [GroupOffset(*(getattr(offset, name) for name in names)) for offset in offsets]
+        return list(map(group_offset_of, self._offsets(group, topics, with_negative)))
 
     def groups(self, topic: str | None = None) -> list[str]:
         """Returns the sorted names of the groups with committed offsets, in one topic or in any."""
@@ -280,7 +297,9 @@ class Streams:
     ) -> None:
         """Deletes a group's offsets: all that this client's key covers, or those in a topic, or
         those in some of its partitions. Raises NotFound if it has none there."""
-        names = sorted({each.topic for each in self.committed(group)} if topic is None else {topic})
+        names = [] if topic is None else [topic]
+        if topic is None:
+            names = sorted({it.topic for it in self.committed(group, with_negative=True)})
         if not names:
             raise NotFound(f"group {group!r} has no committed offsets", reason=Reason.NO_GROUP)
         check_group_name(group)
@@ -291,13 +310,16 @@ class Streams:
             request = pb.TopicRequest(topic=name, group=group, selected=selected)
             self._change(methods.DELETE_OFFSETS, request)
 
-    def _offsets(self, group: str, topics: Iterable[str] | None) -> list[pb.CommittedOffset]:
+    def _offsets(
+        self, group: str, topics: Iterable[str] | None, with_negative: bool = False
+    ) -> list[pb.CommittedOffset]:
         names = [topics] if isinstance(topics, str) else list(topics or ())
         for name in names:
             check_topic_name(name)
         if topics is not None and not names:
             return []
-        pages = self._pages(methods.LIST_OFFSETS, pb.TopicQuery(group=group, topics=names))
+        query = pb.TopicQuery(group=group, topics=names, with_negative=with_negative)
+        pages = self._pages(methods.LIST_OFFSETS, query)
         return [offset for page in pages for offset in page.offsets]
 
     def _pages(self, method: Method[pb.TopicPage], query: pb.TopicQuery) -> Iterator[pb.TopicPage]:
@@ -322,7 +344,10 @@ def _confirmed(topic: pb.TopicRecord, request: pb.TopicRequest) -> TopicInfo:
         raise VersionSkew("the audit level of topics on metadata nodes", "level 9", "an older one")
     for name in asked:
         if getattr(info, name) != asked[name]:
-            raise VersionSkew(f"{name} of topics on metadata nodes", "level 9", "an older one")
+            level = 10 if name == "offsets_retention_ms" else 9
+            raise VersionSkew(
+                f"{name} of topics on metadata nodes", f"level {level}", "an older one"
+            )
     return info
 
 
@@ -365,18 +390,18 @@ def _request(
 
 
 def _commit(
-    group: str, name: str, partition: int, value: int | tuple[int, str]
+    group: str, name: str, partition: int, value: int | tuple[int, str], with_negative: bool
 ) -> ns.WriteOperation:
     offset, metadata = value if isinstance(value, tuple) else (value, "")
     check_group_name(group)
     check_partition(name, partition)
-    check_integer("offset", offset, 0, _OFFSET_MAX)
+    check_integer("offset", offset, -OFFSET_END if with_negative else 0, _OFFSET_MAX)
     check_text("the metadata of an offset", metadata)
     return ns.WriteOperation(
         kind=ns.WriteOperation.COMMIT_OFFSET,
         path=name,
         group=group,
         partition=partition,
-        offset=offset,
+        offset=offset % (2 * OFFSET_END),
         offset_metadata=metadata[: METADATA_BYTES_MAX + 1],  # enough to be refused
     )

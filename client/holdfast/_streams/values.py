@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import NamedTuple
 
 from holdfast._volumes.reencoding import Reencoding, reencoding_of
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.errors import from_wire
+from holdfast_kvstore.streams.limits import OFFSET_END
 from holdfast_kvstore.streams.settings import UNLIMITED_MS, given
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
@@ -59,6 +60,9 @@ class TopicInfo:
     timestamp_after_max_ms: int = UNLIMITED_MS
     reencoding: Reencoding | None = None
     """The progress of a change to `redundancy`, or None."""
+    offsets_retention_ms: int = UNLIMITED_MS
+    groups: int = 0
+    """The number of consumer groups that have committed offsets in it."""
 
 
 class Position(NamedTuple):
@@ -146,8 +150,17 @@ def info_of(topic: pb.TopicRecord) -> TopicInfo:
         ),
         topic.audit or "off",
         reencoding=reencoding_of(topic),
+        groups=topic.groups,
         **given(topic.settings),
     )
+
+
+def group_offset_of(stored: pb.CommittedOffset) -> GroupOffset:
+    """Converts a committed offset."""
+    values = {field.name: getattr(stored, field.name) for field in fields(GroupOffset)}
+    if stored.offset >= OFFSET_END:
+        values["offset"] -= 2 * OFFSET_END
+    return GroupOffset(**values)
 
 
 def error_of(error: ns.OperationError) -> HoldfastError:

@@ -1,5 +1,6 @@
 """The checks of `holdfast doctor`: one function for each subject, which returns findings."""
 
+from holdfast_cli.checks.accounts import check_accounts
 from holdfast_cli.checks.cluster import check_durable_capacity, check_problems, check_redundancy
 from holdfast_cli.checks.devices import (
     check_clock,
@@ -17,6 +18,7 @@ from holdfast_cli.checks.weak_data import check_weak_data
 __all__ = [
     "Finding",
     "Level",
+    "check_accounts",
     "check_clock",
     "check_direct_io",
     "check_durable_capacity",

@@ -12,9 +12,11 @@ TOPICS_MAX = 10_000
 """Topics of one tenant."""
 PARTITIONS_MAX = 1024
 GROUPS_MAX = 10_000
-"""Groups with committed offsets in one topic."""
+"""Groups with committed offsets in one topic, below feature level 10."""
 OFFSET_BYTES_MAX = 16 << 20
-"""The committed offsets of one topic. No quota counts them, and a key that only reads adds them."""
+"""The committed offsets of one topic, below feature level 10."""
+OFFSET_END = 1 << 63
+"""Offsets are below this. A committed offset from here on is negative, in two's complement."""
 MEMBERSHIP_BYTES_MAX = 512 << 10
 TENANT_MEMBERSHIP_BYTES_MAX = 16 << 20
 MEMBERSHIP_MS = 300_000

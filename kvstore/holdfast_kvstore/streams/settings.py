@@ -1,4 +1,4 @@
-"""The settings of a topic's compaction and timestamps. They mean what they do in Kafka."""
+"""The settings of a topic's compaction, timestamps and offsets. They mean what they do in Kafka."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ LOG_APPEND_TIME = "LogAppendTime"
 class Setting(NamedTuple):
     """Its type is that of its default."""
 
-    kafka_name: str
+    kafka_name: str | None
+    """None if Kafka's topics have no such setting."""
     default: str | int | float
     choices: tuple[str, ...] = ()
     least: int = 0
@@ -34,6 +35,7 @@ SETTINGS = {
     ),
     "timestamp_before_max_ms": Setting("message.timestamp.before.max.ms", UNLIMITED_MS),
     "timestamp_after_max_ms": Setting("message.timestamp.after.max.ms", UNLIMITED_MS),
+    "offsets_retention_ms": Setting(None, UNLIMITED_MS, least=1000),
 }
 
 

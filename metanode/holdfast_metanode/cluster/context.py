@@ -35,6 +35,7 @@ from holdfast_proto.jobs_pb2 import JobReport
 from holdfast_proto.recovery_pb2 import Problem
 
 _LOG = structlog.get_logger("cluster")
+_STORE_NEARLY_FULL_SHARE = 0.7
 _STORE_FULL_SHARE = 0.8
 """Beyond this share of `raft.state_bytes_max`, the rest is kept for deletes and for operators."""
 _STORE_OVERDRAWN_SHARE = 0.9
@@ -136,6 +137,10 @@ class MemberContext:
         """Whether the cluster has reached a feature level, as far as this member has applied."""
         with self.machine.view() as view:
             return view.bootstrapped() and view.cluster().level >= level
+
+    def is_store_nearly_full(self) -> bool:
+        """Whether the operator should be warned that the metadata store is filling up."""
+        return self._uses_more_than(_STORE_NEARLY_FULL_SHARE)
 
     def is_store_full(self) -> bool:
         """Whether tenants must not make the metadata store grow any more."""

@@ -69,6 +69,7 @@ class Survey:
         self._report_waiting([it for it in reports if it.waits_for])
         self._report_forks()
         self._report_lag()
+        self._report_store()
         if guard.forked and member.leads() and member.has_level(levels.DISK_FAULTS):
             other = min(guard.forked)
             cause = f"member {other} has committed changes that the others have lost"
@@ -94,6 +95,18 @@ class Survey:
             return
         found = "; ".join(f"member {it.id} has no log, and does not vote" for it in reports)
         self._member.problems.report("member_empty_peer", found, reports[0].waits_for)
+
+    def _report_store(self) -> None:
+        member = self._member
+        if not member.is_store_nearly_full():
+            member.problems.clear("metadata_store")
+            return
+        state = "is full, so writes fail" if member.is_store_full() else "will soon be full"
+        advice = (
+            "raise raft.state_bytes_max, or delete files, versions or abandoned consumer groups "
+            "(`holdfast tenant list` shows whose they are)"
+        )
+        member.problems.report("metadata_store", f"the metadata store {state}", advice)
 
     def _report_forks(self) -> None:
         problems, own_id = self._member.problems, self._member.config.member.id

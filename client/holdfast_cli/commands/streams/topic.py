@@ -89,6 +89,10 @@ MinLag = Annotated[int | None, _time_option("How long compaction leaves a record
 MaxLag = Annotated[
     int | None, _time_option("When compaction starts at the latest; at first `unlimited`.")
 ]
+OffsetsRetention = Annotated[
+    int | None,
+    _time_option("How long the offsets of an abandoned group are kept; at first `unlimited`."),
+]
 DirtyRatio = Annotated[
     float | None, typer.Option(help="The share of new bytes that starts compaction; at first 0.5.")
 ]
@@ -113,6 +117,7 @@ def create(
     max_compaction_lag: MaxLag = None,
     min_dirty_ratio: DirtyRatio = None,
     timestamp_type: TimestampType = None,
+    offsets_retention: OffsetsRetention = None,
     redundancy: Annotated[str | None, typer.Option(help="As for `volume create`.")] = None,
     exist_ok: Annotated[
         bool, typer.Option("--exist-ok", help="Succeed if it exists; it keeps its settings.")
@@ -140,6 +145,7 @@ def create(
             max_compaction_lag_ms=max_compaction_lag,
             min_cleanable_dirty_ratio=min_dirty_ratio,
             timestamp_type=timestamp_type,
+            offsets_retention_ms=offsets_retention,
         )
     say(f"topic {name} is ready, with {counted(info.partitions, 'partition')}")
 
@@ -159,6 +165,7 @@ def update(
     max_compaction_lag: MaxLag = None,
     min_dirty_ratio: DirtyRatio = None,
     timestamp_type: TimestampType = None,
+    offsets_retention: OffsetsRetention = None,
     redundancy: NewRedundancy = None,
     force: Force = False,
     wait: Wait = False,
@@ -179,6 +186,7 @@ def update(
         "max_compaction_lag_ms": max_compaction_lag,
         "min_cleanable_dirty_ratio": min_dirty_ratio,
         "timestamp_type": timestamp_type,
+        "offsets_retention_ms": offsets_retention,
         "redundancy": redundancy,
     }
     if set(settings.values()) == {None}:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from contextlib import suppress
 from time import monotonic
 from typing import Any
 
 from holdfast import Cluster
-from holdfast.errors import HoldfastError, NotFound
+from holdfast.errors import HoldfastError, InvalidArgument, NotFound
 from holdfast_gateways.kafka import membership
 from holdfast_gateways.kafka.apis.groups import group_of, open_groups
 from holdfast_gateways.kafka.apis.records import by_topic
@@ -16,7 +15,6 @@ from holdfast_gateways.kafka.codec import Request, Response
 from holdfast_gateways.kafka.errors import FAILURES, KafkaError
 from holdfast_gateways.kafka.group import COMPLETING
 from holdfast_gateways.kafka.session import Call
-from holdfast_kvstore.reasons import Reason
 
 OFFSET_COMMIT = 8
 _Places = tuple[tuple[object, tuple[int, ...]], ...]
@@ -45,22 +43,15 @@ async def commit(call: Call, request: Request) -> Response:
 def _store(
     cluster: Cluster, group: str, offsets: dict[tuple[str, int], tuple[int, str]]
 ) -> dict[tuple[str, int], HoldfastError]:
-    """Returns the failures. A negative offset stands for none, so it deletes the stored one."""
-    cleared: dict[str, list[int]] = defaultdict(list)
-    for (topic, partition), (offset, _) in offsets.items():
-        if offset < 0:
-            cleared[topic].append(partition)
-    kept = {place: it for place, it in offsets.items() if it[0] >= 0}
-    failed = cluster.streams.commit_offsets(group, kept)
-    for topic, partitions in cleared.items():
-        try:
-            count = cluster.streams.describe(topic).partitions
-            for partition in (it for it in partitions if not 0 <= it < count):
-                failed[topic, partition] = NotFound(f"topic {topic!r} has no partition {partition}")
-            cluster.streams.delete_group(group, topic, [it for it in partitions if 0 <= it < count])
-        except HoldfastError as error:
-            if error.reason is not Reason.NO_GROUP:
-                failed |= {(topic, partition): error for partition in partitions}
+    """Returns the failures."""
+    failed = cluster.streams.commit_offsets(group, offsets, with_negative=True)
+    for (topic, partition), error in list(failed.items()):
+        is_refused = isinstance(error, InvalidArgument) and error.reason is None
+        if is_refused and offsets[topic, partition][0] < 0:
+            # Below feature level 10, the nearest to a negative offset is none.
+            with suppress(NotFound):
+                cluster.streams.delete_group(group, topic, [partition])
+            del failed[topic, partition]
     return failed
 
 
@@ -104,7 +95,7 @@ class MergedCommits:
             _, known = self._topics.get(_key_of(topic), (None, {}))
             for it in topic.partitions:
                 metadata = known.get(it.partition_index, it).committed_metadata
-                if it.committed_offset < 0 or it.committed_metadata != metadata:
+                if it.committed_metadata != metadata:
                     return False
         places = []
         for topic in request.topics:

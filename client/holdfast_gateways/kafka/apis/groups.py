@@ -164,7 +164,7 @@ async def describe(call: Call, request: Request) -> Response:
     async def describe_one(name: str) -> Response:
         groups = await open_groups(call, name, waits=False)
         if not groups or not (group := groups[0]).members:
-            if await call.run(lambda cluster: cluster.streams.committed(name)):
+            if await call.run(lambda it: it.streams.committed(name, with_negative=True)):
                 return {"group_state": EMPTY, "protocol_type": CONSUMER}
             missing = KafkaError(ErrorCode.group_id_not_found, f"group {name!r} does not exist")
             return {"group_state": "Dead", **(call.failed(missing) if call.version >= 6 else {})}

@@ -51,7 +51,9 @@ async def _fetch_group(call: Call, request: Request) -> Response:
     try:
         committed = []
         if request.group_id:  # Clients before Kafka 2.2 use the empty name if they have no group.
-            committed = await call.run(lambda it: it.streams.committed(request.group_id, names))
+            committed = await call.run(
+                lambda it: it.streams.committed(request.group_id, names, with_negative=True)
+            )
         needs_ids = call.version >= 10 and topics is None
         listed = await call.run(lambda it: it.streams.describe_all()) if needs_ids else []
     except FAILURES as error:
@@ -76,7 +78,9 @@ async def delete(call: Call, request: Request) -> Response:
     groups = await open_groups(call, name)
     subscribed = set().union(*(it.topics for it in groups))
     has_members = any(it.members for it in groups)
-    exists = has_members or await call.run(lambda it: bool(it.streams.committed(name)))
+    exists = has_members or await call.run(
+        lambda it: bool(it.streams.committed(name, with_negative=True))
+    )
     describe = cache(Cluster.topic)
 
     def delete_one(cluster: Cluster, topic: str, partition: int) -> None:

@@ -13,7 +13,7 @@ from holdfast import TopicInfo
 from holdfast.errors import InvalidArgument
 from holdfast_gateways.kafka.errors import KafkaError
 from holdfast_kvstore.streams import limits
-from holdfast_kvstore.streams.settings import SETTINGS, check_settings
+from holdfast_kvstore.streams.settings import SETTINGS, UNLIMITED_MS, check_settings
 
 BOOLEAN, STRING, INT, LONG, DOUBLE, LIST = 1, 2, 3, 5, 6, 7
 _INT_MAX, _LONG_MAX = 2**31 - 1, 2**63 - 1
@@ -35,9 +35,12 @@ _ARGUMENTS = {
     "retention.ms": "retention_ms",
     "retention.bytes": "retention_bytes",
     "max.message.bytes": "max_batch_bytes",
-    **{setting.kafka_name: name for name, setting in SETTINGS.items()},
+    **{setting.kafka_name: name for name, setting in SETTINGS.items() if setting.kafka_name},
 }
 """The settings that have an effect. The others are stored among the topic's properties."""
+_OFFSETS_RETENTION = "offsets.retention.minutes"
+"""It has an effect too. In Kafka it is a setting of brokers, so it is listed only if it is set."""
+_MINUTE_MS = 60_000
 _FALSE = Definition(BOOLEAN, "false", pattern="true|false")
 DEFINITIONS = {
     **{
@@ -45,7 +48,9 @@ DEFINITIONS = {
             {str: STRING, int: LONG}.get(type(it.default), DOUBLE), it.default
         )
         for it in SETTINGS.values()
+        if it.kafka_name
     },
+    _OFFSETS_RETENTION: Definition(INT, None, 1),
     "cleanup.policy": Definition(LIST, "delete"),
     "retention.ms": Definition(LONG, limits.RETENTION_MS_DEFAULT, -1),
     "retention.bytes": Definition(LONG, -1, -_LONG_MAX - 1),
@@ -92,6 +97,8 @@ def values_of(topic: TopicInfo) -> dict[str, str]:
     stored = {
         it: topic.properties[it] for it in DEFINITIONS.keys() & topic.properties - values.keys()
     }
+    if topic.offsets_retention_ms != UNLIMITED_MS:
+        stored[_OFFSETS_RETENTION] = str(-(-topic.offsets_retention_ms // _MINUTE_MS))
     return stored | {name: value for name, value in values.items() if value != DEFAULTS[name]}
 
 
@@ -120,6 +127,9 @@ def arguments_of(
     for name, text in changes.items():
         if name in _ARGUMENTS:
             arguments[_ARGUMENTS[name]] = parse(name, DEFAULTS[name] if text is None else text)
+        elif name == _OFFSETS_RETENTION:
+            time_ms = UNLIMITED_MS if text is None else int(parse(name, text)) * _MINUTE_MS
+            arguments["offsets_retention_ms"] = time_ms
         elif text is not None:
             arguments["properties"][name] = str(parse(name, text))
         elif name in DEFINITIONS:

@@ -136,7 +136,7 @@ def _admit(
     result: ns.OperationResult,
 ) -> bool:
     """Raises if the operation is refused. Returns False if it is done."""
-    if declared.grows:
+    if declared.grows and not 0 < declared.checks_room_from <= batch.change.hot.level:
         batch.check_room()
     else:
         batch.check_margin(operation)

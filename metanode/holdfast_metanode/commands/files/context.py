@@ -211,6 +211,8 @@ class FileOperation:
     """Whether it can give a path a new version, and so replace an archived null version."""
     level: int
     """The feature level below which the kind is unknown, if that is later than volumes."""
+    checks_room_from: int
+    """The feature level from which the handler itself checks for room, if it adds rows; or 0."""
     handler: Handler[Any]
 
 
@@ -228,6 +230,7 @@ def declare(
     audited: bool = True,
     makes_version: bool = False,
     level: int = 0,
+    checks_room_from: int = 0,
 ) -> Callable[[Handler[_Operation]], None]:
     """Makes the decorated function the handler of a kind: `PutPart` is that of `PUT_PART`.
 
@@ -238,7 +241,15 @@ def declare(
     def add(handler: Handler[_Operation]) -> None:
         assert number not in FILE_OPERATIONS, "a kind has one handler"
         FILE_OPERATIONS[number] = FileOperation(
-            read, needs, source_needs, grows, audited, makes_version, level, handler
+            read,
+            needs,
+            source_needs,
+            grows,
+            audited,
+            makes_version,
+            level,
+            checks_room_from,
+            handler,
         )
 
     return add

@@ -101,6 +101,7 @@ def new_producer(batch: Batch, operation: ops.NewProducer, result: ns.OperationR
     ),
     needs=(),
     audited=False,
+    checks_room_from=levels.DISK_FAULTS,
 )
 def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.OperationResult) -> None:
     """Stores a group's position in one partition."""
@@ -109,7 +110,8 @@ def commit_offset(batch: Batch, operation: ops.CommitOffset, result: ns.Operatio
     offset = pb.CommittedOffset(
         offset=operation.offset, metadata=operation.metadata, committed_at_ms=batch.now_ms
     )
-    offsets.commit(batch.writer, topic, operation.group, operation.partition, offset)
+    place = operation.group, operation.partition
+    offsets.commit(batch.change, topic, place, offset, batch.check_room)
     batch.other_work += _WORK_PER_BATCH
 
 
@@ -133,10 +135,8 @@ def store_membership(
             raise PermissionDenied("the key may not read all topics of the group's members")
         if not memberships.is_open_to(caller, stored):
             return
-    memberships.store(
-        batch.writer, caller.tenant_number, operation.group, operation.members, batch.now_ms
-    )
-    batch.other_work += _WORK_PER_BATCH
+    work = memberships.store(batch.change, caller.tenant_number, operation.group, operation.members)
+    batch.other_work += _WORK_PER_BATCH + work
 
 
 def _open_log(batch: Batch, operation: ops.OnTopic) -> TopicLog:

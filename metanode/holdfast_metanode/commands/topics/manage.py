@@ -29,10 +29,10 @@ from holdfast_proto import streams_pb2 as pb
 
 def _level(command: records.TopicCommand) -> int:
     request = command.request
-    is_new = request.HasField("audit") or settings.without_defaults(
-        settings.given(request.settings)
-    )
-    return levels.RECOVERY if is_new else levels.VOLUMES
+    chosen = settings.without_defaults(settings.given(request.settings))
+    if "offsets_retention_ms" in chosen:
+        return levels.DISK_FAULTS
+    return levels.RECOVERY if chosen or request.HasField("audit") else levels.VOLUMES
 
 
 @declare("create_topic", level=_level)
@@ -79,7 +79,7 @@ def create(change: Change, command: records.TopicCommand) -> records.Result:
 
 
 def _update_level(command: records.TopicCommand) -> int:
-    return levels.RECOVERY if command.request.redundancy else _level(command)
+    return max(_level(command), levels.RECOVERY if command.request.redundancy else 0)
 
 
 @declare("update_topic", level=_update_level)
@@ -94,6 +94,7 @@ def update(change: Change, command: records.TopicCommand) -> records.Result:
         if log.partition(number).bytes:
             log.trim_by(number, change.now_ms)
             log.compact_by(number, change.now_ms)
+    offsets.schedule_expiry(change.writer, topic, change.now_ms)
     log.save()
     describe_reencoding(change.reader, topic)
     return records.Result(topic=topic)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 from holdfast_kvstore.errors import InvalidArgument, PermissionDenied, StorageFull
@@ -38,6 +38,9 @@ from holdfast_metanode.store.interface import Reader
 from holdfast_proto import command_pb2 as records
 from holdfast_proto import streams_pb2 as pb
 from holdfast_proto.streams_pb2_grpc import StreamsServicer
+
+_GROUPS_PER_PAGE = limits.GROUPS_MAX
+"""Of one topic. So no page ends within a topic while a member may run an earlier release."""
 
 
 class StreamsService(StreamsServicer):
@@ -191,14 +194,22 @@ def _list_offsets(request: pb.TopicQuery, view: StateView, caller: Caller) -> pb
         limits.check_group_name(request.group)
         caller.require_group(request.group)
         page.readable.extend(caller.readable_topics)
-    work = 0
-    for topic in _covered(view.reader, caller, request, Action.READ):
+    work, reader = 0, view.reader
+    first, _, after = request.start_after.partition("/")
+    for topic in _covered(reader, caller, request, Action.READ):
         if request.group:
-            page.offsets.extend(offsets.committed(view.reader, topic, request.group))
+            page.offsets.extend(
+                offsets.committed(reader, topic, request.group, with_negative=request.with_negative)
+            )
         else:
-            work += topic.groups
-            for group in filter(caller.covers_group, offsets.groups_of(view.reader, topic)):
+            found = offsets.groups_of(reader, topic, after if topic.name == first else "")
+            groups = list(islice(found, _GROUPS_PER_PAGE))
+            for group in filter(caller.covers_group, groups):
                 page.offsets.add(topic=topic.name, group=group)
+            if next(found, None):
+                page.next = f"{topic.name}/{groups[-1]}"
+                break
+            work += len(groups)
         work += 1
         if work + len(page.offsets) >= PAGE_MAX:
             page.next = topic.name
@@ -212,12 +223,10 @@ def _covered(
     """Yields the topics of a query that exist and that the caller's key covers, by name."""
     if len(query.topics) > limits.TOPICS_MAX:
         raise InvalidArgument(f"a query can name at most {limits.TOPICS_MAX} topics")
-    names = sorted({name for name in query.topics if name > query.start_after})
-    for name in (
-        names
-        if query.topics
-        else topics.topic_names(reader, caller.tenant_number, query.start_after)
-    ):
+    first, is_within, _ = query.start_after.partition("/")
+    names = sorted({name for name in query.topics if name > first})
+    later = names if query.topics else topics.topic_names(reader, caller.tenant_number, first)
+    for name in chain([first] if is_within else [], later):
         if caller.covers_topic(name, action) and (
             topic := topics.find_topic(reader, caller.tenant_number, name)
         ):

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import islice
 
 from google.protobuf.message import DecodeError
 
-from holdfast_kvstore.errors import QuotaExceeded
+from holdfast_kvstore.errors import InvalidArgument, QuotaExceeded
 from holdfast_kvstore.objects.access import matches
 from holdfast_kvstore.streams import limits
 from holdfast_kvstore.streams.subscriptions import subscribed
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
 from holdfast_metanode.state.access import Caller
-from holdfast_metanode.state.streams import topics
+from holdfast_metanode.state.change import Change
+from holdfast_metanode.state.streams import offsets, topics
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto.streams_pb2 import GroupMembership
 
@@ -26,30 +28,62 @@ def read(reader: Reader, tenant_number: int, group: str, now_ms: int) -> bytes:
     return row[8:] if int.from_bytes(row[:8]) > now_ms else b""
 
 
+def exists(reader: Reader, tenant_number: int, group: str) -> bool:
+    """Returns whether a group has a membership, even an expired one that is still stored."""
+    return reader.get(_key(tenant_number, group.encode())) is not None
+
+
 def is_open_to(caller: Caller, data: bytes) -> bool:
     """Returns whether the caller may read every topic to which a membership's members subscribe."""
     scope = caller.readable_topics
     if "*" in scope:
         return True
+    return all(matches(topic, scope) for topic in _topics_of(data))
+
+
+def store(change: Change, tenant_number: int, group: str, data: bytes) -> int:
+    """Replaces a membership, or deletes it if `data` is empty. Raises QuotaExceeded.
+
+    Returns the number of topics that it has looked at.
+    """
+    limits.check_membership(group, data)
+    if not data:
+        return _remove(change, tenant_number, group)
+    end_ms = change.now_ms + limits.MEMBERSHIP_MS
+    _replace(change.writer, tenant_number, group.encode(), data, end_ms)
+    return 0
+
+
+def expire(change: Change, budget: int) -> None:
+    """Deletes up to `budget` memberships that have expired, also those of deleted tenants."""
+    due = topics.due_entries(change.writer, tables.MEMBERSHIP_QUEUE, change.now_ms)
+    for place, tenant_number, _ in list(islice(due, budget)):
+        group = place[len(_place(0, 0, b"")) :].decode()
+        if (budget := budget - 1 - _remove(change, tenant_number, group)) <= 0:
+            return
+
+
+def _remove(change: Change, tenant_number: int, group: str) -> int:
+    """Returns the number of topics that it has looked at."""
+    writer, names = change.writer, []
+    if change.hot.level >= levels.DISK_FAULTS:
+        row = writer.get(_key(tenant_number, group.encode())) or b""
+        names = sorted(_topics_of(row[8:]))[: limits.TOPICS_MAX]
+    for name in names:
+        with suppress(InvalidArgument):  # A member can subscribe to any text.
+            if topic := topics.find_topic(writer, tenant_number, name):
+                offsets.note_emptied(writer, topic, group, change.now_ms)
+    _replace(writer, tenant_number, group.encode(), b"", 0)
+    return len(names)
+
+
+def _topics_of(data: bytes) -> set[str]:
     try:
         record = GroupMembership.FromString(data)
     except DecodeError:
-        return True  # No gateway takes it for members.
+        return set()  # No gateway takes it for members.
     metadata = {each for member in record.members for each in member.metadata}
-    return all(matches(topic, scope) for topic in subscribed(record.protocol_type, metadata))
-
-
-def store(writer: Writer, tenant_number: int, group: str, data: bytes, now_ms: int) -> None:
-    """Replaces a membership, or deletes it if `data` is empty. Raises QuotaExceeded."""
-    limits.check_membership(group, data)
-    _replace(writer, tenant_number, group.encode(), data, now_ms + limits.MEMBERSHIP_MS)
-
-
-def expire(writer: Writer, now_ms: int, count: int) -> None:
-    """Deletes up to `count` memberships that have expired, also those of deleted tenants."""
-    due = topics.due_entries(writer, tables.MEMBERSHIP_QUEUE, now_ms)
-    for place, tenant_number, _ in list(islice(due, count)):
-        _replace(writer, tenant_number, place[len(_place(0, 0, b"")) :], b"", 0)
+    return subscribed(record.protocol_type, metadata)
 
 
 def _replace(writer: Writer, tenant_number: int, name: bytes, data: bytes, end_ms: int) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 
 from holdfast_kvstore.errors import InvalidArgument, NotFound, QuotaExceeded
 from holdfast_kvstore.reasons import Reason
@@ -10,52 +10,98 @@ from holdfast_kvstore.streams.limits import (
     GROUPS_MAX,
     METADATA_BYTES_MAX,
     OFFSET_BYTES_MAX,
+    OFFSET_END,
     check_group_name,
 )
-from holdfast_metanode.state import tables
+from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.store.interface import Reader, Writer
 from holdfast_proto import streams_pb2 as pb
 
 _NUMBERS_BYTES = 20
+_PAUSE_MS_MIN, _PAUSE_MS_MAX = 1000, 86_400_000
+"""Between two passes over the groups of a topic whose offsets expire."""
 
 
 def commit(
-    writer: Writer, topic: pb.TopicRecord, group: str, partition: int, offset: pb.CommittedOffset
+    change: Change,
+    topic: pb.TopicRecord,
+    place: tuple[str, int],
+    offset: pb.CommittedOffset,
+    check_room: Callable[[], None],
 ) -> None:
-    """Stores an offset. Raises InvalidArgument, NotFound, QuotaExceeded."""
-    prefix = _prefix(topic, group)
+    """Stores the offset of a (group, partition). Raises InvalidArgument, NotFound, QuotaExceeded.
+
+    `check_room` raises if the tenant's metadata must not grow. It is not called for an offset that
+    replaces one of its size, so that groups can advance at the limit.
+    """
+    writer, (group, partition) = change.writer, place
+    prefix = group_key(topic, group)
     topics.partition_of(writer, topic, partition)
     if len(offset.metadata.encode()) > METADATA_BYTES_MAX:
         raise InvalidArgument(
             f"the metadata of an offset can have at most {METADATA_BYTES_MAX} bytes",
             reason=Reason.METADATA_TOO_LARGE,
         )
-    if offset.offset >= 1 << 63:
-        raise InvalidArgument("an offset must be below 2**63")
     key, value = tables.u32_key(prefix, partition), offset.SerializeToString()
     growth = _row_bytes(key, value) - _row_bytes(key, writer.get(key))
+    is_new_group = growth > 0 and next(writer.scan(prefix), None) is None
+    if change.hot.level < levels.DISK_FAULTS:
+        _check_former_limits(topic, offset, growth, is_new_group)
+    elif growth > 0:
+        check_room()
+    if growth:
+        topic.groups += is_new_group
+        topic.offset_bytes += growth
+        schedule_expiry(writer, topic, change.now_ms)
+        topics.put_topic(writer, topic)
+    writer.put(key, value)
+
+
+def _check_former_limits(
+    topic: pb.TopicRecord, offset: pb.CommittedOffset, growth: int, is_new_group: bool
+) -> None:
+    if offset.offset >= OFFSET_END:
+        raise InvalidArgument("an offset must be below 2**63")
     if topic.offset_bytes + growth > OFFSET_BYTES_MAX:
         raise QuotaExceeded(
             f"the committed offsets of topic {topic.name!r} take {OFFSET_BYTES_MAX >> 20} MiB, "
             "which is the limit: delete some groups"
         )
-    if next(writer.scan(prefix), None) is None:
-        if topic.groups >= GROUPS_MAX:
-            raise QuotaExceeded(
-                f"topic {topic.name!r} has offsets of {GROUPS_MAX} groups, which is the limit: "
-                "delete some"
-            )
-        topic.groups += 1
-    if growth:
-        topic.offset_bytes += growth
-        topics.put_topic(writer, topic)
-    writer.put(key, value)
+    if is_new_group and topic.groups >= GROUPS_MAX:
+        raise QuotaExceeded(
+            f"topic {topic.name!r} has offsets of {GROUPS_MAX} groups, which is the limit: "
+            "delete some"
+        )
+
+
+def schedule_expiry(writer: Writer, topic: pb.TopicRecord, now_ms: int, after: str = "") -> None:
+    """Makes sure that a topic whose offsets expire is in their queue. The caller stores it.
+
+    With `after`, a pass goes on at once, behind that group.
+    """
+    if not (retention_ms := topic.settings.offsets_retention_ms) or not topic.groups:
+        return
+    pause_ms = 0 if after else min(max(retention_ms // 8, _PAUSE_MS_MIN), _PAUSE_MS_MAX)
+    if not 0 < topic.offsets_due_ms <= now_ms + pause_ms:
+        writer.delete(topics.queue_key(tables.OFFSETS_QUEUE, topic.offsets_due_ms, topic.id, 0))
+        topic.offsets_due_ms = now_ms + pause_ms
+        key = topics.queue_key(tables.OFFSETS_QUEUE, topic.offsets_due_ms, topic.id, 0)
+        writer.put(key, after.encode())
+
+
+def note_emptied(writer: Writer, topic: pb.TopicRecord, group: str, now_ms: int) -> None:
+    """Notes that a group's last member has left. The retention of its offsets counts from then."""
+    if row := next(writer.scan(group_key(topic, group)), None):
+        offset = pb.CommittedOffset.FromString(row[1])
+        offset.emptied_at_ms = now_ms
+        writer.put(row[0], offset.SerializeToString())
 
 
 def delete(writer: Writer, topic: pb.TopicRecord, group: str, partitions: Collection[int]) -> None:
     """Deletes a group's offsets in some partitions, or in all if none is named."""
-    keys = [key for key, _ in writer.scan(_prefix(topic, group))]
+    keys = [key for key, _ in writer.scan(group_key(topic, group))]
     if not keys:
         raise NotFound(
             f"group {group!r} has no committed offsets in topic {topic.name!r}",
@@ -70,19 +116,23 @@ def delete(writer: Writer, topic: pb.TopicRecord, group: str, partitions: Collec
     topics.put_topic(writer, topic)
 
 
-def committed(reader: Reader, topic: pb.TopicRecord, group: str) -> Iterator[pb.CommittedOffset]:
+def committed(
+    reader: Reader, topic: pb.TopicRecord, group: str, *, with_negative: bool = False
+) -> Iterator[pb.CommittedOffset]:
     """Yields a group's offsets, each with the range of its partition."""
-    for key, value in reader.scan(_prefix(topic, group)):
+    for key, value in reader.scan(group_key(topic, group)):
         offset = pb.CommittedOffset.FromString(value)
+        if offset.offset >= OFFSET_END and not with_negative:
+            continue
         offset.group, offset.topic, offset.partition = group, topic.name, int.from_bytes(key[-4:])
         partition = topics.partition_of(reader, topic, offset.partition)
         offset.start_offset, offset.end_offset = partition.start_offset, partition.end_offset
         yield offset
 
 
-def groups_of(reader: Reader, topic: pb.TopicRecord) -> Iterator[str]:
-    """Yields the groups that have offsets in a topic."""
-    prefix, start = topics.rows_key(topic.id, topics.OFFSETS), b""
+def groups_of(reader: Reader, topic: pb.TopicRecord, after: str = "") -> Iterator[str]:
+    """Yields the groups that have offsets in a topic, and whose names sort behind `after`."""
+    prefix, start = topics.rows_key(topic.id, topics.OFFSETS), after.encode()[:256] + b"\1"
     while row := next(reader.scan(prefix, start), None):
         name = row[0][len(prefix) : -5]
         yield name.decode()
@@ -96,6 +146,7 @@ def _row_bytes(key: bytes, value: bytes | None) -> int:
     return len(key) + _NUMBERS_BYTES + len(pb.CommittedOffset.FromString(value).metadata.encode())
 
 
-def _prefix(topic: pb.TopicRecord, group: str) -> bytes:
+def group_key(topic: pb.TopicRecord, group: str) -> bytes:
+    """Returns the prefix of a group's rows. Raises InvalidArgument."""
     check_group_name(group)
     return topics.rows_key(topic.id, topics.OFFSETS) + group.encode() + b"\0"

@@ -1,4 +1,4 @@
-"""The garbage of streams: expired segments, producers and memberships, and deleted topics."""
+"""The garbage of streams: expired segments, producers, memberships and offsets; deleted topics."""
 
 from __future__ import annotations
 
@@ -7,14 +7,20 @@ from itertools import islice
 from holdfast_metanode.state import tables
 from holdfast_metanode.state.change import Change
 from holdfast_metanode.state.namespace.slices import Slices
-from holdfast_metanode.state.streams import memberships, producers, topics
+from holdfast_metanode.state.streams import group_expiry, memberships, producers, topics
 from holdfast_metanode.state.streams.log import TopicLog
 from holdfast_metanode.store.interface import Reader
 from holdfast_proto import streams_pb2 as pb
 
 _BUDGET = 500
 """Rows for each kind of work in one step."""
-_QUEUES = (tables.TRIM_QUEUE, tables.PRODUCER_QUEUE, tables.MEMBERSHIP_QUEUE, tables.DELETED_TOPICS)
+_QUEUES = (
+    tables.TRIM_QUEUE,
+    tables.PRODUCER_QUEUE,
+    tables.MEMBERSHIP_QUEUE,
+    tables.OFFSETS_QUEUE,
+    tables.DELETED_TOPICS,
+)
 
 
 def has_stream_garbage(reader: Reader, now_ms: int) -> bool:
@@ -38,7 +44,8 @@ def sweep_streams(change: Change, slices: Slices) -> None:
             log.save()
     for entry in list(islice(topics.due_entries(writer, tables.PRODUCER_QUEUE, now_ms), _BUDGET)):
         producers.expire(writer, *entry, now_ms)
-    memberships.expire(writer, now_ms, _BUDGET)
+    memberships.expire(change, _BUDGET)
+    group_expiry.expire(writer, now_ms, _BUDGET)
     if due := next(topics.due_entries(writer, tables.DELETED_TOPICS, now_ms), None):
         _sweep_topic(change, slices, *due[:2])
 
