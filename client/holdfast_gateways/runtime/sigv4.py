@@ -66,15 +66,16 @@ class Signature:
         key = signing_key(secret, self.scope)
         rest = f"{parameters}\n{self._canonical_headers()}\n{payload_hash()}"
         # Most clients sign the path as they send it, but a proxy may have encoded it differently.
-        if not self._matches(key, f"{method}\n{path}\n{rest}"):
+        if not is_signed(key, text := self._to_sign(f"{method}\n{path}\n{rest}"), self.signature):
             path = quote(unquote_to_bytes(path.encode("latin-1")))
-            if not self._matches(key, f"{method}\n{path}\n{rest}"):
-                raise self._error(*mismatch("request"))
+            if not is_signed(key, self._to_sign(f"{method}\n{path}\n{rest}"), self.signature):
+                # The canonical request is left out: it could show headers that a proxy has added.
+                details = {"StringToSign": text, "SignatureProvided": self.signature}
+                raise self._error(*mismatch("request"), **details)
 
-    def _matches(self, key: bytes, request: str) -> bool:
+    def _to_sign(self, request: str) -> str:
         digest = hashlib.sha256(request.encode("latin-1")).hexdigest()
-        text = f"{ALGORITHM}\n{self.timestamp}\n{self.scope}\n{digest}"
-        return is_signed(key, text, self.signature)
+        return f"{ALGORITHM}\n{self.timestamp}\n{self.scope}\n{digest}"
 
     def _read_header(self, now_s: float) -> tuple[str, str, str, str]:
         headers = self._headers
@@ -88,7 +89,9 @@ class Signature:
                 "RequestTimeTooSkewed",
                 f"the request's time differs from the gateway's by more than {SKEW_S_MAX} s: "
                 "correct the clock",
+                RequestTime=timestamp,
                 ServerTime=iso_date(int(now_s)),
+                MaxAllowedSkewMilliseconds=str(SKEW_S_MAX * 1000),
             )
         if not TIMESTAMP.fullmatch(timestamp):
             timestamp = re.sub(r"[-:]|\.000", "", iso_date(signed_at_s))

@@ -83,7 +83,11 @@ class S3Gateway(HttpGateway):
             return sts.error_response(record, error)
         found = translate(error) if isinstance(error, HoldfastError) else error
         assert isinstance(found, S3Error)
-        return found.code, found.response(record.exchange.path, record.headers[_REQUEST_ID])
+        subjects: dict[str, str | None] = {}
+        with contextlib.suppress(S3Error):  # The request itself may be what is malformed.
+            subjects = _subjects_of(Request(record.exchange, self._s3.domains))
+        request_id = record.headers[_REQUEST_ID]
+        return found.code, found.response(record.exchange.path, request_id, subjects)
 
     async def _authenticate(self, request: Request) -> Identity:
         anonymous_key, wait_s = self._s3.anonymous_key, self._s3.gateway.stall_s
@@ -124,20 +128,38 @@ class S3Gateway(HttpGateway):
         return Call(request, identity, client, record.held, self._s3)
 
 
-def _refusal_of(request: Request, identity: Identity | None, error: Exception) -> Refusal | None:
-    """Describes a denial by the gateway itself. Messages are left out: they quote headers."""
-    if isinstance(error, S3Error) and error.status != 403 and (identity or error.status >= 500):
-        return None
+def _subjects_of(request: Request) -> dict[str, str | None]:
+    """Returns what a request is about, under the names that S3's errors have for it."""
+    conditions = (it for it in ("If-Match", "If-None-Match") if it.lower() in request.headers)
+    return {
+        "AWSAccessKeyId": _claimed_key_id(request) or None,
+        "BucketName": request.bucket,
+        "Condition": next(conditions, None),
+        "Key": request.key,
+        "Method": request.method,
+        "ResourceType": "OBJECT" if request.key else "BUCKET" if request.bucket else "SERVICE",
+        "UploadId": request.query.get("uploadId"),
+        "VersionId": request.query.get("versionId"),
+    }
+
+
+def _claimed_key_id(request: Request) -> str:
     credential = request.headers.get("authorization") or request.query.get(
         "X-Amz-Credential", request.query.get("AWSAccessKeyId", "")
     )
     if request.form is not None:
         fields = request.form.fields
         credential = fields.get("x-amz-credential", fields.get("awsaccesskeyid", ""))
-    claimed = KEY_ID.search(credential)
+    return found[0] if (found := KEY_ID.search(credential)) else ""
+
+
+def _refusal_of(request: Request, identity: Identity | None, error: Exception) -> Refusal | None:
+    """Describes a denial by the gateway itself. Messages are left out: they quote headers."""
+    if isinstance(error, S3Error) and error.status != 403 and (identity or error.status >= 500):
+        return None
     return Refusal(
         address=request.exchange.host,
-        key_id=identity.key.id if identity else claimed[0] if claimed else "",
+        key_id=identity.key.id if identity else _claimed_key_id(request),
         is_authenticated=identity is not None and not identity.is_anonymous,
         action=request.method,
         reason=error.code if isinstance(error, S3Error) else "InvalidAccessKeyId",

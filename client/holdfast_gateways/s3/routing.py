@@ -1,6 +1,6 @@
 """Declares operations, and finds the one that a request asks for.
 
-Whatever a request says beyond the declaration is refused, so that nothing is silently ignored.
+`protocol.options` decides on whatever a request says beyond the declaration.
 """
 
 from __future__ import annotations
@@ -12,25 +12,13 @@ from dataclasses import dataclass
 from holdfast_gateways.s3.auth import public_access
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.payload import body, checksums
+from holdfast_gateways.s3.protocol import options
 from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
 from holdfast_gateways.s3.protocol.request import Request
 from holdfast_kvstore.runtime.http import Response
 
 Handler = Callable[[Call], Awaitable[Response]]
 METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE")
-_STANDARD_HEADERS = frozenset(
-    ["if-match", "if-modified-since", "if-none-match", "if-unmodified-since", "content-range"]
-)
-"""HTTP's own headers that would change what an operation does. Others are for the transport."""
-_ALWAYS = (
-    "x-amz-api-version",
-    "x-amz-content-sha256",
-    "x-amz-date",
-    "x-amz-expected-bucket-owner",
-    "x-amz-request-payer",  # It consents to charges, and there are none.
-    "x-amz-te",  # It offers a transfer encoding.
-    "x-amz-user-agent",
-)
 _VALUES = {
     "x-amz-acl": (*public_access.PRIVATE, *public_access.PUBLIC),
     "x-amz-bucket-object-lock-enabled": ("false",),
@@ -38,8 +26,6 @@ _VALUES = {
     "x-amz-storage-class": ("STANDARD",),
 }
 """Headers that are supported only with these values."""
-METADATA_PREFIX = "x-amz-meta-"
-"""Among an operation's headers, it stands for all that start with it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,17 +40,15 @@ class Operation:
     handler: Handler
 
     def check(self, request: Request) -> None:
-        """Raises NotImplemented for a parameter or header that the operation does not support."""
+        """Raises NotImplemented for a parameter or header that is neither read nor ignorable."""
         for name in request.query.keys() - self.parameters:
-            raise not_implemented(f"the parameter {name} in {request.method} requests like this")
+            options.check_parameter(self.name, request.method, name, request.query[name])
         for name, value in request.headers.items():
-            if name in self.headers:
-                if name in _VALUES and value.lower() not in map(str.lower, _VALUES[name]):
-                    raise not_implemented(f"{name}: {value}, only {', '.join(_VALUES[name])}")
-            elif name.startswith(METADATA_PREFIX) and METADATA_PREFIX in self.headers:
-                continue
-            elif name.startswith("x-amz-") or name in _STANDARD_HEADERS:
-                raise not_implemented(f"the header {name} in {self.name}")
+            if name not in self.headers:
+                options.check_header(self.name, request.method, name, value)
+            elif name in _VALUES and value.lower() not in map(str.lower, _VALUES[name]):
+                supported = ", ".join(_VALUES[name])
+                raise not_implemented(f"{name}: {value}, only {supported}", Header=name)
 
 
 def operation(
@@ -76,8 +60,8 @@ def operation(
         name: As in S3's API reference.
         route: The method; "/", "/bucket" or "/bucket/key"; and the query parameters and headers
             that tell the operation from others there. An example is "GET /bucket/key uploadId".
-        parameters: Further query parameters that it supports.
-        headers: Further headers that it supports. PUT and POST support those of a body.
+        parameters: Further query parameters that it reads.
+        headers: Further headers that it reads. PUT and POST read those of a body.
     """
     method, target, *selectors = route.split()
     # The AWS SDK for Java sends the checksum of a GET's empty body.
@@ -86,8 +70,8 @@ def operation(
         name,
         f"{method} {target}",
         frozenset(selectors),
-        frozenset([*selectors, *parameters, "x-id"]),
-        frozenset([*selectors, *headers, *of_body, *_ALWAYS]),
+        frozenset([*selectors, *parameters]),
+        frozenset([*selectors, *headers, *of_body]),
         handler,
     )
 

@@ -154,6 +154,7 @@ _ROWS = {
     "GetObjectAttributes": Row(
         s3("GET /lake/in/file?attributes", object_attributes="ETag"), _STAT, "Stat in/file"
     ),
+    "ListObjectAnnotations": Row(s3("GET /lake/in/file?annotation"), _STAT, "Stat in/file"),
     "GetObjectAcl": Row(s3("GET /lake/in/file?acl"), _STAT, "Stat in/file"),
     "GetObjectTagging": Row(
         s3("GET /lake/in/file?tagging"), _STAT, "Stat in/file", "", "marked-attribute", _tagged_file

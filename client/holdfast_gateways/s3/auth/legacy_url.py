@@ -1,7 +1,8 @@
 """Presigned URLs of Signature Version 2, which boto3 still makes by default.
 
 Version 2 does not sign the host or most query parameters. So that a URL permits only the request
-that it was made for, it is accepted only for an object, and with parameters that it signs.
+that it was made for, it is accepted only for an object, and with parameters that it signs or
+that have no effect.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import hmac
 
 from holdfast_gateways.s3.auth.sigv4 import check_life, mismatch
 from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_gateways.s3.protocol.options import is_ignorable_parameter
 from holdfast_gateways.s3.protocol.request import Request, whole_number
 
 PARAMETERS = ("AWSAccessKeyId", "Expires", "Signature")
@@ -62,7 +64,7 @@ class LegacyUrlSignature:
                 if (hidden := _hidden_parameter(name, value)) is not None:
                     raise refusal(f"with '&{hidden}' in the value of {name}")
                 parameters.append(f"{name}={value}" if value else name)
-            elif name not in PARAMETERS:
+            elif name not in PARAMETERS and not is_ignorable_parameter(method, name, value):
                 raise refusal(f"with the parameter {name}")
         path = f"/{request.bucket}" * request.is_virtual_host + request.exchange.path
         lines = [method, *(headers.get(name, "") for name in SIGNED_HEADERS), expires]

@@ -7,7 +7,7 @@ import re
 from urllib.parse import quote
 
 from holdfast_gateways.runtime import sigv4
-from holdfast_gateways.runtime.dates import parse_date
+from holdfast_gateways.runtime.dates import iso_date, parse_date
 from holdfast_gateways.runtime.sigv4 import ALGORITHM, CONTENT_SHA256, SKEW_S_MAX
 from holdfast_gateways.s3.protocol.errors import S3Error
 from holdfast_gateways.s3.protocol.request import Request
@@ -101,7 +101,9 @@ def check_life(
     if life_s > URL_LIFE_S_MAX:
         raise S3Error("AccessDenied", f"a {what} may live at most {URL_LIFE_S_MAX} s")
     if now_s >= expires_at_s:
-        raise S3Error("AccessDenied", f"the {what} has expired")
+        times = iso_date(max(0, int(expires_at_s))), iso_date(int(now_s))
+        message = f"the {what} has expired"
+        raise S3Error("AccessDenied", message, Expires=times[0], ServerTime=times[1])
 
 
 def mismatch(what: str) -> S3Error:

@@ -12,7 +12,6 @@ from holdfast import Attributes, ObjectInfo
 from holdfast_gateways.runtime.dates import http_date
 from holdfast_gateways.s3.objects import tags
 from holdfast_gateways.s3.protocol.errors import S3Error
-from holdfast_gateways.s3.routing import METADATA_PREFIX
 from holdfast_kvstore.objects.limits import METADATA_BYTES_MAX
 
 STORED_HEADERS = (
@@ -24,6 +23,7 @@ STORED_HEADERS = (
     "expires",
 )
 """Each is kept in the extended attribute "s3." and its name."""
+METADATA_PREFIX = "x-amz-meta-"
 HEADERS = (METADATA_PREFIX, "x-amz-acl", "x-amz-storage-class", "x-amz-tagging")
 """Those that an operation which creates an object supports, beside `STORED_HEADERS`."""
 _XATTRS = {name: f"s3.{name}" for name in STORED_HEADERS}
@@ -41,8 +41,9 @@ def from_headers(headers: Mapping[str, str]) -> tuple[Attributes, dict[str, byte
         elif name in _XATTRS and (kept := _stored_value(name, value)):
             xattrs[_XATTRS[name]] = kept.encode("latin-1")
     nbytes = sum(len(f"{name}{value}".encode()) for name, value in metadata.items())
-    if max(nbytes, sum(map(len, xattrs.values()))) > METADATA_BYTES_MAX:
-        raise S3Error("MetadataTooLarge", f"the metadata exceeds {METADATA_BYTES_MAX} bytes")
+    if (size := max(nbytes, sum(map(len, xattrs.values())))) > METADATA_BYTES_MAX:
+        message = f"the metadata exceeds {METADATA_BYTES_MAX} bytes"
+        raise S3Error("MetadataTooLarge", message, Size=size, MaxSizeAllowed=METADATA_BYTES_MAX)
     tagging = headers.get("x-amz-tagging")
     found = tags.from_header(tagging) if tagging else None
     return {"metadata": metadata or None, "tags": found}, xattrs

@@ -14,7 +14,7 @@ from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import conditions
 from holdfast_gateways.s3.objects.attributes import version_header
 from holdfast_gateways.s3.payload.checksums import Hash
-from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_gateways.s3.protocol.errors import S3Error, translate
 from holdfast_gateways.s3.protocol.request import check_key, decoded
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.http import Response
@@ -46,7 +46,12 @@ class Source:
         if not (bucket and key):
             raise S3Error("InvalidArgument", "x-amz-copy-source must be BUCKET/KEY")
         name = check_key(key), decoded(query) or None
-        volume, file = client.volumes.run(bucket, lambda it: (it, call.objects(it).open(*name)))
+        try:
+            volume, file = client.volumes.run(bucket, lambda it: (it, call.objects(it).open(*name)))
+        except NotFound as error:
+            missing = translate(error)
+            missing.subjects = {"BucketName": bucket, "Key": key, "VersionId": name[1]}
+            raise missing from error
         if not conditions.is_modified(call.keep(file).info, call.headers, _PREFIX):
             raise conditions.failed(f"{_PREFIX}If-None-Match or {_PREFIX}If-Modified-Since")
         return cls(volume, file, (bucket, key, query) == (call.bucket, call.key, ""))

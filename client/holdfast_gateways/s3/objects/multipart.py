@@ -8,7 +8,7 @@ from holdfast import PartInfo, UploadInfo
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects.content import Content
 from holdfast_gateways.s3.payload.checksums import Algorithm
-from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument
 from holdfast_kvstore.objects.limits import PARTS_MAX
 
 UPLOAD_XATTR = "s3.upload"
@@ -34,7 +34,7 @@ def part_number(call: Call) -> int:
     """Returns the request's part number. Raises InvalidArgument."""
     number = call.request.integer("partNumber", 0)
     if not 1 <= number <= PARTS_MAX:
-        raise S3Error("InvalidArgument", f"partNumber must be 1 to {PARTS_MAX}")
+        raise invalid_argument("partNumber", number, f"must be 1 to {PARTS_MAX}")
     return number
 
 

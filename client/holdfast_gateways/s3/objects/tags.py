@@ -11,6 +11,8 @@ from holdfast_gateways.s3.protocol.xml_writer import element, fields
 
 OBJECT_TAGS_MAX = 10
 BUCKET_TAGS_MAX = 50
+BUCKET_PROPERTY = "s3.tags"
+"""It holds the `TagSet` of a bucket."""
 _KEY_CHARACTERS_MAX = 128
 _VALUE_CHARACTERS_MAX = 256
 
@@ -24,6 +26,16 @@ def from_xml(tags: Iterable[Node], count_max: int) -> dict[str, str]:
     """Returns the tags of `Tag` elements. Raises InvalidTag."""
     nodes = [tag.allow("Key", "Value") for tag in tags]
     return _checked([(it.child("Key").text, it.child("Value").text) for it in nodes], count_max)
+
+
+def from_set(tag_set: Node, count_max: int) -> dict[str, str]:
+    """Returns the tags of an element that holds only `Tag` elements. Raises InvalidTag."""
+    return from_xml(tag_set.allow("Tag").children, count_max)
+
+
+def to_set(tags: Mapping[str, str]) -> str:
+    """Returns a `TagSet` element."""
+    return element("TagSet", to_xml(tags))
 
 
 def to_xml(tags: Mapping[str, str]) -> str:
@@ -41,5 +53,6 @@ def _checked(pairs: list[tuple[str, str]], count_max: int) -> dict[str, str]:
                 "InvalidTag",
                 f"a tag's key has 1 to {_KEY_CHARACTERS_MAX} characters, and its value at most "
                 f"{_VALUE_CHARACTERS_MAX}",
+                TagKey=key,
             )
     return tags

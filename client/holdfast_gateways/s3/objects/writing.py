@@ -46,7 +46,8 @@ def expected_size(call: Call) -> int:
     if "content-length" not in call.headers and "transfer-encoding" not in call.headers:
         raise S3Error("MissingContentLength", "the request needs a Content-Length")
     if (size := call.body.declared_size or 0) > FILE_BYTES_MAX:
-        raise S3Error("EntityTooLarge", f"an object can have at most {FILE_BYTES_MAX} bytes")
+        message = f"an object can have at most {FILE_BYTES_MAX} bytes"
+        raise S3Error("EntityTooLarge", message, ProposedSize=size, MaxSizeAllowed=FILE_BYTES_MAX)
     return size
 
 

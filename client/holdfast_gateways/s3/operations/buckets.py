@@ -9,8 +9,9 @@ from holdfast_gateways.runtime.dates import iso_date
 from holdfast_gateways.s3.auth import public_access
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.config import DEFAULT_REGION
+from holdfast_gateways.s3.objects import tags
 from holdfast_gateways.s3.protocol import xml_reader
-from holdfast_gateways.s3.protocol.errors import S3Error, not_implemented
+from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument, not_implemented
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.runtime.http import Response
@@ -31,7 +32,7 @@ async def list_buckets(call: Call) -> Response:
     prefix, after = call.query.get("prefix"), call.query.get("continuation-token", "")
     volumes = await call.on_client(lambda client: client.cluster.describe_volumes())
     if (limit := call.request.integer("max-buckets", len(volumes) + 1)) < 1:
-        raise S3Error("InvalidArgument", "max-buckets must be at least 1")
+        raise invalid_argument("max-buckets", limit, "must be at least 1")
     if call.query.get("bucket-region", call.region) != call.region:
         volumes = []
     found = [it for it in volumes if it.name.startswith(prefix or "") and it.name > after]
@@ -54,23 +55,30 @@ async def list_buckets(call: Call) -> Response:
     headers=["x-amz-acl", "x-amz-bucket-object-lock-enabled", "x-amz-object-ownership"],
 )
 async def create_bucket(call: Call) -> Response:
-    """As in S3's first region, creating one's own bucket again changes only its ACL."""
+    """As in S3's first region, creating one's own bucket again changes only its ACL and tags."""
     if not _NEW_NAME.fullmatch(call.bucket):
         raise S3Error(
             "InvalidBucketName",
             "the name of a new bucket has 3 to 63 lower-case letters, digits, dots and hyphens, "
             "and is a valid host name other than an IP address",
         )
+    given = {}
     if data := await call.body.read_all(_CONFIGURATION_BYTES_MAX):
-        root = xml_reader.parse(data, "CreateBucketConfiguration").allow("LocationConstraint")
-        if root.text_of("LocationConstraint") not in (None, "", call.region):
-            raise S3Error("InvalidLocationConstraint", f"this gateway's region is {call.region}")
+        root = xml_reader.parse(data, "CreateBucketConfiguration")
+        region = root.allow("LocationConstraint", "Tags").text_of("LocationConstraint")
+        if region not in (None, "", call.region):
+            message = f"this gateway's region is {call.region}"
+            raise S3Error("InvalidLocationConstraint", message, LocationConstraint=region)
+        if (tag_set := root.find("Tags")) is not None:
+            given = tags.from_set(tag_set, tags.BUCKET_TAGS_MAX)
     acl = public_access.requested(call)
     await call.on_client(
         lambda it: it.volumes.keep(call.bucket, it.cluster.volume(call.bucket, create=True))
     )
     if "x-amz-acl" in call.headers:
         await call.set_property(public_access.ACL, acl)
+    if given:
+        await call.set_property(tags.BUCKET_PROPERTY, tags.to_set(given))
     return Response(200, {"Location": f"/{call.bucket}"})
 
 

@@ -15,14 +15,12 @@ from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.runtime.http import Response
 
 _OBJECTS_MAX = 1000
-_BYPASS = "x-amz-bypass-governance-retention"
-"""No object is under retention, so there is nothing to bypass."""
 _CONDITION_HEADERS = ("if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time")
 _CONDITION_ELEMENTS = ("ETag", "Size", "LastModifiedTime")
 _Outcome = ObjectInfo | HoldfastError | None
 
 
-@operation("DeleteObject", "DELETE /bucket/key", ["versionId"], [_BYPASS, *_CONDITION_HEADERS])
+@operation("DeleteObject", "DELETE /bucket/key", ["versionId"], _CONDITION_HEADERS)
 async def delete_object(call: Call) -> Response:
     """A missing object is no error."""
     conditions = map(call.headers.get, _CONDITION_HEADERS)
@@ -34,7 +32,7 @@ async def delete_object(call: Call) -> Response:
     return Response(204, headers)
 
 
-@operation("DeleteObjects", "POST /bucket delete", headers=[_BYPASS])
+@operation("DeleteObjects", "POST /bucket delete")
 async def delete_objects(call: Call) -> Response:
     """Each object succeeds or fails on its own."""
     root = (await call.xml("Delete")).allow("Object", "Quiet")

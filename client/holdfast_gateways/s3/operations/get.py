@@ -11,7 +11,7 @@ from holdfast_gateways.s3.auth import public_access
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import attributes, conditions, reading
 from holdfast_gateways.s3.objects.content import Content
-from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument
 from holdfast_gateways.s3.protocol.request import whole_number
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
@@ -58,10 +58,11 @@ async def head_object(call: Call) -> Response:
 )
 async def get_object_attributes(call: Call) -> Response:
     """Returns the attributes that the request names."""
-    wanted = set(call.headers.get("x-amz-object-attributes", "").replace(",", " ").split())
+    given = call.headers.get("x-amz-object-attributes", "")
+    wanted = set(given.replace(",", " ").split())
     if not wanted or not wanted <= _ATTRIBUTES:
         names = ", ".join(sorted(_ATTRIBUTES))
-        raise S3Error("InvalidArgument", f"x-amz-object-attributes must list some of {names}")
+        raise invalid_argument("x-amz-object-attributes", given, f"must list some of {names}")
     info = await reading.stat(call)
     content = Content.load(info.xattrs, info.etag)
     found = {
@@ -74,6 +75,20 @@ async def get_object_attributes(call: Call) -> Response:
     response = document("GetObjectAttributesResponse", *(found[it] for it in found if it in wanted))
     response.headers["Last-Modified"] = http_date(attributes.modified_s(info))
     response.headers |= attributes.version_header(info)
+    return response
+
+
+@operation(
+    "ListObjectAnnotations",
+    "GET /bucket/key annotation",
+    ["versionId", "annotation-prefix", "max-annotation-results", "continuation-token"],
+)
+async def list_object_annotations(call: Call) -> Response:
+    """No object has annotations. `aws s3 cp --copy-props all` asks for them."""
+    info = await reading.stat(call)
+    result = fields(Bucket=call.bucket, Key=call.key, AnnotationCount=0)
+    response = document("ListObjectAnnotationsOutput", element("Annotations"), result)
+    response.headers |= attributes.version_header(info, "x-amz-object-version-id")
     return response
 
 
@@ -112,7 +127,10 @@ def _range(header: str, size: int) -> tuple[int, int] | None:
     start = int(first) if first else max(0, size - int(last))
     if start >= size:
         message = f"the range lies beyond the object's {size} bytes"
-        raise S3Error("InvalidRange", message, {"Content-Range": f"bytes */{size}"})
+        headers = {"Content-Range": f"bytes */{size}"}
+        raise S3Error(
+            "InvalidRange", message, headers, RangeRequested=header, ActualObjectSize=size
+        )
     return start, min(size, int(last) + 1) if first and last else size
 
 
@@ -123,7 +141,10 @@ def _part(call: Call, info: ObjectInfo, headers: dict[str, str]) -> tuple[int, i
     is_multipart = bool(content.part_sizes) and sum(content.part_sizes) == info.size
     sizes = content.part_sizes if is_multipart else [info.size]
     if not 1 <= number <= len(sizes):
-        raise S3Error("InvalidPart", f"the object has the parts 1 to {len(sizes)}")
+        message = f"the object has the parts 1 to {len(sizes)}"
+        raise S3Error(
+            "InvalidPart", message, PartNumberRequested=number, ActualPartCount=len(sizes)
+        )
     if is_multipart:
         headers["x-amz-mp-parts-count"] = str(len(sizes))
     headers |= content.headers(content.checksum_of_part(number) if is_multipart else None)

@@ -9,7 +9,7 @@ from holdfast import LifecycleRule
 from holdfast_gateways.runtime.dates import iso_date, parse_date
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import tags
-from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument
 from holdfast_gateways.s3.protocol.xml_reader import Node, malformed
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
@@ -18,13 +18,18 @@ from holdfast_kvstore.runtime.http import Response
 _ROOT = "LifecycleConfiguration"
 _WITHOUT_FILTERS = "s3.lifecycle-without-filters"
 """A property that is set if the rules came in the older form, in which they are returned too."""
+_MINIMUM_SIZE = "x-amz-transition-default-minimum-object-size"
+"""It has no effect without transitions. Terraform waits until it is returned as it was sent."""
+_MINIMUM_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
+_VARIES = "s3.lifecycle-minimum-size-varies"
+"""A property that is set for the second of those values."""
 _DAY_MS = 86_400_000
 _ID_CHARACTERS_MAX = 255
 _ACTIONS = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
 _PREDICATES = ("Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan")
 
 
-@operation("PutBucketLifecycleConfiguration", "PUT /bucket lifecycle")
+@operation("PutBucketLifecycleConfiguration", "PUT /bucket lifecycle", headers=[_MINIMUM_SIZE])
 async def put_bucket_lifecycle(call: Call) -> Response:
     """Replaces the rules."""
     nodes = (await call.xml(_ROOT)).allow("Rule").children
@@ -33,9 +38,14 @@ async def put_bucket_lifecycle(call: Call) -> Response:
         raise malformed("it has no rule")
     if len({rule.id for rule in rules}) < len(rules):
         raise S3Error("InvalidArgument", "each rule needs an ID of its own")
-    form = {_WITHOUT_FILTERS: None if any(node.find("Filter") for node in nodes) else "true"}
+    if (size := call.headers.get(_MINIMUM_SIZE, _MINIMUM_SIZES[0])) not in _MINIMUM_SIZES:
+        raise invalid_argument(_MINIMUM_SIZE, size, f"must be {' or '.join(_MINIMUM_SIZES)}")
+    form = {
+        _WITHOUT_FILTERS: None if any(node.find("Filter") for node in nodes) else "true",
+        _VARIES: None if size == _MINIMUM_SIZES[0] else "true",
+    }
     await call.on_volume(lambda volume: volume.objects.configure(lifecycle=rules, properties=form))
-    return Response()
+    return Response(200, {_MINIMUM_SIZE: size})
 
 
 @operation("GetBucketLifecycleConfiguration", "GET /bucket lifecycle")
@@ -45,13 +55,15 @@ async def get_bucket_lifecycle(call: Call) -> Response:
     if not settings.lifecycle:
         raise S3Error("NoSuchLifecycleConfiguration", "the bucket has no lifecycle rules")
     is_old_form = _WITHOUT_FILTERS in settings.properties
-    return document(_ROOT, *(_rule_xml(rule, is_old_form) for rule in settings.lifecycle))
+    response = document(_ROOT, *(_rule_xml(rule, is_old_form) for rule in settings.lifecycle))
+    response.headers[_MINIMUM_SIZE] = _MINIMUM_SIZES[_VARIES in settings.properties]
+    return response
 
 
 @operation("DeleteBucketLifecycle", "DELETE /bucket lifecycle")
 async def delete_bucket_lifecycle(call: Call) -> Response:
     """Removes the rules."""
-    form = {_WITHOUT_FILTERS: None}
+    form = {_WITHOUT_FILTERS: None, _VARIES: None}
     await call.on_volume(lambda volume: volume.objects.configure(lifecycle=[], properties=form))
     return Response(204)
 
@@ -113,7 +125,7 @@ def _with_expiration(rule: LifecycleRule, node: Node) -> LifecycleRule:
 
 def _number(node: Node, name: str, minimum: int) -> int | None:
     if (value := node.integer_of(name)) is not None and value < minimum:
-        raise S3Error("InvalidArgument", f"{name} must be at least {minimum}")
+        raise invalid_argument(name, value, f"must be at least {minimum}")
     return value
 
 

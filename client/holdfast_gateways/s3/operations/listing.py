@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import re
 from collections.abc import Iterable
 from urllib.parse import quote
 
@@ -11,16 +10,13 @@ from holdfast import ObjectInfo, ObjectPage, UploadInfo
 from holdfast_gateways.runtime.dates import iso_date
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects.attributes import modified_s, quoted
-from holdfast_gateways.s3.protocol.errors import S3Error
-from holdfast_gateways.s3.protocol.xml_writer import document, element, escaped, fields
+from holdfast_gateways.s3.protocol.errors import invalid_argument
+from holdfast_gateways.s3.protocol.xml_writer import NOT_IN_XML, document, element, escaped, fields
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.runtime.http import Response
 
 _PAGE_MAX = 1000
-_NOT_IN_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 _SHARED = ("prefix", "delimiter", "encoding-type")
-_HEADERS = ("x-amz-optional-object-attributes",)
-"""It asks for the status of restores from archives, which no object has."""
 
 
 class _Listing:
@@ -33,7 +29,7 @@ class _Listing:
         self.limit = call.request.integer(limit_name, _PAGE_MAX, _PAGE_MAX)
         self._encoding = call.query.get("encoding-type")
         if self._encoding not in (None, "url"):
-            raise S3Error("InvalidArgument", "encoding-type can only be url")
+            raise invalid_argument("encoding-type", self._encoding, "can only be url")
 
     async def page(
         self, after: str, versions: bool = False, after_version: str | None = None
@@ -75,7 +71,7 @@ class _Listing:
         return entries + self.prefixes(page.prefixes)
 
 
-@operation("ListObjects", "GET /bucket", [*_SHARED, "max-keys", "marker"], _HEADERS)
+@operation("ListObjects", "GET /bucket", [*_SHARED, "max-keys", "marker"])
 async def list_objects(call: Call) -> Response:
     """The first version of the listing."""
     listing, marker = _Listing(call), call.query.get("marker", "")
@@ -83,7 +79,7 @@ async def list_objects(call: Call) -> Response:
     head = fields(
         Name=call.bucket,
         # SDKs do not decode it in this version, so it is encoded only if XML cannot carry it.
-        Prefix=listing.name(prefix) if _NOT_IN_XML.search(prefix) else prefix,
+        Prefix=listing.name(prefix) if NOT_IN_XML.search(prefix) else prefix,
         Marker=listing.name(marker),
         NextMarker=listing.name(page.last_key) if page.more else None,
         MaxKeys=listing.limit,
@@ -96,12 +92,11 @@ async def list_objects(call: Call) -> Response:
     "ListObjectsV2",
     "GET /bucket list-type",
     [*_SHARED, "max-keys", "start-after", "continuation-token", "fetch-owner"],
-    _HEADERS,
 )
 async def list_objects_v2(call: Call) -> Response:
     """A continuation token is the last key or prefix of its page."""
     if call.query["list-type"] != "2":
-        raise S3Error("InvalidArgument", "list-type can only be 2")
+        raise invalid_argument("list-type", call.query["list-type"], "can only be 2")
     listing = _Listing(call)
     token, start_after = call.query.get("continuation-token"), call.query.get("start-after")
     page = await listing.page(_key_of(token) if token else start_after or "")
@@ -124,14 +119,13 @@ async def list_objects_v2(call: Call) -> Response:
     "ListObjectVersions",
     "GET /bucket versions",
     [*_SHARED, "max-keys", "key-marker", "version-id-marker"],
-    _HEADERS,
 )
 async def list_object_versions(call: Call) -> Response:
     """Lists each key's versions and delete markers, the newest first."""
     listing, owner = _Listing(call), call.owner()
     key, version = call.query.get("key-marker", ""), call.query.get("version-id-marker", "")
     if version and not key:
-        raise S3Error("InvalidArgument", "version-id-marker needs key-marker")
+        raise invalid_argument("version-id-marker", version, "needs key-marker")
     page = await listing.page(key, True, version or None)
     head = fields(
         Name=call.bucket,
@@ -214,4 +208,4 @@ def _key_of(token: str) -> str:
     try:
         return base64.b64decode(token, b"-_", validate=True).decode()
     except ValueError:
-        raise S3Error("InvalidArgument", "the continuation token is not valid") from None
+        raise invalid_argument("continuation-token", token, "is not valid") from None

@@ -12,7 +12,7 @@ from holdfast_gateways.s3.objects import copy_source, multipart, writing
 from holdfast_gateways.s3.objects.attributes import quoted
 from holdfast_gateways.s3.objects.copy_source import Source
 from holdfast_gateways.s3.payload.checksums import ALGORITHMS, encoded
-from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument
 from holdfast_gateways.s3.protocol.xml_writer import document, element, fields
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.runtime.http import Response
@@ -111,7 +111,8 @@ def _copied_range(header: str | None, size: int) -> tuple[int, int]:
         return 0, size
     found = _RANGE.fullmatch(header)
     if found is None or int(found[1]) > int(found[2]):
-        raise S3Error("InvalidArgument", f"{_RANGE_HEADER} must be bytes=FIRST-LAST")
+        raise invalid_argument(_RANGE_HEADER, header, "must be bytes=FIRST-LAST")
     if int(found[2]) >= size:
-        raise S3Error("InvalidRange", f"the range ends beyond the source's {size} bytes")
+        message = f"the range ends beyond the source's {size} bytes"
+        raise S3Error("InvalidRange", message, RangeRequested=header, ActualObjectSize=size)
     return int(found[1]), int(found[2]) + 1

@@ -23,8 +23,8 @@ async def post_object(call: Call) -> Response:
     if (form := call.request.form) is None:
         raise not_implemented("a POST to a bucket that is not multipart/form-data")
     if tagging := form.fields.get("tagging"):
-        tag_set = xml_reader.parse(tagging.encode(), "Tagging").child("TagSet").allow("Tag")
-        given = tags.from_xml(tag_set.children, tags.OBJECT_TAGS_MAX)
+        tag_set = xml_reader.parse(tagging.encode(), "Tagging").child("TagSet")
+        given = tags.from_set(tag_set, tags.OBJECT_TAGS_MAX)
         call.headers["x-amz-tagging"] = urlencode(given)
     response = await store(call, 0)
     exchange, etag = call.request.exchange, response.headers["ETag"]

@@ -12,7 +12,7 @@ from holdfast_gateways.s3.objects import attributes, conditions, copy_source, wr
 from holdfast_gateways.s3.objects.content import Content
 from holdfast_gateways.s3.objects.copy_source import Source
 from holdfast_gateways.s3.payload.checksums import algorithm_named
-from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument
 from holdfast_gateways.s3.protocol.xml_writer import document, fields
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.runtime.http import Response
@@ -72,8 +72,8 @@ async def copy_object(call: Call) -> Response:
 
 
 async def _copy(call: Call, source: Source) -> Response:
-    if call.headers.get(_ANNOTATION_DIRECTIVE, "COPY") not in ("COPY", "EXCLUDE"):
-        raise S3Error("InvalidArgument", f"{_ANNOTATION_DIRECTIVE} must be COPY or EXCLUDE")
+    if (directive := call.headers.get(_ANNOTATION_DIRECTIVE, "COPY")) not in ("COPY", "EXCLUDE"):
+        raise invalid_argument(_ANNOTATION_DIRECTIVE, directive, "must be COPY or EXCLUDE")
     given, xattrs = attributes.from_headers(call.headers)
     name = call.headers.get("x-amz-checksum-algorithm")
     algorithm = None if name is None else algorithm_named(name)
@@ -109,5 +109,5 @@ async def _copy(call: Call, source: Source) -> Response:
 def _is_copied(call: Call, header: str) -> bool:
     directive = call.headers.get(header, "COPY")
     if directive not in ("COPY", "REPLACE"):
-        raise S3Error("InvalidArgument", f"{header} must be COPY or REPLACE")
+        raise invalid_argument(header, directive, "must be COPY or REPLACE")
     return directive == "COPY"

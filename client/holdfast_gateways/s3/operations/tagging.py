@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from holdfast_gateways.s3.call import Call
 from holdfast_gateways.s3.objects import reading, tags
 from holdfast_gateways.s3.objects.attributes import version_header
 from holdfast_gateways.s3.protocol import xml_reader
 from holdfast_gateways.s3.protocol.errors import S3Error
-from holdfast_gateways.s3.protocol.xml_writer import document, element
+from holdfast_gateways.s3.protocol.xml_writer import document
 from holdfast_gateways.s3.routing import operation
 from holdfast_kvstore.runtime.http import Response
-
-_PROPERTY = "s3.tags"
 
 
 @operation("GetObjectTagging", "GET /bucket/key tagging", ["versionId"])
 async def get_object_tagging(call: Call) -> Response:
     """Returns the tags by key."""
     info = await reading.stat(call)
-    response = document("Tagging", _tag_set(info.tags))
+    response = document("Tagging", tags.to_set(info.tags))
     response.headers |= version_header(info)
     return response
 
@@ -28,7 +24,7 @@ async def get_object_tagging(call: Call) -> Response:
 @operation("PutObjectTagging", "PUT /bucket/key tagging", ["versionId"])
 async def put_object_tagging(call: Call) -> Response:
     """Replaces the tags, without making a new version."""
-    given = _tags_of((await call.xml("Tagging")).child("TagSet"), tags.OBJECT_TAGS_MAX)
+    given = tags.from_set((await call.xml("Tagging")).child("TagSet"), tags.OBJECT_TAGS_MAX)
     return Response(200, await _set_object_tags(call, given))
 
 
@@ -41,24 +37,24 @@ async def delete_object_tagging(call: Call) -> Response:
 @operation("GetBucketTagging", "GET /bucket tagging")
 async def get_bucket_tagging(call: Call) -> Response:
     """Returns the tags by key."""
-    if not (text := await call.get_property(_PROPERTY)):
+    if not (text := await call.get_property(tags.BUCKET_PROPERTY)):
         raise S3Error("NoSuchTagSet", "the bucket has no tags")
-    stored = _tags_of(xml_reader.parse(text.encode(), "TagSet"), tags.BUCKET_TAGS_MAX)
-    return document("Tagging", _tag_set(stored))
+    stored = tags.from_set(xml_reader.parse(text.encode(), "TagSet"), tags.BUCKET_TAGS_MAX)
+    return document("Tagging", tags.to_set(stored))
 
 
 @operation("PutBucketTagging", "PUT /bucket tagging")
 async def put_bucket_tagging(call: Call) -> Response:
     """Replaces the tags."""
-    given = _tags_of((await call.xml("Tagging")).child("TagSet"), tags.BUCKET_TAGS_MAX)
-    await call.set_property(_PROPERTY, _tag_set(given) if given else "")
+    given = tags.from_set((await call.xml("Tagging")).child("TagSet"), tags.BUCKET_TAGS_MAX)
+    await call.set_property(tags.BUCKET_PROPERTY, tags.to_set(given) if given else "")
     return Response(204)
 
 
 @operation("DeleteBucketTagging", "DELETE /bucket tagging")
 async def delete_bucket_tagging(call: Call) -> Response:
     """Removes the tags."""
-    await call.set_property(_PROPERTY, "")
+    await call.set_property(tags.BUCKET_PROPERTY, "")
     return Response(204)
 
 
@@ -66,11 +62,3 @@ async def _set_object_tags(call: Call, given: dict[str, str]) -> dict[str, str]:
     version = call.query.get("versionId")
     info = await call.on_volume(lambda it: it.objects.set_attributes(call.key, version, tags=given))
     return version_header(info)
-
-
-def _tags_of(tag_set: xml_reader.Node, count_max: int) -> dict[str, str]:
-    return tags.from_xml(tag_set.allow("Tag").children, count_max)
-
-
-def _tag_set(given: Mapping[str, str]) -> str:
-    return element("TagSet", tags.to_xml(given))

@@ -158,17 +158,26 @@ def _etag_of(parts: list[_NamedPart]) -> str:
 def _chosen_parts(named: list[_NamedPart], stored: dict[int, PartInfo]) -> list[PartInfo]:
     for number, etag, expected in named:
         if number not in stored or stored[number].etag != etag:
-            raise S3Error("InvalidPart", f"part {number} was not uploaded, or has another ETag")
+            message = f"part {number} was not uploaded, or has another ETag"
+            raise S3Error("InvalidPart", message, PartNumber=number, ETag=etag)
         for algorithm, checksum in expected.items():
             if checksum not in (
                 "",
                 checksums.encoded(multipart.digest_of(stored[number], algorithm)),
             ):
-                raise S3Error("InvalidPart", f"part {number} has another {algorithm.element}")
+                message = f"part {number} has another {algorithm.element}"
+                raise S3Error("InvalidPart", message, PartNumber=number, ETag=etag)
     parts = [stored[each.number] for each in named]
     for part in parts[:-1]:
         if part.size < _PART_BYTES_MIN:
-            raise S3Error("EntityTooSmall", f"part {part.number} is below 5 MiB, and not the last")
+            raise S3Error(
+                "EntityTooSmall",
+                f"part {part.number} is below 5 MiB, and not the last",
+                ProposedSize=part.size,
+                MinSizeAllowed=_PART_BYTES_MIN,
+                PartNumber=part.number,
+                ETag=part.etag,
+            )
     return parts
 
 

@@ -109,9 +109,19 @@ class Body:
         if self.declared_size not in (None, self.size):
             raise S3Error("IncompleteBody", "the body is shorter than its declared length")
         if self._sha256 and self._sha256.digest().hex() != self._expected_sha256:
-            raise S3Error("XAmzContentSHA256Mismatch", "x-amz-content-sha256 is not the body's")
+            raise S3Error(
+                "XAmzContentSHA256Mismatch",
+                "x-amz-content-sha256 is not the body's",
+                ClientComputedContentSHA256=self._expected_sha256,
+                S3ComputedContentSHA256=self._sha256.digest().hex(),
+            )
         if self._expected_md5 not in (None, self.md5.digest()):
-            raise S3Error("BadDigest", "Content-MD5 does not match the body")
+            raise S3Error(
+                "BadDigest",
+                "Content-MD5 does not match the body",
+                ExpectedDigest=self._headers["content-md5"],
+                CalculatedDigest=checksums.encoded(self.md5.digest()),
+            )
         if self.algorithm is not None:
             header = self.algorithm.header
             expected = trailers.get(header, self._headers.get(header))
@@ -161,5 +171,6 @@ def _content_md5(text: str | None) -> bytes | None:
     except (binascii.Error, ValueError):
         digest = b""
     if len(digest) != 16:
-        raise S3Error("InvalidDigest", "Content-MD5 is not 16 bytes in base64")
+        message = "Content-MD5 is not 16 bytes in base64"
+        raise S3Error("InvalidDigest", message, None, **{"Content-MD5": text})
     return digest

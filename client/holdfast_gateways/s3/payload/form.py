@@ -61,7 +61,8 @@ class Form:
             piece = self._take(end if end >= 0 else len(self._buffer) - len(self._delimiter))
             self._size += len(piece)
             if self._size > self.size_max:
-                raise S3Error("EntityTooLarge", f"the file may have at most {self.size_max} bytes")
+                message = f"the file may have at most {self.size_max} bytes"
+                raise S3Error("EntityTooLarge", message, MaxSizeAllowed=self.size_max)
             if end >= 0:
                 await self._finish()
             elif not piece:
@@ -73,7 +74,8 @@ class Form:
     async def _finish(self) -> None:
         self._has_ended, nbytes = True, 0
         if self._size < self.size_min:
-            raise S3Error("EntityTooSmall", f"the file must have at least {self.size_min} bytes")
+            message = f"the file must have at least {self.size_min} bytes"
+            raise S3Error("EntityTooSmall", message, MinSizeAllowed=self.size_min)
         while pieces := await self._exchange.read():
             if (nbytes := nbytes + sum(map(len, pieces))) > _FIELDS_BYTES_MAX:
                 raise _malformed(f"more than {_FIELDS_BYTES_MAX} bytes follow the file")

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from holdfast import errors
-from holdfast_gateways.s3.protocol.xml_writer import document, fields
+from holdfast_gateways.s3.protocol.xml_writer import NOT_IN_XML, Value, document, fields
 from holdfast_kvstore.reasons import Reason
 from holdfast_kvstore.runtime.http import Response
 from holdfast_kvstore.text import shortened
@@ -28,6 +30,26 @@ _STATUS = {
     "SlowDown": 503,
 }
 """Any other code has 404 if it starts with "NoSuch", and otherwise 400."""
+_SUBJECTS = {
+    "AccessForbidden": ("Method", "ResourceType"),
+    "BucketNotEmpty": ("BucketName",),
+    "InvalidAccessKeyId": ("AWSAccessKeyId",),
+    "InvalidBucketName": ("BucketName",),
+    "InvalidPart": ("UploadId",),
+    "InvalidPartOrder": ("UploadId",),
+    "MethodNotAllowed": ("Method", "ResourceType"),
+    "NoSuchBucket": ("BucketName",),
+    "NoSuchBucketPolicy": ("BucketName",),
+    "NoSuchCORSConfiguration": ("BucketName",),
+    "NoSuchKey": ("Key",),
+    "NoSuchLifecycleConfiguration": ("BucketName",),
+    "NoSuchTagSet": ("BucketName",),
+    "NoSuchUpload": ("UploadId",),
+    "NoSuchVersion": ("Key", "VersionId"),
+    "PreconditionFailed": ("Condition",),
+    "SignatureDoesNotMatch": ("AWSAccessKeyId",),
+}
+"""The elements that an error takes from its request, unless it has them itself."""
 _CODES: tuple[tuple[type[errors.HoldfastError], str], ...] = (
     (errors.Unauthenticated, "InvalidAccessKeyId"),
     (errors.PermissionDenied, "AccessDenied"),
@@ -50,7 +72,7 @@ class S3Error(Exception):
     """An error response. `details` become elements of its XML."""
 
     def __init__(
-        self, code: str, message: str, headers: dict[str, str] | None = None, **details: str
+        self, code: str, message: str, headers: dict[str, str] | None = None, **details: Value
     ) -> None:
         super().__init__(message)
         self.code = code
@@ -58,15 +80,20 @@ class S3Error(Exception):
         self.status = _STATUS.get(code, 404 if code.startswith("NoSuch") else 400)
         self.headers = headers or {}
         self.details = details
+        self.subjects: dict[str, Value] = {}
+        """What it is about, where that is not what its request names."""
 
-    def response(self, resource: str, request_id: str) -> Response:
-        """Returns the error as S3 sends it."""
+    def response(self, resource: str, request_id: str, subjects: Mapping[str, Value]) -> Response:
+        """Returns the error as S3 sends it. `subjects` says what the request was about."""
+        subjects = {**subjects, **self.subjects}
+        details = {it: subjects.get(it) for it in _SUBJECTS.get(self.code, ())} | self.details
         content = fields(
             Code=self.code,
             Message=self.message,
-            **self.details,
+            **{name: _for_xml(value) for name, value in details.items()},
             Resource=shortened(resource, _MESSAGE_BYTES_MAX),
             RequestId=request_id,
+            HostId=request_id,
         )
         response = document("Error", content, namespace=False)
         response.status = self.status
@@ -74,9 +101,21 @@ class S3Error(Exception):
         return response
 
 
-def not_implemented(what: str) -> S3Error:
+def _for_xml(value: Value) -> Value:
+    """Text that a parser of XML 1.0 rejects is left out, so that it still finds the code."""
+    if not isinstance(value, str):
+        return value
+    return None if NOT_IN_XML.search(value) else shortened(value, _MESSAGE_BYTES_MAX)
+
+
+def invalid_argument(name: str, value: Value, problem: str) -> S3Error:
+    """Returns the error for a parameter or header. `problem` continues a sentence behind `name`."""
+    return S3Error("InvalidArgument", f"{name} {problem}", ArgumentName=name, ArgumentValue=value)
+
+
+def not_implemented(what: str, **details: Value) -> S3Error:
     """Returns the error for something that S3 has, and this gateway does not."""
-    return S3Error("NotImplemented", f"Holdfast does not support {what}")
+    return S3Error("NotImplemented", f"Holdfast does not support {what}", None, **details)
 
 
 def translate(error: errors.HoldfastError) -> S3Error:
@@ -104,5 +143,6 @@ def _not_found(error: errors.NotFound) -> S3Error:
         return S3Error(code, error.message, {"x-amz-delete-marker": "false"})
     headers = {"x-amz-delete-marker": "true", "x-amz-version-id": marker}
     if reason is Reason.NO_VERSION:
-        return S3Error("MethodNotAllowed", "the version is a delete marker", headers)
+        message = "the version is a delete marker"
+        return S3Error("MethodNotAllowed", message, headers, ResourceType="DeleteMarker")
     return S3Error("NoSuchKey", error.message, headers)

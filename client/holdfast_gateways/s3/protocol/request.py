@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from urllib.parse import unquote_to_bytes
 
 from holdfast_gateways.s3.payload.form import Form
-from holdfast_gateways.s3.protocol.errors import S3Error
+from holdfast_gateways.s3.protocol.errors import S3Error, invalid_argument
 from holdfast_kvstore.runtime.http import Exchange
 
 _HOPS_HEADER = "holdfast-hops"
@@ -40,7 +40,8 @@ class Request:
         if not self.bucket:
             self.bucket, _, self.key = self.key.partition("/")
         if (self.bucket or self.key) and not _BUCKET.fullmatch(self.bucket):
-            raise S3Error("InvalidBucketName", "the bucket's name is not that of a volume")
+            message = "the bucket's name is not that of a volume"
+            raise S3Error("InvalidBucketName", message, BucketName=self.bucket)
         if self.key:
             check_key(self.key)
 
@@ -64,7 +65,7 @@ class Request:
 def whole_number(name: str, text: str) -> int:
     """Returns the value of a header or parameter. Raises InvalidArgument."""
     if not (text.isascii() and text.isdigit() and len(text) <= 18):
-        raise S3Error("InvalidArgument", f"{name} must be a whole number, and not negative")
+        raise invalid_argument(name, text, "must be a whole number, and not negative")
     return int(text)
 
 
@@ -80,8 +81,9 @@ def decoded(text: str) -> str:
 
 def check_key(key: str) -> str:
     """Returns `key` if an object can have it. Raises S3Error."""
-    if len(key.encode()) > _KEY_BYTES_MAX:
-        raise S3Error("KeyTooLongError", f"the key is longer than {_KEY_BYTES_MAX} bytes")
+    if (size := len(key.encode())) > _KEY_BYTES_MAX:
+        message = f"the key is longer than {_KEY_BYTES_MAX} bytes"
+        raise S3Error("KeyTooLongError", message, Size=size, MaxSizeAllowed=_KEY_BYTES_MAX)
     if not key or "\0" in key:
         raise S3Error("InvalidArgument", "a key must not be empty, or contain NUL")
     return key

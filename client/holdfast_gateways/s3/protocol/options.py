@@ -1,0 +1,77 @@
+"""Decides on the parameters and headers that a request has, and its operation does not read.
+
+S3 ignores most of them, and programs rely on that. The gateway refuses only those whose sender
+would be misled by a success: it has asked for a protection, a condition or another operation.
+"""
+
+from __future__ import annotations
+
+from holdfast_gateways.s3.protocol.errors import not_implemented
+
+_SUB_RESOURCES = frozenset(
+    """
+    abac accelerate acl analytics annotation annotationName attributes cors default-storage-class
+    delete encryption intelligent-tiering inventory legal-hold lifecycle location logging
+    max-directory-buckets metadataAnnotationTable metadataConfiguration metadataInventoryTable
+    metadataJournalTable metadataTable metrics notification object-lock ownershipControls part
+    policy policyStatus publicAccessBlock renameObject replication requestPayment restore retention
+    select select-type session tagging torrent uploadId uploads versioning versions website
+    """.split()  # noqa: SIM905
+)
+"""Each selects an operation. Without it, a request would read, replace or delete something else."""
+_POSITIONS = frozenset(
+    ["continuation-token", "key-marker", "marker", "partNumber", "start-after", "versionId"]
+)
+"""They select a version, a part or a page. Clients send some of them empty, to select nothing."""
+_UNSUPPORTED_HEADERS = (
+    "x-amz-bucket-namespace",
+    "x-amz-checksum-",
+    "x-amz-copy-source-server-side-encryption",
+    "x-amz-grant-",
+    "x-amz-if-",
+    "x-amz-object-if-",
+    "x-amz-object-lock-",
+    "x-amz-rename-source",
+    "x-amz-server-side-encryption",
+    "x-amz-website-redirect-location",
+    "x-amz-write-offset-bytes",
+)
+"""The beginnings of their names."""
+_HARMLESS_HEADERS: dict[str, str | None] = {
+    "x-amz-bucket-namespace": "global",
+    "x-amz-checksum-algorithm": None,
+    "x-amz-checksum-mode": None,
+    "x-amz-checksum-type": None,
+    "x-amz-object-lock-legal-hold": "off",
+    "x-amz-server-side-encryption-bucket-key-enabled": "false",
+}
+"""The exceptions, each with the value that asks for nothing, or None if no value does."""
+_CONDITIONS = frozenset(
+    ["if-match", "if-modified-since", "if-none-match", "if-unmodified-since", "content-range"]
+)
+"""HTTP's own headers that would restrict a change."""
+_READS = ("GET", "HEAD")
+
+
+def is_ignorable_parameter(method: str, name: str, value: str) -> bool:
+    """Returns whether an operation that does not read this parameter may still go ahead."""
+    if name in _POSITIONS:
+        return not value and method in _READS
+    if name in _SUB_RESOURCES or name.lower().startswith("x-amz-"):  # The latter is not signed.
+        return False
+    # A bare name may be a sub-resource that we do not know: `DELETE /bucket?qos` of MinIO, say.
+    return bool(value) or method in _READS
+
+
+def check_parameter(operation: str, method: str, name: str, value: str) -> None:
+    """Raises NotImplemented unless a parameter that the operation does not read can be ignored."""
+    if not is_ignorable_parameter(method, name, value):
+        raise not_implemented(f"the parameter {name} in a request that is otherwise {operation}")
+
+
+def check_header(operation: str, method: str, name: str, value: str) -> None:
+    """Raises NotImplemented unless a header that the operation does not read can be ignored."""
+    if name in _HARMLESS_HEADERS and _HARMLESS_HEADERS[name] in (None, value.lower()):
+        return
+    if name.startswith(_UNSUPPORTED_HEADERS) or (name in _CONDITIONS and method not in _READS):
+        raise not_implemented(f"the header {name} in {operation}", Header=name)
