@@ -152,11 +152,11 @@ build/release-%.stamp: | install
 	@touch $@
 
 # SEED= (random), MINUTES= of faults (3), CHAOS= options, as "--faults kill disk" or "--out FILE".
-# ONLY= cluster, sites, recovery or mistakes. By default all run; with CHAOS=, only the cluster.
-chaos_modules := $(or $(ONLY),$(if $(CHAOS),cluster,cluster sites recovery mistakes))
+# ONLY= cluster, sites, recovery, mistakes or producers. By default all run; with CHAOS=, only the cluster.
+chaos_modules := $(or $(ONLY),$(if $(CHAOS),cluster,cluster sites recovery mistakes producers))
 chaos_modules := $(patsubst %.cluster,%,$(chaos_modules:%=tests.chaos.%))
 .PHONY: chaos
-chaos: install  ## a cluster, three sites, disaster recovery and an operator's mistakes (ONLY= SEED= MINUTES= CHAOS= SECURE=1)
+chaos: install  ## a cluster, three sites, disaster recovery, an operator's mistakes and Kafka's producers (ONLY= SEED= MINUTES= CHAOS= SECURE=1)
 	@for module in $(chaos_modules); do $(PYTHON) -m $$module $(if $(SEED),--seed $(SEED)) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(CHAOS); done
 

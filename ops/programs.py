@@ -252,6 +252,7 @@ _KAFKA_APPLICATIONS = (
     "org.apache.kafka:connect-runtime:4.4.0",
     "org.slf4j:slf4j-simple:1.7.36",
 )
+_KAFKA_CLIENTS = ("org.apache.kafka:kafka-clients:4.4.0", "org.slf4j:slf4j-simple:1.7.36")
 _KAFKA = Maven(
     "kafka-4.4.0", ("org.apache.kafka:kafka_2.13:4.4.0", "org.apache.kafka:kafka-tools:4.4.0")
 )
@@ -281,6 +282,7 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
     "helm": ("test", CondaForge("kubernetes-helm", "4.2.0")),
     "kafka-3-jars": ("full", Maven("kafka-3.9.1", ("org.apache.kafka:kafka_2.13:3.9.1",))),
     "kafka-applications": ("full", Maven("kafka-applications-4.4.0", _KAFKA_APPLICATIONS)),
+    "kafka-clients": ("full", Maven("kafka-clients-4.4.0", _KAFKA_CLIENTS)),
     "kafka-jars": ("full", _KAFKA),
     "kafka-peer": ("peers", _KAFKA),
     "kafka-python": ("full", Wheel("kafka-python", "3.0.12")),

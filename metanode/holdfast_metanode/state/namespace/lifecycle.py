@@ -1,5 +1,6 @@
 """Finds what the lifecycle rules of volumes have expired. It only reads, and runs outside of Raft.
 
+An object's age counts from what S3 shows as its Last-Modified.
 Each operation that it returns has conditions, so an object that has changed meanwhile stays.
 """
 
@@ -9,10 +10,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import islice
 
-from holdfast_metanode.state import tables
+from holdfast_kvstore.errors import NotFound, PermissionDenied
+from holdfast_metanode.state import levels, tables
+from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.namespace.catalog import settings_of, volume_of_id
+from holdfast_metanode.state.namespace.editor import has_level
+from holdfast_metanode.state.namespace.following import Follower
 from holdfast_metanode.state.namespace.layers import stack_of
 from holdfast_metanode.state.namespace.listing import list_page
+from holdfast_metanode.state.namespace.objects import ObjectTimes
 from holdfast_metanode.state.namespace.rows import Rows
 from holdfast_metanode.state.namespace.tree import Tree
 from holdfast_metanode.state.namespace.uploads import Uploads
@@ -97,12 +103,13 @@ def _expired_objects(
     query = ns.ReadOperation(kind=ns.ReadOperation.VERSIONS, cursor=position.cursor)
     list_page(tree, query, min(_PAGE_MAX, _MATCHES_MAX // max(1, len(rules))), page)
     position.cursor, due = page.cursor, []
+    ObjectTimes(tree).set_times(page.entries)
     for entry in page.entries:
         if entry.path != position.key:
             position.key, position.noncurrent = entry.path, 0
         selecting = [rule for rule in rules if _selects(rule, entry)]
         if _is_expired(tree, entry, selecting, position.noncurrent, now_ms):
-            due.append(_delete(volume, entry))
+            due.append(_delete(reader, volume, entry))
         position.noncurrent += not entry.is_latest and not entry.inode.delete_marker
     return due
 
@@ -121,22 +128,36 @@ def _is_expired(tree: Tree, entry: ns.NamedInode, rules: Rules, newer: int, now_
     """`newer` is the number of noncurrent versions of the key that are newer than `entry`."""
     inode = entry.inode
     if not entry.is_latest:
-        age_ms = now_ms - inode.archived_at_ms
+        # A rollback has brought the version back, and given its successor a new Last-Modified.
+        age_ms = now_ms - max(inode.archived_at_ms, tree.volume.rolled_back_at_ms)
         return any(
             0 < rule.noncurrent_after_ms <= age_ms and newer >= rule.noncurrent_kept
             for rule in rules
         )
-    age_ms = now_ms - (inode.stored_at_ms or inode.ctime_ns // 1_000_000)
-    is_old = any(
-        0 < rule.expire_after_ms <= age_ms or 0 < rule.expire_at_ms <= now_ms for rule in rules
-    )
+    is_old = _is_old(rules, inode.mtime_ns, now_ms)
     if not inode.delete_marker:
-        return is_old
+        return is_old and _is_old(rules, _modified_through_links_ns(tree, entry), now_ms)
     is_alone = len(list(islice(archived_versions(tree, entry.path.encode()), 2))) == 1
     return is_alone and (is_old or any(rule.expire_delete_markers for rule in rules))
 
 
-def _delete(volume: ns.VolumeRecord, entry: ns.NamedInode) -> ns.WriteOperation:
+def _is_old(rules: Rules, modified_ns: int, now_ms: int) -> bool:
+    age_ms = now_ms - modified_ns // 1_000_000
+    return any(0 < it.expire_after_ms <= age_ms or 0 < it.expire_at_ms <= now_ms for it in rules)
+
+
+def _modified_through_links_ns(tree: Tree, entry: ns.NamedInode) -> int:
+    """Returns the Last-Modified of a GET. That of a symbolic link advances with its file's."""
+    rights = Caller(tree.volume.tenant_number, None).rights_in(tree.volume.name)
+    query, shown = ns.ReadOperation(path=entry.path, follow_links=True), ns.NamedInode()
+    try:
+        Follower(tree, rights).read(query, shown, with_content=False)
+    except (NotFound, PermissionDenied):
+        return entry.inode.mtime_ns
+    return shown.inode.mtime_ns
+
+
+def _delete(reader: Reader, volume: ns.VolumeRecord, entry: ns.NamedInode) -> ns.WriteOperation:
     inode = entry.inode
     operation = ns.WriteOperation(
         kind=ns.WriteOperation.DELETE,
@@ -148,4 +169,7 @@ def _delete(volume: ns.VolumeRecord, entry: ns.NamedInode) -> ns.WriteOperation:
     )
     if inode.archived_at_ms:
         operation.version, operation.if_noncurrent = inode.version, True
+    elif has_level(reader, levels.RECOVERY):
+        # The move of a directory above it, or a rollback, changes nothing else.
+        operation.if_mtime_s = inode.mtime_ns // 10**9
     return operation
