@@ -31,7 +31,7 @@ _LAYOUT = holdfast.LocalLayout(
     tls=SECURE,
     encryption=SECURE,
 )
-_SHORT_EXPIRY = Path(__file__).with_name("short_expiry")
+_SHORT_TIMES = Path(__file__).with_name("short_times")
 _SHOWN_MAX = 20
 
 
@@ -62,7 +62,7 @@ def main() -> int:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="chaos-")))
         stack.callback(keep_logs, folder, logs)
-        paths = filter(None, [str(_SHORT_EXPIRY), os.environ.get("PYTHONPATH")])
+        paths = filter(None, [str(_SHORT_TIMES), os.environ.get("PYTHONPATH")])
         stack.enter_context(patch.dict(os.environ, PYTHONPATH=os.pathsep.join(paths)))
         run = Run(stack.enter_context(holdfast.LocalCluster(_LAYOUT, folder)), stack, jars)
         found = run.play(options.seed, options.minutes * 60)

@@ -24,7 +24,9 @@ _PARTITIONS = 48
 _SIZES = (20, 2_000, 30_000, 30_000)
 """The largest needs the data nodes, and the others travel inline."""
 _UNREPORTED_MAX = 60
-_PAUSE_S = 0.1
+_PAUSE_S = 0.05
+_LINGER_S = 0.01
+"""Longer than the clients wait before they send a batch."""
 _STALE_S = 10.0
 """For how long a client may still believe that a topic does not exist."""
 
@@ -81,10 +83,13 @@ class Run:
     def _work(self, sender: Sender, random: Random) -> None:
         """Sends bursts to one partition each, and in the end waits for all reports."""
         while not sender.fatal_error and (sender.unreported or not self._stopping.is_set()):
-            if sender.unreported < _UNREPORTED_MAX and not self._stopping.is_set():
+            # Alone, a small batch does not share the fate of later large ones in its flush.
+            unreported_max = _UNREPORTED_MAX if int(self._now()) % 20 < 6 else 1
+            if sender.unreported < unreported_max and not self._stopping.is_set():
                 partition = random.randrange(random.choice((2, _PARTITIONS, _PARTITIONS)))
                 for size in random.choices(_SIZES, k=random.randint(2, 5)):
                     sender.send(partition, size)
+                    _hold(random.choice((0, _LINGER_S)))
             _hold(_PAUSE_S)
             sender.poll()
 
