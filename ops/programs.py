@@ -311,6 +311,7 @@ PROGRAMS: dict[str, tuple[Group, Source]] = {
         Maven("flight-jdbc-18.3.0", ("org.apache.arrow:flight-sql-jdbc-driver:18.3.0",)),
     ),
     "spark": ("full", Maven("spark-4.1.4", _SPARK)),
+    "tenacity": ("full", Wheel("tenacity", "9.1.2")),
     "tofu": ("full", CondaForge("opentofu", "1.11.5", ("terraform-provider-aws=6.46.0",))),
     "weed": ("peers", CondaForge("seaweedfs", "4.18")),
 }

@@ -55,7 +55,9 @@ _EXPORTS = {
     "._streams.consumer": "Consumer",
     "._streams.streams": "Streams",
     "._streams.topic": "Topic",
-    "._streams.values": "Appended Fetched GroupOffset PartitionRange Position TopicInfo",
+    "._streams.values": (
+        "Appended Fetched GroupOffset PartitionRange PipelinedBatch Position TopicInfo"
+    ),
     "._vectors.index": "VectorIndex",
     "._vectors.values": "Vector VectorIndexInfo",
     "._volumes.access_keys": "AccessKeys",
@@ -143,6 +145,7 @@ if TYPE_CHECKING:
         Fetched,
         GroupOffset,
         PartitionRange,
+        PipelinedBatch,
         Position,
         TopicInfo,
     )
@@ -266,6 +269,7 @@ __all__ = [
     "PermissionDenied",
     "PinResult",
     "PinnedFile",
+    "PipelinedBatch",
     "Plane",
     "Position",
     "PrefetchReport",

@@ -46,6 +46,18 @@ tests:
           - exp_labels: {severity: info, tenant: t, volume: full}
             exp_annotations: {summary: Volume full of tenant t uses 95% of its quota}
 
+  - name: a tenant's metadata is reported before it reaches its limit
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_metanode_tenant_metadata_bytes{tenant="near"}', values: 85+0x20}
+      - {series: 'holdfast_metanode_tenant_metadata_limit_bytes{tenant="near"}', values: 100+0x20}
+      - {series: 'holdfast_metanode_tenant_metadata_bytes{tenant="free"}', values: 85+0x20}
+      - {series: 'holdfast_metanode_tenant_metadata_limit_bytes{tenant="free"}', values: 0+0x20}
+    promql_expr_test:
+      - expr: count by (alertname, tenant) (ALERTS{alertstate="firing",tenant!=""})
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="HoldfastTenantMetadataNearLimit",tenant="near"}', value: 1}]
+
   - name: a function's loss is reported for an hour, and not again after an election
     interval: 1m
     input_series:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import struct
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
 from holdfast._meta import metadata_methods as methods
-from holdfast._streams.values import Appended, AppendedWithTime, error_of
+from holdfast._streams.values import Appended, AppendedWithTime, PipelinedBatch, error_of
 from holdfast._volumes.data.memory import Memory
 from holdfast._volumes.data.transfer import Transfer
 from holdfast._volumes.leases import RENEW_AT, Lease, now_s
@@ -96,10 +96,9 @@ class Appender:
         """Drops what is known of a topic that may have been deleted."""
         self._topics.pop(name, None)
 
-    def stage(self, items: Sequence[Item], pipelined: Collection[int]) -> StagedBatches:
-        """Validates and stores batches. See `Streams.append` for `pipelined`."""
-        pipelined = {*pipelined, *_followers(items)}
-        staged = StagedBatches(len(items))
+    def stage(self, items: Sequence[Item]) -> StagedBatches:
+        """Validates and stores batches."""
+        staged, pipelined = StagedBatches(len(items)), set(_pipelined(items))
         check = partial(_checked, items, staged._failed)
         compressed = sum(len(it) for *_, it in items if is_compressed(it))
         by_topic = off_loop(check) if compressed > _ON_LOOP_BYTES_MAX else check()
@@ -234,12 +233,13 @@ def check_partition(name: str, partition: int) -> None:
         raise NotFound(f"topic {name!r} has no partition {partition!r}", reason=Reason.NO_PARTITION)
 
 
-def _followers(items: Sequence[Item]) -> Iterator[int]:
-    """Yields the index of each item whose producer has an earlier one for the same partition."""
+def _pipelined(items: Sequence[Item]) -> Iterator[int]:
+    """Yields the indexes of the items that may follow a batch which fails, also one among them."""
     seen = set()
-    for index, (name, partition, data) in enumerate(items):
+    for index, item in enumerate(items):
         with suppress(TypeError, struct.error):  # An item that is not valid is reported later.
-            if (place := (name, partition, PRODUCER.unpack_from(data)[0])) in seen:
+            place = item[0], item[1], PRODUCER.unpack_from(item[2])[0]
+            if isinstance(item, PipelinedBatch) or place in seen:
                 yield index
             seen.add(place)
 

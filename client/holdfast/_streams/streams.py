@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from holdfast._meta import metadata_methods as methods
@@ -168,26 +168,19 @@ class Streams:
         operation = ns.WriteOperation(kind=ns.WriteOperation.NEW_PRODUCER)
         return self._namespace.write(operation).position
 
-    def append(
-        self, items: Sequence[Item], *, pipelined: Collection[int] = ()
-    ) -> list[Appended | HoldfastError]:
-        """Appends record batches, in order and durably.
+    def append(self, items: Sequence[Item]) -> list[Appended | HoldfastError]:
+        """Appends (topic, partition, one record batch) for each item, in order and durably.
 
-        Args:
-            items: Each is (topic, partition, one record batch).
-            pipelined: The indexes of the items that an idempotent producer may have sent before
-                it knew the outcome of its earlier calls. If the partition has forgotten the
-                producer, they fail with the reason "unknown_producer", and so cannot overtake a
-                batch that has failed. Within one call, that holds without this argument.
+        An idempotent producer that does not wait for each call passes `PipelinedBatch` items.
         """
-        return self.commit(self.stage(items, pipelined=pipelined))
+        return self.commit(self.stage(items))
 
-    def stage(self, items: Sequence[Item], *, pipelined: Collection[int] = ()) -> StagedBatches:
+    def stage(self, items: Sequence[Item]) -> StagedBatches:
         """The first half of `append`: validates and stores the batches, whose memory is then free.
 
         It may overlap with the commit of earlier batches.
         """
-        return self._appender.stage(items, pipelined)
+        return self._appender.stage(items)
 
     def commit(self, staged: StagedBatches) -> list[Appended | HoldfastError]:
         """The second half of `append`: checks producers' sequences, and assigns the offsets."""

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from holdfast._volumes.reencoding import Reencoding, reencoding_of
 from holdfast.errors import HoldfastError
 from holdfast_kvstore.errors import from_wire
+from holdfast_kvstore.streams.batches import Data
 from holdfast_kvstore.streams.limits import OFFSET_END
 from holdfast_kvstore.streams.settings import UNLIMITED_MS, given
 from holdfast_proto import namespace_pb2 as ns
@@ -70,6 +71,19 @@ class Position(NamedTuple):
 
     partition: int
     offset: int
+
+
+class PipelinedBatch(NamedTuple):
+    """An item for `Streams.append`, whose producer does not know yet how its earlier batches fare.
+
+    A partition that has forgotten the producer refuses it with the reason "unknown_producer", so
+    that it cannot overtake a batch that has failed. The producer then sends its oldest
+    unacknowledged batch as a plain item.
+    """
+
+    topic: str
+    partition: int
+    batch: Data
 
 
 class Appended(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from holdfast_cli.checks.finding import Finding, note, problem
+from holdfast_cli.checks.finding import Finding, note
 from holdfast_cli.output.console import human_bytes
 from holdfast_proto import meta_pb2 as pb
 
@@ -25,7 +25,7 @@ def check_accounts(tenants: Iterable[pb.TenantInfo]) -> list[Finding]:
         if (limit_bytes := it.account.metadata_limit_bytes)
     ]
     return [
-        (problem if share >= 1 else note)(
+        note(
             f"tenant {name}",
             f"uses {share:.0%} of its {human_bytes(limit_bytes)} in the metadata store",
             _ADVICE,

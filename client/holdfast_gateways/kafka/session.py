@@ -46,7 +46,6 @@ _RECHECK_S = 5.0
 @dataclass(slots=True)
 class _Request:
     items: list[Item]
-    is_pipelined: list[bool]
     size: int
     future: asyncio.Future[Outcomes]
 
@@ -64,13 +63,10 @@ class Flusher:
         self._waiting_bytes = 0
         self._flushes: deque[asyncio.Task[None]] = deque()
 
-    def append(self, items: list[Item], is_pipelined: list[bool]) -> asyncio.Future[Outcomes]:
-        """Returns the future outcomes of batches, which are appended after all earlier ones.
-
-        `is_pipelined` says for each whether it may follow a batch that has failed.
-        """
-        loop, size = asyncio.get_running_loop(), sum(len(item[2]) for item in items)
-        request = _Request(items, is_pipelined, size, loop.create_future())
+    def append(self, items: list[Item]) -> asyncio.Future[Outcomes]:
+        """Returns the future outcomes of batches, which are appended after all earlier ones."""
+        loop = asyncio.get_running_loop()
+        request = _Request(items, sum(len(item[2]) for item in items), loop.create_future())
         self._waiting.append(request)
         self._waiting_bytes += request.size
         loop.call_soon(self._start)  # Requests that have arrived together share a flush.
@@ -90,11 +86,9 @@ class Flusher:
 
     async def _flush(self, requests: list[_Request], previous: asyncio.Task[None] | None) -> None:
         items = [item for request in requests for item in request.items]
-        flags = [flag for request in requests for flag in request.is_pipelined]
-        pipelined = [index for index, flag in enumerate(flags) if flag]
         outcomes: list[Any]
         try:
-            outcomes = await self._write(items, pipelined, previous)
+            outcomes = await self._write(items, previous)
         except Exception as error:
             outcomes = [error] * len(items)
         if previous is not None:
@@ -107,15 +101,11 @@ class Flusher:
         self._flushes.popleft()
         self._start()
 
-    async def _write(
-        self, items: list[Item], pipelined: list[int], previous: asyncio.Task[None] | None
-    ) -> Outcomes:
+    async def _write(self, items: list[Item], previous: asyncio.Task[None] | None) -> Outcomes:
         backend, caller = self._backend, self._caller
         if previous is None:
-            return await backend.call(
-                caller, lambda it: it.streams.append(items, pipelined=pipelined)
-            )
-        staged = await backend.call(caller, lambda it: it.streams.stage(items, pipelined=pipelined))
+            return await backend.call(caller, lambda cluster: cluster.streams.append(items))
+        staged = await backend.call(caller, lambda cluster: cluster.streams.stage(items))
         with closing(staged):
             await previous
             return await backend.call(caller, lambda cluster: cluster.streams.commit(staged))

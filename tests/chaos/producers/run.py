@@ -21,8 +21,9 @@ from tests.support.streams.batches import batch
 
 _PARTITIONS = 48
 """So many that most bursts go to one which has never seen the producer, or has forgotten it."""
-_SIZES = (20, 2_000, 30_000, 30_000)
-"""The largest needs the data nodes, and the others travel inline."""
+_SMALL = (20, 2_000)
+_SIZES = (*_SMALL, 30_000, 60_000)
+"""The largest two need the data nodes, and the others travel inline."""
 _UNREPORTED_MAX = 60
 _PAUSE_S = 0.05
 _LINGER_S = 0.01
@@ -37,11 +38,9 @@ class Run:
         self._local, self._began = local, time.monotonic()
         self._cluster = stack.enter_context(local.connect(timeouts=PATIENT))
         self._create_topic()
-        key = self._cluster.keys.create(topics=[TOPIC], actions=["write"])
-        arguments = self._now, (local.gateway_address("kafka"), key.id, key.secret), local.directory
-        self.senders: list[Sender] = [Librdkafka(*arguments)]
+        self.senders: list[Sender] = [Librdkafka(self._now, self._login(), local.directory)]
         if jars is not None:
-            self.senders.append(Java(*arguments, jars, stack))
+            self.senders.append(Java(self._now, self._login(), local.directory, jars, stack))
         self._stored: list[Stored] = []
         self._deletions: list[tuple[float, float]] = []
         self._refusals: list[tuple[float, float]] = []
@@ -84,10 +83,12 @@ class Run:
         """Sends bursts to one partition each, and in the end waits for all reports."""
         while not sender.fatal_error and (sender.unreported or not self._stopping.is_set()):
             # Alone, a small batch does not share the fate of later large ones in its flush.
-            unreported_max = _UNREPORTED_MAX if int(self._now()) % 20 < 6 else 1
-            if sender.unreported < unreported_max and not self._stopping.is_set():
+            is_alone = self._now() % 20 > 7
+            has_room = sender.unreported < (1 if is_alone else _UNREPORTED_MAX)
+            if has_room and not self._stopping.is_set():
                 partition = random.randrange(random.choice((2, _PARTITIONS, _PARTITIONS)))
-                for size in random.choices(_SIZES, k=random.randint(2, 5)):
+                later = random.choices(_SMALL if is_alone else _SIZES, k=random.randint(1, 4))
+                for size in (random.choice(_SIZES), *later):
                     sender.send(partition, size)
                     _hold(random.choice((0, _LINGER_S)))
             _hold(_PAUSE_S)
@@ -146,6 +147,10 @@ class Run:
         self._create_topic()
         self._refusals.append((start_s, self._now() + _STALE_S))
         yield
+
+    def _login(self) -> tuple[str, str, str]:
+        key = self._cluster.keys.create(topics=[TOPIC], actions=["write"])
+        return self._local.gateway_address("kafka"), key.id, key.secret
 
     def _create_topic(self) -> None:
         self._cluster.streams.create(TOPIC, partitions=_PARTITIONS, redundancy="mirror:3")

@@ -13,7 +13,7 @@ from holdfast_metanode.state.streams.merge_plan import MergePlan
 from holdfast_metanode.state.streams.producers import EXPIRY_MS
 from holdfast_proto import namespace_pb2 as ns
 from holdfast_proto import streams_pb2 as pb
-from tests.support.streams.batches import batch, values
+from tests.support.streams.batches import batch, reasons, values
 from tests.support.streams.in_process import world
 
 __all__ = ["world"]
@@ -42,6 +42,18 @@ def test_an_idle_producer_is_forgotten_and_may_continue(world):
     world.wait(EXPIRY_MS)
     assert not world.rows(tables.PRODUCER_QUEUE)
     assert world.send(producer, 2**31 - 1, 1, records=2) == [2, 4]
+
+
+def test_within_a_call_a_forgotten_producer_does_not_overtake_its_failed_batch(world):
+    producer = {"producer_id": holdfast.Streams(world).new_producer_id(), "epoch": 0}
+    topic = world.topic(max_batch_bytes=1000)  # It is newer, but of the same second.
+    large, small = batch(bytes(1000), sequence=5, **producer), batch(b"", sequence=6, **producer)
+    refused = world.streams.append([("t", 0, large), ("t", 0, small)])
+    assert reasons(refused) == ["batch_too_large", "unknown_producer"]
+    refused = world.streams.append([holdfast.PipelinedBatch("t", 0, small)])
+    assert reasons(refused) == ["unknown_producer"]
+    assert list(topic.read(0)) == []
+    assert reasons(world.streams.append([("t", 0, small)])) == [0]
 
 
 def test_memberships_are_bounded_and_expire(world):

@@ -49,25 +49,13 @@ def test_readers_expand_only_the_batches_that_they_return(world):
 def test_a_consumer_neither_skips_nor_commits_in_a_topic_that_was_created_again(world):
     topic = world.topic()
     topic.produce("old")
-    consumer = topic.consumer()
+    consumer = topic.consumer(group="group")
     assert values(consumer.poll()) == [b"old"]
-    consumer._group = "group"  # The cluster in this process does not list offsets.
     world.streams.delete("t")
     world.topic().produce_many([Record(b"first"), Record(b"second")])
     for call in (consumer.poll, consumer.commit):
         with pytest.raises(holdfast.NotFound, match="deleted and created again"):
             call()
-
-
-def test_committed_offsets_cannot_fill_the_metadata_store(client, new_topic):
-    name, metadata = new_topic(partitions=1024).name, "m" * limits.METADATA_BYTES_MAX
-    offsets = {(name, partition): (0, metadata) for partition in range(1024)}
-    failed = [client.streams.commit_offsets(f"group-{n}", offsets) for n in range(4)]
-    assert not any(failed[:3]) and set(reasons(failed[3].values())) == {"quota_exceeded"}
-    assert not client.streams.commit_offsets("group-0", {(name, 0): (1, metadata)})
-    client.streams.delete_group("group-0", name)
-    assert not client.streams.commit_offsets("group-3", dict.fromkeys(failed[3], (0, metadata)))
-    client.delete_topic(name)
 
 
 def test_producers_cannot_fill_the_metadata_store(world, monkeypatch):

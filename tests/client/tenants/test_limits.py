@@ -276,3 +276,19 @@ def test_operators_see_and_set_both_limits(small_store, new_tenant, tmp_path):
     assert found["account"]["stored_bytes"] == 1 << 20
     assert found["account"]["metadata_limit_bytes"] == 2 << 20
     run("tenant", "limits", "nobody", expect=ExitCode.NOT_FOUND)
+
+
+def test_doctor_warns_before_abandoned_groups_fill_a_tenants_share(
+    small_store, new_tenant, tmp_path
+):
+    cluster, run = new_tenant(), runner(small_store, tmp_path / "context")
+    cluster.topic("events", create=True, partitions=256)
+    for number in range(20):
+        cluster.streams.commit_offsets(f"start-{number}", {("events", it): 0 for it in range(256)})
+    used_bytes = cluster.describe_tenant().account.metadata_bytes
+    for factor, levels in ((2, []), (1.15, ["note"])):
+        small_store.admin.set_tenant_limits(cluster.tenant, metadata_bytes=int(factor * used_bytes))
+        findings = json.loads(run("doctor", "--json", expect=None).stdout)
+        found = [it for it in findings if it["subject"] == f"tenant {cluster.tenant}"]
+        assert [it["level"] for it in found] == levels
+    assert "--offsets-retention" in found[0]["advice"]

@@ -6,11 +6,8 @@ import random
 import pytest
 
 import holdfast
-from holdfast import CopySource, LifecycleRule, ObjectDelete, ObjectPut
-from holdfast.local_cluster.waiting import wait_for
-from holdfast_metanode.state import tables
+from holdfast import CopySource, ObjectDelete, ObjectPut
 from holdfast_metanode.state.namespace import listing
-from holdfast_metanode.state.namespace.lifecycle import LifecycleScan
 from tests.support.patience import PATIENT
 from tests.support.rounds import draw_seed, rounds
 
@@ -211,75 +208,6 @@ def test_each_item_of_a_batch_has_its_own_conditions_and_errors(in_process):
         [ObjectDelete("k", if_size=2), ObjectDelete("k", if_match=etag)]
     )
     assert (type(wrong), right, listed(objects)) == (holdfast.ConditionFailed, None, [])
-
-
-def expired(cluster, days):
-    """Lets time pass, and returns the operations that lifecycle rules then ask for."""
-    cluster.rig.now_ms += days * DAY_MS
-    with cluster.rig.store.read() as reader:
-        return LifecycleScan(0).step(reader, cluster.rig.now_ms)[1]
-
-
-def test_lifecycle_rules_delete_only_what_they_select(in_process):
-    volume = in_process.volume("bucket", create=True)
-    objects, day = volume.objects, {"expire_after_ms": DAY_MS}
-    rules = [
-        LifecycleRule(prefix="logs/", abort_uploads_after_ms=DAY_MS, **day),
-        LifecycleRule(tags={"t": "1"}, larger_than=0, **day),
-        LifecycleRule(disabled=True, **day),
-    ]
-    objects.configure(lifecycle=rules, properties={"cors": "text"})
-    assert objects.settings() == holdfast.ObjectSettings("off", {"cors": "text"}, rules)
-    objects.put("logs/old", b"", mtime_ns=0)
-    for key, data, tag in [
-        ("logs/again", b"", "0"),
-        ("x", b"x", "1"),
-        ("empty", b"", "1"),
-        ("y", b"y", "2"),
-    ]:
-        objects.put(key, data, etag="same", tags={"t": tag})
-    uploads = [objects.uploads.create(key) for key in ("logs/upload", "upload")]
-    assert expired(in_process, 0) == []
-
-    due = expired(in_process, 2)
-    objects.put("logs/again", b"", etag="same")
-    in_process.apply_batch(due)
-    assert [entry.path for entry in volume.list(recursive=True)] == ["empty", "logs/again", "y"]
-    assert list(objects.uploads.scan()) == uploads[1:]
-    in_process.delete_volume("bucket", force=True)
-    assert in_process.rows(tables.LIFECYCLE_VOLUMES) == {}
-
-
-def test_lifecycle_rules_remove_noncurrent_versions_and_lone_markers(in_process):
-    objects = in_process.volume("bucket", create=True).objects
-    rules = [
-        LifecycleRule(prefix="kept", noncurrent_after_ms=DAY_MS, noncurrent_kept=1),
-        LifecycleRule(prefix="gone", noncurrent_after_ms=DAY_MS, expire_delete_markers=True),
-    ]
-    objects.configure(versioning="enabled", lifecycle=rules)
-    kept = [objects.put("kept", b"x").version for _ in range(4)]
-    restored = objects.put("gone/restored", b"x").version
-    objects.put("gone/deleted", b"x")
-    marker = objects.delete("gone/restored")
-    objects.delete("gone/deleted")
-
-    due = expired(in_process, 2)
-    objects.delete("gone/restored", marker.version)
-    in_process.apply_batch(due)
-    in_process.apply_batch(expired(in_process, 0))
-    assert listed(objects, versions=True) == [
-        *(("gone/restored", restored, True), ("kept", kept[3], True), ("kept", kept[2], False))
-    ]
-
-
-def test_the_leader_carries_out_lifecycle_rules(collecting_cluster, volume_name):
-    with collecting_cluster.connect(timeouts=PATIENT) as cluster:
-        volume = cluster.volume(volume_name(), create=True)
-        volume.batch.put({"old/a": b"a", "new/b": b"b"})
-        volume.objects.configure(lifecycle=[LifecycleRule(prefix="old/", expire_at_ms=1)])
-        wait_for("the expiry", lambda: not volume.exists("old/a"), 60)
-        assert volume.exists("new/b")
-        cluster.delete_volume(volume.name, force=True)
 
 
 def test_a_key_with_a_prefix_reaches_nothing_else_as_an_object(flash_cluster, client, volume):

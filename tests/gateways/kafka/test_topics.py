@@ -1,10 +1,12 @@
 """Creating topics on their first use, their settings, and their sizes."""
 
+from functools import partial
+
 from kio.schema.errors import ErrorCode
 
 from holdfast import AccessRule
 from tests.support.kafka.any_request import ask
-from tests.support.kafka.clients import Wire
+from tests.support.kafka.clients import Wire, until_served
 
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 
@@ -92,3 +94,28 @@ def test_the_sizes_of_partitions(wire, library, topic):
     (folder,) = ask(wire, "DescribeLogDirs", 4, topics=topics).results
     sizes = {it.partition_index: it.partition_size for it in folder.topics[0].partitions}
     assert sizes == {0: 0, 1: library.topic(topic).describe().used_bytes}
+
+
+def test_the_retention_of_offsets_is_listed_only_while_it_is_set(wire, library, topic):
+    name = "offsets.retention.minutes"
+    assert not alter(wire, topic, name, "10080")
+    assert library.topic(topic).describe().offsets_retention_ms == 7 * 86_400_000
+    assert described(wire, topic)[name] == "10080"
+    assert alter(wire, topic, name, "0") == ErrorCode.invalid_config
+    assert not alter(wire, topic, name, None, _DELETE)
+    assert name not in described(wire, topic)
+
+
+def test_negative_offsets_are_stored_until_their_group_is_deleted(wire, library, topic):
+    for offset in (5, -2, -1):
+        topics = [
+            {"name": topic, "partitions": [{"partition_index": 1, "committed_offset": offset}]}
+        ]
+        request = {"group_id": topic, "generation_id_or_member_epoch": -1, "topics": topics}
+        commit = partial(ask, wire, "OffsetCommit", 7, **request)
+        assert not until_served(lambda call=commit: call().topics[0].partitions[0]).error_code
+        (listed,) = ask(wire, "OffsetFetch", 7, group_id=topic, topics=None).topics
+        assert [it.committed_offset for it in listed.partitions] == [offset]
+    assert ask(wire, "DescribeGroups", 5, groups=[topic]).groups[0].group_state == "Empty"
+    assert not ask(wire, "DeleteGroups", 2, groups_names=[topic]).results[0].error_code
+    assert library.streams.groups(topic) == []

@@ -4,6 +4,7 @@ import pytest
 
 import holdfast
 from holdfast._streams import appending
+from holdfast_metanode.services.tenants.streams import _list_offsets
 from holdfast_metanode.state.access import Caller
 from holdfast_metanode.state.streams import topics
 from holdfast_metanode.state.streams.fetch import FetchPass
@@ -19,6 +20,9 @@ class WithTopics(InProcess):
         name = method.path.rpartition("/")[2]
         if name == "Write":
             return super().call(method, request)
+        if name == "ListOffsets":
+            with self.rig.machine.view() as view:
+                return _list_offsets(request, view, Caller(self.principal.tenant_number, None))
         if name in ("Fetch", "DescribeTopic"):
             with self.rig.store.read() as reader:
                 caller = Caller(self.principal.tenant_number, None)

@@ -12,7 +12,7 @@ from typing import Any
 
 from kio.schema.errors import ErrorCode
 
-from holdfast import Appended, Cluster, Fetched, TopicInfo
+from holdfast import Appended, Cluster, Fetched, PipelinedBatch, TopicInfo
 from holdfast_gateways.kafka import message_sets
 from holdfast_gateways.kafka.codec import MalformedError, Request, Response
 from holdfast_gateways.kafka.errors import FAILURES, NO_TRANSACTIONS, KafkaError
@@ -51,14 +51,12 @@ async def produce(call: Call, request: Request) -> Response | None:
     refused = [_refusal(call, request, batch) for _, _, batch in items]
     if call.version < 3:
         await _convert_sets(call, items, refused)
-    accepted = [item for item, refusal in zip(items, refused, strict=True) if not refusal]
-    is_pipelined = [
-        not (it and it.starts_over)
-        for it, refusal in zip(arrivals, refused, strict=True)
+    accepted = [
+        item if arrival is None or arrival.starts_over else PipelinedBatch(*item)
+        for item, arrival, refusal in zip(items, arrivals, refused, strict=True)
         if not refusal
     ]
-    flusher = call.session.flusher
-    outcomes = iter(await _finished(flusher.append(accepted, is_pipelined)) if accepted else ())
+    outcomes = iter(await _finished(call.session.flusher.append(accepted)) if accepted else ())
     results = [{"base_offset": -1, **(it or _appended(call, next(outcomes)))} for it in refused]
     for arrival, result in zip(arrivals, results, strict=True):
         if arrival is not None:

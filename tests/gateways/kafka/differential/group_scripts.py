@@ -167,7 +167,7 @@ def offset_commit(t):
     for length in (4096, 4097):
         send(f"metadata of {length}", alone, name, metadata="m" * length)
     send("null metadata", alone, name, metadata=None)
-    for offset in (2**63 - 1, -1):
+    for offset in (2**63 - 1, -2, -(2**63), -1):
         send(f"offset {offset}", alone, name, offset=offset)
     t.ask("no topics", **alone)
     send("before the assignment", _member(t, name, syncs=False), name)

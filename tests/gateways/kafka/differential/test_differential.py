@@ -43,7 +43,6 @@ DIFFERENCES = {
     r"^Produce repeated/.*/LogAppendTimeMs": "Kafka reports a time that the record does not have.",
     r"empty group name/.*(!= 24|'Dead' != '')": "A group needs a name.",
     r"^OffsetCommit missing group/.* != 25": "It is what Kafka says of a group that has emptied.",
-    r"^OffsetCommit offset -1, stored/.* != None": "A deleted offset is not listed.",
     r"only offsets.*/ProtocolType": "A group without members has no stored type.",
     r"^Offset(Commit|Fetch) .* in 0$": "Kafka serves these only with ZooKeeper.",
     r"^Fetch partition limit .*: \[\] != .* in [012]$": "The first message is not cut short.",

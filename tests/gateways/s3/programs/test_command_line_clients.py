@@ -1,4 +1,4 @@
-"""The aws CLI, rclone and s5cmd against the gateway."""
+"""The aws CLI, rclone, s5cmd and mc against the gateway."""
 
 import json
 import urllib.request
@@ -60,6 +60,13 @@ def s5cmd(run, environment, url):
     return lambda *arguments: run(find("s5cmd"), "--retry-count=0", *arguments)
 
 
+@pytest.fixture
+def mc(run, environment, url, key):
+    environment["MC_UPDATE"] = "off"
+    run(find("mc"), "alias", "set", "store", url, key.id, key.secret)
+    return lambda *arguments: run(find("mc"), "--quiet", *arguments)
+
+
 def test_the_aws_cli_uploads_copies_and_downloads_a_tree(url, aws, volume, files, tmp_path):
     aws("s3", "sync", "source", f"s3://{volume.name}/tree")
     assert stored(volume, "tree/") == files
@@ -90,6 +97,21 @@ def test_the_aws_cli_moves_presigns_and_removes(aws, library, files, tmp_path):
     assert "aws-cli" not in library.volumes()
 
 
+@pytest.mark.full
+def test_the_aws_cli_copies_all_properties(aws, bucket, files):
+    for name in ("small.txt", "large.bin"):
+        properties = {"Metadata": {"by": "us"}, "ContentType": "text/x-ours", "Tagging": "a=b"}
+        bucket.put(name, files[name], **properties)
+        source, copy = (f"s3://{bucket.name}/{it}{name}" for it in ("", "copy/"))
+        aws("s3", "cp", "--copy-props", "all", source, copy)
+        got = bucket.get_object(Key=f"copy/{name}")
+        assert (got["Metadata"], got["ContentType"]) == ({"by": "us"}, "text/x-ours")
+        assert got["Body"].read() == files[name]
+        assert bucket.get_object_tagging(Key=f"copy/{name}")["TagSet"] == [
+            {"Key": "a", "Value": "b"}
+        ]
+
+
 def test_rclone_syncs_checks_and_moves(rclone, volume, files, tmp_path):
     remote = f"holdfast:{volume.name}"
     rclone("sync", "--s3-upload-cutoff=8M", "source", f"{remote}/tree")
@@ -117,3 +139,44 @@ def test_s5cmd_copies_lists_and_removes_by_wildcard(s5cmd, volume, files, tmp_pa
     assert downloaded(tmp_path / "back") == files
     s5cmd("rm", f"{tree}*")
     assert list(volume.list()) == []
+
+
+@pytest.mark.heavy
+def test_mc_mirrors_copies_and_finds_with_attributes(mc, volume, files, tmp_path):
+    remote = f"store/{volume.name}"
+    (tmp_path / "source/small.txt").chmod(0o640)
+    mc("mirror", "-a", "source", f"{remote}/tree")
+    assert stored(volume, "tree/") == files
+    assert mc("diff", "source", f"{remote}/tree") == ""
+    mc("cp", "-a", "--recursive", f"{remote}/tree/", f"{remote}/copy/")
+    mc("mv", "--recursive", f"{remote}/copy/", f"{remote}/moved/")
+    assert (stored(volume, "copy/"), stored(volume, "moved/")) == ({}, files)
+    mc("mirror", "-a", f"{remote}/tree", "back")
+    assert downloaded(tmp_path / "back") == files
+    mc("cp", "-a", f"{remote}/tree/small.txt", "one.txt")
+    assert (tmp_path / "one.txt").stat().st_mode & 0o777 == 0o640
+    assert mc("find", f"{remote}/tree", "--larger", "1MB").split() == [f"{remote}/tree/large.bin"]
+    assert json.loads(mc("--json", "du", f"{remote}/tree"))["objects"] == len(files)
+    mc("rm", "--recursive", "--force", remote)
+    assert list(volume.list()) == []
+
+
+@pytest.mark.heavy
+def test_mc_manages_buckets_versions_tags_and_lifecycle_rules(mc, library, files):
+    mc("mb", "--with-versioning", remote := "store/by-mc")
+    objects = library.volume("by-mc").objects
+    mc("ilm", "rule", "add", "--expire-days", "30", "--prefix", "tmp/", remote)
+    mc("ilm", "rule", "add", "--noncurrent-expire-days", "7", remote)
+    assert "tmp/" in mc("ilm", "rule", "ls", remote)
+    assert [it.prefix for it in objects.settings().lifecycle] == ["tmp/", ""]
+    for name in ("small.txt", "deep/er/file"):
+        mc("cp", f"source/{name}", f"{remote}/key")
+    mc("undo", f"{remote}/key")
+    mc("tag", "set", f"{remote}/key", "a=b")
+    info = objects.stat("key")
+    assert (info.size, info.tags) == (len(files["small.txt"]), {"a": "b"})
+    assert json.loads(mc("--json", "stat", f"{remote}/key"))["etag"] == info.etag
+    assert json.loads(mc("--json", "stat", remote))["status"] == "success"
+    mc("rm", f"{remote}/key")
+    mc("rb", "--force", remote)
+    assert "by-mc" not in library.volumes()

@@ -1,6 +1,7 @@
-"""pyarrow and NIXL against the gateway. Each runs in a process with a clean environment."""
+"""pyarrow, NIXL and PyTorch against the gateway, each in a process with a clean environment."""
 
 import io
+import json
 import sys
 from pathlib import Path
 
@@ -25,3 +26,19 @@ def test_nixl_stores_finds_and_loads_blocks(run, environment, volume, files, crt
     environment["PYTHONPATH"] = str(find("nixl"))
     run(sys.executable, HERE / "use_nixl.py", volume.name, "source/large.bin", crt_from_bytes)
     assert volume.get("blocks/1") == files["large.bin"]
+
+
+@pytest.mark.heavy
+def test_pytorch_reads_a_data_set_and_saves_a_distributed_checkpoint(
+    run, environment, volume, files
+):
+    volume.batch.put({f"train/{name}": content for name, content in files.items()})
+    volume.mkdir("train/labels")
+    packages = ("s3torchconnector", "s3torchconnectorclient", "tenacity")
+    environment["PYTHONPATH"] = ":".join(str(find(it)) for it in packages)
+    environment["GLOO_SOCKET_IFNAME"] = "lo"
+    output = run(find("python@torch"), HERE / "use_torch.py", volume.name)
+    sizes = {f"train/{name}": len(content) for name, content in files.items()}
+    assert json.loads(output.splitlines()[-1]) == sizes | {"train/labels/": 0}
+    saved = [entry.path for entry in volume.list("step-1/")]
+    assert saved == ["step-1/.metadata", "step-1/__0_0.distcp", "step-1/__1_0.distcp"]
